@@ -7,6 +7,7 @@ mod auth;
 mod clients;
 mod corruption;
 mod disk_full;
+mod engine_resume;
 mod folders;
 mod foreign_cluster;
 mod hanging_disk;

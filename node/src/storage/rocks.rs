@@ -51,6 +51,9 @@ const MANIFEST_BYTES: usize = 1024 * 1024;
 /// Files are compacted soon if half of this many consecutive rows are deletions.
 const DELETIONS_WINDOW: usize = 1024;
 
+/// The text of EDQUOT.
+const QUOTA_EXCEEDED: &str = "Disk quota exceeded";
+
 /// Shared by all engines of a factory, because an install opens two at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RocksLimits {
@@ -323,6 +326,12 @@ impl RocksEngine {
         engine_error(error, &self.dir)
     }
 
+    /// Fails with the reason if RocksDB has stopped. Call it before anything that flushes: a stopped RocksDB queues the
+    /// flush and fails it with a pause of one second, and resumes only once that queue is empty.
+    fn check_running(&self) -> Result<(), EngineError> {
+        self.write(Batch::default())
+    }
+
     fn number(&self, column: Column, property: &properties::PropName) -> Result<u64, EngineError> {
         let value = self.db.property_int_value_cf(self.family(column), property);
         Ok(value.map_err(|error| self.error(error))?.unwrap_or(0))
@@ -345,10 +354,13 @@ impl Engine for RocksEngine {
     }
 
     fn write(&self, batch: Batch) -> Result<(), EngineError> {
-        self.db.write_opt(self.rows(&batch), &self.unlogged).map_err(|error| self.error(error))
+        self.db
+            .write_opt(self.rows(&batch), &self.unlogged)
+            .map_err(|error| write_error(error.into_string(), &self.dir))
     }
 
     fn flush(&self) -> Result<(), EngineError> {
+        self.check_running()?;
         let families = Column::ALL.map(|column| self.family(column));
         let mut wait = FlushOptions::default();
         wait.set_wait(true);
@@ -356,6 +368,7 @@ impl Engine for RocksEngine {
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {
+        self.check_running()?;
         checkpoint::create(&self.db, dir)
     }
 
@@ -375,10 +388,11 @@ impl Engine for RocksEngine {
     fn defragment(&self) -> Result<(), EngineError> {
         let errors_before = self.background_errors()?;
         for column in Column::ALL {
+            self.check_running()?;
             self.db.compact_range_cf(self.family(column), None::<&[u8]>, None::<&[u8]>);
         }
-        // Compaction returns no result, but if RocksDB has stopped, an empty write fails with the reason.
-        self.write(Batch::default())?;
+        // Compaction returns no result.
+        self.check_running()?;
         if self.background_errors()? != errors_before {
             let detail = format!("compaction failed in {}: see \"rocksdb error\" in the log", self.dir.display());
             return Err(EngineError::Io(io::Error::other(detail)));
@@ -404,9 +418,18 @@ fn engine_error(error: rocksdb::Error, dir: &Path) -> EngineError {
     }
 }
 
+/// A write fails if RocksDB has stopped. It never resumes after an exceeded disk quota, so callers must not wait for
+/// space then: the node halts, and its next start waits.
+fn write_error(message: String, dir: &Path) -> EngineError {
+    if message.contains(QUOTA_EXCEEDED) {
+        return EngineError::Io(io::Error::other(in_dir(&message, dir)));
+    }
+    message_error(message, dir)
+}
+
 /// RocksDB's errors are text. A file missing from disk counts as corruption: the state must come from elsewhere.
 fn message_error(message: String, dir: &Path) -> EngineError {
-    if ["No space left on device", "Disk quota exceeded"].iter().any(|sign| message.contains(sign)) {
+    if ["No space left on device", QUOTA_EXCEEDED].iter().any(|sign| message.contains(sign)) {
         EngineError::NoSpace { dir: dir.to_owned() }
     } else if ["Corruption", "checksum mismatch", "No such file or directory"].iter().any(|sign| message.contains(sign))
     {

@@ -10,8 +10,8 @@ use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, Options};
 use tempfile::TempDir;
 
-use super::{DELETIONS_WINDOW, RocksEngineFactory};
-use crate::storage::{Batch, Column, Engine, EngineFactory, Scan};
+use super::{DELETIONS_WINDOW, RocksEngineFactory, write_error};
+use crate::storage::{Batch, Column, Engine, EngineFactory, Scan, is_no_space};
 
 const KEYS: usize = 20_000;
 
@@ -86,4 +86,11 @@ fn engine_writes_no_log_file() {
     let names = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let logs: Vec<String> = names.filter(|name| name.starts_with("LOG")).collect();
     assert_eq!(logs, Vec::<String>::new());
+}
+
+#[test]
+fn writers_wait_for_space_only_if_rocksdb_resumes() {
+    let waits = |message: &str| is_no_space(&write_error(message.to_owned(), Path::new("/state")));
+    assert!(waits("IO error: No space left on device: While appending to file: 000018.sst"));
+    assert!(!waits("IO error: While appending to file: 000018.sst: Disk quota exceeded"));
 }
