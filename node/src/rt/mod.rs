@@ -42,9 +42,9 @@ pub mod nemesis {
 
 pub use client_pool::{HeldBytes, NotRun, ReadInfo, ReadStopped, Turn, conversions, passwords, reads};
 pub use net::{
-    BoundListener, Channel, ClientCertificate, Connections, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit, NotConnected,
-    PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, Traffic, Windows, bind, connect, connect_for, serve,
-    set_call_under_way,
+    BoundListener, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit,
+    NotConnected, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, Traffic, Windows, bind, connect,
+    connect_for, is_grpc, serve, set_call_under_way,
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use test_rng::TestRng;

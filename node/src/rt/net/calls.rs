@@ -63,9 +63,7 @@ where
                 call.set_under_way();
             } else {
                 request.extensions_mut().insert(UnreadCall(Arc::downgrade(call)));
-                let content_type = request.headers().get(http::header::CONTENT_TYPE);
-                let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-                let arriving = self.partial.of_request(is_grpc);
+                let arriving = self.partial.of_request(super::is_grpc(request.headers()));
                 request = request.map(|body| Body::new(RequestBody { body, call: Arc::clone(call), arriving }));
             }
         }

@@ -50,7 +50,7 @@ impl Server {
         let address = bound.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let router = axum::Router::new().route("/", post(echo)).route("/unread", post(ignore));
-        let routes = tonic::service::Routes::from(router);
+        let routes = rt::Handler::from(router);
         rt::spawn(serve(bound, routes, super::tests::options(100), async { _ = stopped.await }));
         Self { address, _stop: stop }
     }

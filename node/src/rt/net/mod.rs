@@ -93,8 +93,10 @@ impl fmt::Display for NotConnected {
 
 impl Error for NotConnected {}
 
+mod handler;
 mod log_limit;
 mod tls;
+pub use handler::{Handler, is_grpc};
 pub use log_limit::{KeyedLogLimit, LogLimit};
 pub use tls::{PeerTls, ServerTls, ServerTlsConfig};
 

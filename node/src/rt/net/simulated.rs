@@ -21,7 +21,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::link_faults::{self, LinkFaults};
-use super::{Channel, PeerTls, ServerOptions, ServerTls, Traffic};
+use super::{Channel, Handler, PeerTls, ServerOptions, ServerTls, Traffic};
 use crate::metrics::PortMetrics;
 use crate::rt;
 
@@ -241,7 +241,7 @@ pub async fn bind(address: SocketAddr, _tls: Option<ServerTls>) -> io::Result<Bo
     Ok(BoundListener { endpoint: Endpoint::bind(address).await? })
 }
 
-async fn answer(mut routes: tonic::service::Routes, sender: Sender, mut receiver: Receiver) {
+async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
     let Ok(Frame::RequestHead { path, headers, exposure }) = receive(&mut receiver).await else { return };
     let faults = if exposure == LinkKind::Faulty { link_faults::for_response() } else { None };
     let mut request = http::Request::new(receive_body(receiver, ()));
@@ -251,7 +251,7 @@ async fn answer(mut routes: tonic::service::Routes, sender: Sender, mut receiver
     let sender = Arc::new(sender);
     let hung_up = Arc::clone(&sender);
     let work = async move {
-        let Ok(response) = tower_service::Service::call(&mut routes, request).await;
+        let Ok(response) = handler.handle(request).await;
         let (parts, body) = response.into_parts();
         if send(&sender, Frame::ResponseHead(parts.headers), faults).await.is_err() {
             return;
@@ -269,14 +269,14 @@ async fn answer(mut routes: tonic::service::Routes, sender: Sender, mut receiver
 /// Serves until `stop` resolves.
 pub async fn serve(
     bound: BoundListener,
-    routes: tonic::service::Routes,
+    handler: Handler,
     _options: ServerOptions,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
     let accept = async {
         loop {
             let (sender, receiver, _peer) = bound.endpoint.accept1().await?;
-            rt::spawn(answer(routes.clone(), sender, receiver));
+            rt::spawn(answer(handler.clone(), sender, receiver));
         }
     };
     futures::select_biased! {

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tonic::transport::Server;
 
 use super::calls::CountCallsLayer;
-use super::{ServerOptions, ServerTls, accept};
+use super::{Handler, ServerOptions, ServerTls, accept};
 
 /// Connections completed by the kernel before the server accepts them. Also limited by the system (Linux:
 /// `net.core.somaxconn`, 4096 by default).
@@ -43,7 +43,7 @@ pub async fn bind(address: SocketAddr, tls: Option<ServerTls>) -> io::Result<Bou
 /// Serves until `stop` resolves, then lets active requests finish.
 pub async fn serve(
     bound: BoundListener,
-    routes: tonic::service::Routes,
+    handler: Handler,
     options: ServerOptions,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
@@ -61,8 +61,7 @@ pub async fn serve(
         .http2_max_header_list_size(METADATA_BYTES_MAX)
         .initial_stream_window_size(options.windows.stream_bytes)
         .initial_connection_window_size(options.windows.connection_bytes)
-        .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, stop)
+        .serve_with_incoming_shutdown(handler, incoming, stop)
         .await
         .map_err(io::Error::other)
 }

@@ -77,7 +77,7 @@ async fn serve_and_request(tls: Option<(&CertifiedIssuer<'_, KeyPair>, ServerTls
     let bound = bind(SocketAddr::from(([127, 0, 0, 1], 0)), tls).await.unwrap();
     let address = bound.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let routes = tonic::service::Routes::from(axum::Router::new().route("/", get(client_name)));
+    let routes = rt::Handler::from(axum::Router::new().route("/", get(client_name)));
     let served = rt::spawn(serve(bound, routes, options(100), async { _ = stopped.await }));
     let stream = TcpStream::connect(address).await.unwrap();
     let answer = match issuer {
@@ -149,7 +149,7 @@ impl Limited {
             .route("/open", get(async move || open()))
             .route("/wait", get(wait))
             .route("/post", post(async |body: bytes::Bytes| body));
-        let routes = tonic::service::Routes::from(routes);
+        let routes = rt::Handler::from(routes);
         let served = rt::spawn(serve(bound, routes, options.clone(), async { _ = stopped.await }));
         Self { address, options, waiting, stop, served }
     }
