@@ -10,7 +10,7 @@ mod ctl;
 mod election;
 mod guards;
 mod lock;
-mod permitted;
+mod permissions;
 mod stubs;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,12 +60,12 @@ async fn election_errors_match_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_for_those_who_may_read_its_queue() {
-    permitted::locks().await;
+    permissions::locks().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_election_is_for_those_who_may_read_its_queue() {
-    permitted::elections().await;
+    permissions::elections().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use crate::auth::{
     ANNS_NEXT_PASSWORD, ANNS_PASSWORD, check_everywhere, error_message, get, is_good_no_more, login_of_root, set_up,
     token,
 };
-use crate::folders::{restore, save_as};
+use crate::data_dir::{restore, save_as};
 
 const TTL: Duration = Duration::from_secs(10);
 

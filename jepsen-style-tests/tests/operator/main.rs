@@ -6,20 +6,20 @@ mod audit;
 mod auth;
 mod clients;
 mod corruption;
+mod data_dir;
 mod disk_full;
 mod engine_resume;
-mod folders;
 mod foreign_cluster;
 mod hanging_disk;
 mod invalid_start;
 mod jwt;
 mod learners;
 mod log_output;
+mod low_disk_space;
 mod no_quorum;
 mod permissions;
-mod put_back;
 mod quota;
-mod short;
+mod stale_disk;
 mod survivor;
 mod tools;
 
@@ -211,17 +211,17 @@ async fn probes_answer_while_the_disk_of_the_state_hangs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_without_space_stops_no_write() {
-    short::one_member().await;
+    low_disk_space::one_member().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_that_the_quorum_needs_is_named_at_once() {
-    short::needed_by_the_quorum().await;
+    low_disk_space::needed_by_the_quorum().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quorum_without_space_refuses_growth_until_one_has_space() {
-    short::a_quorum().await;
+    low_disk_space::a_quorum().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -311,37 +311,37 @@ async fn a_tool_ends_quietly_with_its_reader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_copy_of_follower_disk_is_rejected() {
-    put_back::follower().await;
+    stale_disk::follower().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_copy_is_rejected_after_leader_change() {
-    put_back::follower_after_a_change_of_leaders().await;
+    stale_disk::follower_after_a_change_of_leaders().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_copy_of_leader_disk_is_rejected() {
-    put_back::former_leader().await;
+    stale_disk::former_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_copy_is_rejected_after_full_outage() {
-    put_back::after_an_outage_of_all().await;
+    stale_disk::after_an_outage_of_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_start_again_after_an_outage_of_all() {
-    put_back::outage_of_all_alone().await;
+    stale_disk::outage_of_all_alone().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_member_does_not_start() {
-    put_back::removed_member().await;
+    stale_disk::removed_member().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_member_that_starts_alone_stops_later() {
-    put_back::removed_member_that_starts_alone().await;
+    stale_disk::removed_member_that_starts_alone().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -351,20 +351,20 @@ async fn restarted_survivor_saves_what_was_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_for_their_owner_alone() {
-    folders::private().await;
+    data_dir::private().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_directory_may_be_a_mount_point() {
-    folders::mount_point().await;
+    data_dir::mount_point().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unfinished_restore_is_named() {
-    folders::unfinished_restore().await;
+    data_dir::unfinished_restore().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_snapshot_save_keeps_the_old_file() {
-    folders::save_on_a_full_disk().await;
+    data_dir::save_on_a_full_disk().await;
 }
