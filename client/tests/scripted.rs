@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// Reaction of an endpoint to a request.
 #[derive(Clone, Debug)]
-enum Act {
+enum Reaction {
     Answer,
     Fail(Code, &'static str),
     /// Accepts the request and never answers.
@@ -26,7 +26,7 @@ enum Act {
 
 /// Result of connecting to an endpoint.
 #[derive(Clone, Copy, Debug)]
-enum Reach {
+enum Reachability {
     Well,
     Rejected,
     /// Refused the first time; later attempts get no answer.
@@ -35,8 +35,8 @@ enum Reach {
 
 /// One endpoint: whether it can be reached, and its reactions to the first, second, … request. The last one repeats.
 struct Endpoint {
-    reach: Reach,
-    acts: Vec<Act>,
+    reach: Reachability,
+    acts: Vec<Reaction>,
     request_count: AtomicUsize,
     member: u64,
     leader: u64,
@@ -53,21 +53,26 @@ impl ScriptedCluster {
         Self { endpoints: BTreeMap::new(), log: Arc::default() }
     }
 
-    fn with(mut self, address: &str, acts: &[Act]) -> Self {
+    fn with(mut self, address: &str, acts: &[Reaction]) -> Self {
         let member = self.endpoints.len() as u64 + 1;
-        let endpoint =
-            Endpoint { reach: Reach::Well, acts: acts.to_vec(), request_count: AtomicUsize::new(0), member, leader: 0 };
+        let endpoint = Endpoint {
+            reach: Reachability::Well,
+            acts: acts.to_vec(),
+            request_count: AtomicUsize::new(0),
+            member,
+            leader: 0,
+        };
         self.endpoints.insert(address.into(), Arc::new(endpoint));
         self
     }
 
     fn unreachable(self, address: &str) -> Self {
-        self.reached(address, Reach::Rejected)
+        self.reached(address, Reachability::Rejected)
     }
 
-    fn reached(mut self, address: &str, reach: Reach) -> Self {
+    fn reached(mut self, address: &str, reach: Reachability) -> Self {
         let endpoint =
-            Endpoint { reach, acts: vec![Act::Answer], request_count: AtomicUsize::new(0), member: 9, leader: 0 };
+            Endpoint { reach, acts: vec![Reaction::Answer], request_count: AtomicUsize::new(0), member: 9, leader: 0 };
         self.endpoints.insert(address.into(), Arc::new(endpoint));
         self
     }
@@ -93,11 +98,13 @@ impl Connector for ScriptedCluster {
         let (address, log) = (address.to_owned(), Arc::clone(&self.log));
         Box::pin(async move {
             match endpoint.reach {
-                Reach::Well => {}
-                Reach::RejectedThenSilent if endpoint.request_count.fetch_add(1, Ordering::SeqCst) > 0 => {
+                Reachability::Well => {}
+                Reachability::RejectedThenSilent if endpoint.request_count.fetch_add(1, Ordering::SeqCst) > 0 => {
                     std::future::pending::<()>().await;
                 }
-                Reach::Rejected | Reach::RejectedThenSilent => return Err(not_connected("connection refused")),
+                Reachability::Rejected | Reachability::RejectedThenSilent => {
+                    return Err(not_connected("connection refused"));
+                }
             }
             Ok(Channel::new(tower::service_fn(move |request: http::Request<tonic::body::Body>| {
                 serve(Arc::clone(&endpoint), address.clone(), Arc::clone(&log), request.uri().path().to_owned())
@@ -119,11 +126,11 @@ async fn serve(
     log.lock().expect("lock").push(address);
     let turn = endpoint.request_count.fetch_add(1, Ordering::SeqCst).min(endpoint.acts.len() - 1);
     match &endpoint.acts[turn] {
-        Act::Answer if path.ends_with("/Put") => Ok(ok(&PutResponse { header, ..Default::default() })),
-        Act::Answer => Ok(ok(&RangeResponse { header, ..Default::default() })),
-        Act::Fail(code, text) => Ok(Status::new(*code, *text).into_http()),
-        Act::Hang => std::future::pending().await,
-        Act::Break => Err(Status::unknown("transport error")),
+        Reaction::Answer if path.ends_with("/Put") => Ok(ok(&PutResponse { header, ..Default::default() })),
+        Reaction::Answer => Ok(ok(&RangeResponse { header, ..Default::default() })),
+        Reaction::Fail(code, text) => Ok(Status::new(*code, *text).into_http()),
+        Reaction::Hang => std::future::pending().await,
+        Reaction::Break => Err(Status::unknown("transport error")),
     }
 }
 
@@ -149,7 +156,7 @@ fn options() -> Options {
 
 #[tokio::test]
 async fn a_write_whose_connection_breaks_is_not_sent_again() {
-    let (client, log) = ScriptedCluster::new().with("a", &[Act::Break, Act::Answer]).client(options());
+    let (client, log) = ScriptedCluster::new().with("a", &[Reaction::Break, Reaction::Answer]).client(options());
     let error = client.put("k", "v").await.expect_err("nobody knows what became of it");
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
     assert_eq!(error.execution_status(), ExecutionStatus::Unknown);
@@ -158,7 +165,8 @@ async fn a_write_whose_connection_breaks_is_not_sent_again() {
 
 #[tokio::test]
 async fn write_without_response_has_unknown_outcome() {
-    let (client, log) = ScriptedCluster::new().with("a", &[Act::Hang]).with("b", &[Act::Hang]).client(options());
+    let (client, log) =
+        ScriptedCluster::new().with("a", &[Reaction::Hang]).with("b", &[Reaction::Hang]).client(options());
     let begun = Instant::now();
     let error = client.put("k", "v").await.expect_err("hangs");
     assert_eq!(error.execution_status(), ExecutionStatus::Unknown);
@@ -169,7 +177,7 @@ async fn write_without_response_has_unknown_outcome() {
 #[tokio::test]
 async fn write_with_proposal_timeout_has_unknown_outcome() {
     let text = "etcdserver: request timed out, possibly due to previous leader failure";
-    let (client, log) = ScriptedCluster::new().with("a", &[Act::Fail(Code::Unavailable, text)]).client(options());
+    let (client, log) = ScriptedCluster::new().with("a", &[Reaction::Fail(Code::Unavailable, text)]).client(options());
     let error = client.put("k", "v").await.expect_err("unavailable");
     assert_eq!((error.execution_status(), error.message().as_str()), (ExecutionStatus::Unknown, text));
     assert_eq!(log.lock().expect("lock").len(), 1);
@@ -178,17 +186,17 @@ async fn write_with_proposal_timeout_has_unknown_outcome() {
 #[tokio::test]
 async fn a_write_moves_on_from_an_endpoint_that_cannot_be_reached() {
     let (client, log) =
-        ScriptedCluster::new().unreachable("a").unreachable("b").with("c", &[Act::Answer]).client(options());
+        ScriptedCluster::new().unreachable("a").unreachable("b").with("c", &[Reaction::Answer]).client(options());
     client.put("k", "v").await.expect("c takes it");
     assert_eq!(*log.lock().expect("lock"), ["c"]);
 }
 
 #[tokio::test]
 async fn a_write_moves_on_from_a_member_without_a_leader() {
-    let no_leader = Act::Fail(Code::Unavailable, "etcdserver: no leader");
+    let no_leader = Reaction::Fail(Code::Unavailable, "etcdserver: no leader");
     let (client, log) = ScriptedCluster::new()
         .with("a", std::slice::from_ref(&no_leader))
-        .with("b", &[no_leader, Act::Answer])
+        .with("b", &[no_leader, Reaction::Answer])
         .client(options());
     client.put("k", "v").await.expect("b has one the second time");
     assert_eq!(log.lock().expect("lock").last().map(String::as_str), Some("b"));
@@ -205,7 +213,7 @@ async fn write_without_reachable_endpoint_is_not_executed() {
 
 #[tokio::test]
 async fn unavailable_error_keeps_earlier_connect_failure() {
-    let (client, _) = ScriptedCluster::new().reached("a", Reach::RejectedThenSilent).client(options());
+    let (client, _) = ScriptedCluster::new().reached("a", Reachability::RejectedThenSilent).client(options());
     let error = client.put("k", "v").await.expect_err("nobody there");
     assert_eq!(error.execution_status(), ExecutionStatus::NotExecuted);
     assert!(error.to_string().contains("connection refused"), "{error}");
@@ -216,7 +224,7 @@ async fn unavailable_error_keeps_earlier_connect_failure() {
 async fn timeout_reports_the_missing_leader() {
     let patient = Options { request_timeout: Duration::from_secs(2), ..options() };
     let patient = Options { read_attempt_timeout: Duration::from_secs(1), ..patient };
-    let cluster = || ScriptedCluster::new().with("a", &[Act::Hang]);
+    let cluster = || ScriptedCluster::new().with("a", &[Reaction::Hang]);
     for (cluster, expected) in [
         (cluster(), "request timeout: a; no leader known to a; check the quorum"),
         (cluster().unreachable("b"), "; no leader known to a; no response from b; check the quorum"),
@@ -230,7 +238,8 @@ async fn timeout_reports_the_missing_leader() {
 #[tokio::test]
 async fn rejection_is_not_retried_and_keeps_message() {
     let text = "etcdserver: mvcc: database space exceeded";
-    let (client, log) = ScriptedCluster::new().with("a", &[Act::Fail(Code::ResourceExhausted, text)]).client(options());
+    let (client, log) =
+        ScriptedCluster::new().with("a", &[Reaction::Fail(Code::ResourceExhausted, text)]).client(options());
     let error = client.put("k", "v").await.expect_err("full");
     assert!(matches!(&error, Error::Rejected { code: Code::ResourceExhausted, message } if message == text));
     assert_eq!(log.lock().expect("lock").len(), 1);
@@ -238,9 +247,9 @@ async fn rejection_is_not_retried_and_keeps_message() {
 
 #[tokio::test]
 async fn read_is_retried_on_another_endpoint() {
-    for trouble in [Act::Hang, Act::Break, Act::Fail(Code::Unavailable, "etcdserver: leader changed")] {
+    for trouble in [Reaction::Hang, Reaction::Break, Reaction::Fail(Code::Unavailable, "etcdserver: leader changed")] {
         // The first endpoint tried fails once and then works.
-        let acts = [trouble.clone(), Act::Answer];
+        let acts = [trouble.clone(), Reaction::Answer];
         let (client, log) = ScriptedCluster::new().with("a", &acts).with("b", &acts).client(options());
         client.get("k").await.unwrap_or_else(|error| panic!("{trouble:?}: {error}"));
         assert!(log.lock().expect("lock").len() >= 2, "{trouble:?}");
@@ -251,8 +260,10 @@ async fn read_is_retried_on_another_endpoint() {
 #[tokio::test]
 async fn writes_pass_over_a_leader_that_does_not_answer() {
     let patient = Options { request_timeout: Duration::from_secs(5), ..options() };
-    let world =
-        ScriptedCluster::new().with("a", &[Act::Answer]).with("b", &[Act::Answer, Act::Hang]).with("c", &[Act::Answer]);
+    let world = ScriptedCluster::new()
+        .with("a", &[Reaction::Answer])
+        .with("b", &[Reaction::Answer, Reaction::Hang])
+        .with("c", &[Reaction::Answer]);
     let (client, log) = world.led_by(2).client(patient);
     while log.lock().expect("lock").last().is_none_or(|last| last != "b") {
         client.put("k", "until it is known who leads").await.expect("answered");
@@ -282,9 +293,9 @@ async fn writes_pass_over_a_leader_that_does_not_answer() {
 #[tokio::test]
 async fn reads_stay_where_they_are_and_writes_go_to_the_leader() {
     let (client, log) = ScriptedCluster::new()
-        .with("a", &[Act::Answer])
-        .with("b", &[Act::Answer])
-        .with("c", &[Act::Answer])
+        .with("a", &[Reaction::Answer])
+        .with("b", &[Reaction::Answer])
+        .with("c", &[Reaction::Answer])
         .led_by(2)
         .client(options());
     assert_eq!(client.find_leader().await, Some(2));

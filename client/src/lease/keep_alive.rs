@@ -57,7 +57,7 @@ impl KeepAlive {
             state: Mutex::new(State { renewals: 1, last, valid_until, end: None }),
             changed: Notify::new(),
         });
-        let keeper = Keeper { core, id, shared: Arc::clone(&shared), backoff: Backoff::new(BACKOFF_MAX) };
+        let keeper = KeepAliveTask { core, id, shared: Arc::clone(&shared), backoff: Backoff::new(BACKOFF_MAX) };
         Ok(Self { id, shared, renewals_returned: 0, _task: rt::spawn(keeper.run()) })
     }
 
@@ -121,14 +121,14 @@ impl Shared {
     }
 }
 
-struct Keeper {
+struct KeepAliveTask {
     core: Arc<ClientCore>,
     id: i64,
     shared: Arc<Shared>,
     backoff: Backoff,
 }
 
-impl Keeper {
+impl KeepAliveTask {
     async fn run(mut self) {
         let mut session: Option<Session> = None;
         let mut pause = self.renewal_interval();

@@ -114,7 +114,7 @@ impl fmt::Display for Violation {
 
 /// The expected event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Shown {
+struct ExpectedEvent {
     state: Option<KeyState>,
     before: Option<KeyState>,
 }
@@ -122,7 +122,7 @@ struct Shown {
 /// All actual changes, from the beginning.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedEvents {
-    changes: BTreeMap<i64, BTreeMap<String, Shown>>,
+    changes: BTreeMap<i64, BTreeMap<String, ExpectedEvent>>,
     now: BTreeMap<String, KeyState>,
 }
 
@@ -138,7 +138,7 @@ impl ExpectedEvents {
             Some(state) => drop(self.now.insert(key.to_owned(), state)),
             None => drop(self.now.remove(key)),
         }
-        self.changes.entry(revision).or_default().insert(key.to_owned(), Shown { state, before });
+        self.changes.entry(revision).or_default().insert(key.to_owned(), ExpectedEvent { state, before });
     }
 
     pub fn len(&self) -> usize {

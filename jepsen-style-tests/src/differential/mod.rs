@@ -29,7 +29,7 @@ mod test_server;
 mod ties;
 mod watching;
 
-use generate::{DiffStep, Who};
+use generate::{CallerIdentity, DiffStep};
 
 pub use command::main;
 pub use reference::reference;
@@ -38,7 +38,7 @@ pub use run::{DiffFound, Options, run};
 
 #[derive(Clone, Debug)]
 pub struct Difference {
-    pub who: Who,
+    pub who: CallerIdentity,
     pub step: DiffStep,
     pub etcd: DiffOutcome,
     pub holdfast: DiffOutcome,

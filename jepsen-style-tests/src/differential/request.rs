@@ -8,7 +8,7 @@ use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::transport::Channel;
-use tonic::{Code, Request as Asked, Status};
+use tonic::{Code, Request as GrpcRequest, Status};
 
 /// tonic's default is 4 MiB.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -106,8 +106,8 @@ pub struct Clients {
 }
 
 /// Like etcd's clients.
-pub fn with_token<T>(message: T, token: Option<&str>) -> Asked<T> {
-    let mut request = Asked::new(message);
+pub fn with_token<T>(message: T, token: Option<&str>) -> GrpcRequest<T> {
+    let mut request = GrpcRequest::new(message);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
     }

@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb::{
     AuthUserGetRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
 };
 
-use super::generate::{DiffStep, Generator, Planned, Who};
+use super::generate::{CallerIdentity, DiffStep, Generator, Planned};
 use super::known::{ETCD_ENDED, ETCD_STALE_ROLES, known};
 use super::request::{DiffAnswer, Reply, Request};
 use super::test_server::{RESPONSE_TIMEOUT, TestServer};
@@ -120,10 +120,10 @@ impl Round {
     }
 
     /// According to the reference.
-    async fn has_no_roles(&mut self, who: &Who) -> bool {
-        let Who::User(name) = who else { return false };
+    async fn has_no_roles(&mut self, who: &CallerIdentity) -> bool {
+        let CallerIdentity::User(name) = who else { return false };
         let asked = Request::UserGet(AuthUserGetRequest { name: (*name).to_owned() });
-        matches!(self.etcd.send(&Who::User("root"), asked).await,
+        matches!(self.etcd.send(&CallerIdentity::User("root"), asked).await,
             DiffAnswer::Reply(reply) if matches!(&*reply, Reply::UserGet(user) if user.roles.is_empty()))
     }
 
@@ -253,7 +253,7 @@ impl Round {
         of_stream.peek().is_some() && !has_canceled && of_stream.all(|(_, start)| *start <= self.revision)
     }
 
-    fn open(&mut self, stream: usize, who: &Who) {
+    fn open(&mut self, stream: usize, who: &CallerIdentity) {
         self.etcd.open(stream, who);
         self.holdfast.open(stream, who);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-use super::generate::Who;
+use super::generate::CallerIdentity;
 use super::normal::Names;
 use super::request::{Clients, DiffAnswer, Request};
 use super::watching::DiffStream;
@@ -50,15 +50,15 @@ impl TestServer {
     }
 
     /// The last one issued to `who`.
-    fn token(&self, who: &Who) -> Option<String> {
+    fn token(&self, who: &CallerIdentity) -> Option<String> {
         match who {
-            Who::Anonymous => None,
-            Who::User(name) => self.names.tokens.get(*name).cloned(),
-            Who::InvalidToken => Some("nonsense.1".to_owned()),
+            CallerIdentity::Anonymous => None,
+            CallerIdentity::User(name) => self.names.tokens.get(*name).cloned(),
+            CallerIdentity::InvalidToken => Some("nonsense.1".to_owned()),
         }
     }
 
-    pub async fn send(&mut self, who: &Who, mut request: Request) -> DiffAnswer {
+    pub async fn send(&mut self, who: &CallerIdentity, mut request: Request) -> DiffAnswer {
         let token = self.token(who);
         let asked = request.clone();
         self.names.fill(&mut request);
@@ -73,7 +73,7 @@ impl TestServer {
         answer
     }
 
-    pub fn open(&mut self, stream: usize, who: &Who) {
+    pub fn open(&mut self, stream: usize, who: &CallerIdentity) {
         let token = self.token(who);
         self.streams.insert(stream, DiffStream::open(&self.channel, token.as_deref()));
     }

@@ -50,7 +50,7 @@ impl Model for RegisterModel {
     }
 
     fn describe(&self, state: &Content) -> String {
-        Shown(*state).to_string()
+        DisplayContent(*state).to_string()
     }
 }
 
@@ -74,16 +74,18 @@ impl fmt::Display for RegisterAction {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Read(None) => write!(out, "read"),
-            Self::Read(Some(seen)) => write!(out, "read {}", Shown(*seen)),
-            Self::Write(value) => write!(out, "write {}", Shown(*value)),
-            Self::CompareAndSet { expected, new } => write!(out, "cas {} {}", Shown(*expected), Shown(*new)),
+            Self::Read(Some(seen)) => write!(out, "read {}", DisplayContent(*seen)),
+            Self::Write(value) => write!(out, "write {}", DisplayContent(*value)),
+            Self::CompareAndSet { expected, new } => {
+                write!(out, "cas {} {}", DisplayContent(*expected), DisplayContent(*new))
+            }
         }
     }
 }
 
-struct Shown(Content);
+struct DisplayContent(Content);
 
-impl fmt::Display for Shown {
+impl fmt::Display for DisplayContent {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             None => write!(out, "nil"),

@@ -13,7 +13,7 @@ use holdfast_proto::etcdserverpb::{
 
 use super::keys::Keys;
 use super::wire::{bytes_of, operation, revision, value_of};
-use super::{CallResult as Told, Client, Workload, WorkloadContext, await_response};
+use super::{CallResult, Client, Workload, WorkloadContext, await_response};
 use crate::checker::linearizable::{self, CONFIGURATIONS_MAX};
 use crate::history::transaction::{
     Action, Answer, CompareOperand, CompareOperator, Comparison, KEYS, Key, ObjectAction, Op, Outcome, Transactions,
@@ -87,21 +87,21 @@ impl User {
                 .recorder
                 .begin(self.client.process, ObjectAction { object: object.clone(), action: action.clone() });
             let told = await_response(kv.txn(request)).await.and_then(|told| match answer(&told) {
-                Ok(answer) => Told::Ok((revision(told.header.as_ref()), answer)),
-                Err(what) => Told::Unexpected(what),
+                Ok(answer) => CallResult::Ok((revision(told.header.as_ref()), answer)),
+                Err(what) => CallResult::Unexpected(what),
             });
             match told {
-                Told::Ok((at, answer)) => {
+                CallResult::Ok((at, answer)) => {
                     self.remember_reads(&answer);
                     let action = Action { at: Some(at), answer: Some(answer), ..action };
                     open.ok(ObjectAction { object, action });
                 }
-                Told::Failed(why) => open.failed(&why),
-                Told::Unknown(why) => {
+                CallResult::Failed(why) => open.failed(&why),
+                CallResult::Unknown(why) => {
                     self.objects.note_unknown(slot);
                     open.unknown(&why);
                 }
-                Told::Unexpected(what) => {
+                CallResult::Unexpected(what) => {
                     self.client.context().report_bad_response(&what);
                     open.unknown(&what);
                 }

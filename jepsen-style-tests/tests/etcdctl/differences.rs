@@ -3,25 +3,25 @@
 use crate::script::Step;
 
 /// Replaced before the comparison, as they depend on the server or the time.
-pub struct Varying {
+pub struct VolatileFields {
     /// In JSON and in the `fields` format.
     pub names: &'static [&'static str],
     #[allow(dead_code, reason = "for the reader of the table")]
     pub reason: &'static str,
 }
 
-pub const VARYING: [Varying; 5] = [
-    Varying { names: &["raft_term", "raftTerm", "RaftTerm"], reason: "elections are decided by chance" },
-    Varying {
+pub const VARYING: [VolatileFields; 5] = [
+    VolatileFields { names: &["raft_term", "raftTerm", "RaftTerm"], reason: "elections are decided by chance" },
+    VolatileFields {
         names: &["raftIndex", "RaftIndex", "raftAppliedIndex", "RaftAppliedIndex"],
         reason: "what else is in the log (blank entries, members) is the server's own business",
     },
-    Varying {
+    VolatileFields {
         names: &["dbSize", "DBSize", "dbSizeInUse", "DBSizeInUse"],
         reason: "the bytes of another storage engine",
     },
-    Varying { names: &["version", "Version", "storageVersion"], reason: "the server says which version it is" },
-    Varying { names: &["Took", "took"], reason: "how long it took" },
+    VolatileFields { names: &["version", "Version", "storageVersion"], reason: "the server says which version it is" },
+    VolatileFields { names: &["Took", "took"], reason: "how long it took" },
 ];
 
 pub struct Difference {

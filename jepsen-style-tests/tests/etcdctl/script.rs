@@ -10,7 +10,7 @@
 //! ```
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum TargetMember {
     Leader,
     Follower,
     All,
@@ -21,7 +21,7 @@ pub struct Step {
     /// Without endpoints; may contain `{names}`.
     pub words: Vec<String>,
     pub stdin: String,
-    pub at: At,
+    pub at: TargetMember,
     /// Name for the first id in the output.
     pub capture: Option<String>,
     /// Output lines to wait for, if the command does not end.
@@ -57,15 +57,15 @@ fn step(line: &str) -> (Step, bool) {
     let mut words = split(line);
     let has_input = words.last().is_some_and(|word| word == "<<");
     words.truncate(words.len() - usize::from(has_input));
-    let mut step = Step { words, stdin: String::new(), at: At::Leader, capture: None, lines: None };
+    let mut step = Step { words, stdin: String::new(), at: TargetMember::Leader, capture: None, lines: None };
     if let Some(arrow) = step.words.iter().position(|word| word == "=>") {
         step.capture = step.words.get(arrow + 1).cloned();
         step.words.truncate(arrow);
     }
     loop {
         match step.words.first().map(String::as_str) {
-            Some("@follower") => step.at = At::Follower,
-            Some("@all") => step.at = At::All,
+            Some("@follower") => step.at = TargetMember::Follower,
+            Some("@all") => step.at = TargetMember::All,
             Some("%watch") => {
                 step.lines = Some(step.words.remove(1).parse().expect("%watch has a number of lines"));
             }
@@ -97,6 +97,8 @@ fn split(line: &str) -> Vec<String> {
 fn words_are_split_as_a_shell_does() {
     assert_eq!(split("put 'a b' \"\" c"), ["put", "a b", "", "c"]);
     let (step, has_input) = step("@follower %watch 3 watch a --rev=1 => x <<");
-    assert!(has_input && step.at == At::Follower && step.lines == Some(3) && step.text() == "watch a --rev=1");
+    assert!(
+        has_input && step.at == TargetMember::Follower && step.lines == Some(3) && step.text() == "watch a --rev=1"
+    );
     assert_eq!(step.capture.as_deref(), Some("x"));
 }

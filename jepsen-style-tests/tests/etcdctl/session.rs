@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use holdfast_jepsen::testbed::process::{CommandOutput, ProcessCluster, command, run};
 
 use crate::normal::{Names, normal};
-use crate::script::{At, Step};
+use crate::script::{Step, TargetMember};
 
 /// A load check takes a minute.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -75,9 +75,9 @@ impl Session {
     fn args(&self, step: &Step, roles: &[usize]) -> Vec<String> {
         let url = |role: usize| self.cluster.endpoint(roles[role]);
         let endpoints = match step.at {
-            At::Leader => url(0),
-            At::Follower => url(1),
-            At::All => [url(0), url(1), url(2)].join(","),
+            TargetMember::Leader => url(0),
+            TargetMember::Follower => url(1),
+            TargetMember::All => [url(0), url(1), url(2)].join(","),
         };
         let fill = |word: &String| {
             let mut word = word.replace("{tmp}", &self.cluster.folder().display().to_string());

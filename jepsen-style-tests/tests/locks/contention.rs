@@ -14,7 +14,7 @@ const CALLS_ON_A_CONNECTION: usize = 100;
 
 /// Checked by each lock holder.
 #[derive(Default)]
-struct Door {
+struct CriticalSection {
     inside: AtomicUsize,
     passed: AtomicUsize,
     newest: AtomicI64,
@@ -28,7 +28,7 @@ pub async fn thousand_waiters() {
     let holder = lease(&client, LONG_TTL_S).await;
     let held = first.acquire("crowd", holder).await.expect("locked").into_inner();
 
-    let door = Arc::new(Door::default());
+    let door = Arc::new(CriticalSection::default());
     let mut crowd = Vec::new();
     for group in 0..WAITERS / CALLS_ON_A_CONNECTION {
         let stubs = Stubs::of(&cluster, group % 3).await;

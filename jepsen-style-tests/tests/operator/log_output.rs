@@ -19,7 +19,7 @@ const STOP_MAX: Duration = Duration::from_secs(30);
 const READER_GONE: i32 = 141;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum OutputFault {
     DiskFull,
     ReaderGone,
     ReaderStalled,
@@ -30,14 +30,14 @@ fn dev_full() -> File {
 }
 
 /// The returned reader keeps the pipe open.
-fn break_log(cluster: &mut ProcessCluster, trouble: Trouble) -> Option<PipeReader> {
-    if trouble == Trouble::DiskFull {
+fn break_log(cluster: &mut ProcessCluster, trouble: OutputFault) -> Option<PipeReader> {
+    if trouble == OutputFault::DiskFull {
         cluster.set_stderr(BROKEN, dev_full());
         return None;
     }
     let (reader, mut writer) = pipe().expect("a pipe");
     cluster.set_stderr(BROKEN, writer.try_clone().expect("a descriptor can be duplicated"));
-    if trouble == Trouble::ReaderGone {
+    if trouble == OutputFault::ReaderGone {
         return None;
     }
     // Blocks while the pipe is full, and ends with its reader.
@@ -73,7 +73,7 @@ pub async fn a_restart_in_phases() {
 }
 
 /// A follower restarts, a member is added, and the other follower is killed: writes must continue.
-pub async fn the_leader_goes_on(trouble: Trouble) {
+pub async fn the_leader_goes_on(trouble: OutputFault) {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     let _kept = break_log(&mut cluster, trouble);
     (0..3).for_each(|index| cluster.spawn(index));
@@ -100,7 +100,11 @@ pub async fn the_leader_goes_on(trouble: Trouble) {
         .await;
     }
     let lost = lines_lost(&cluster).expect("the leader shows its metrics");
-    assert_eq!(lost > 0, trouble != Trouble::ReaderStalled, "{lost} lines are lost; a stalled reader may come back");
+    assert_eq!(
+        lost > 0,
+        trouble != OutputFault::ReaderStalled,
+        "{lost} lines are lost; a stalled reader may come back"
+    );
 
     let begun = Instant::now();
     let status = cluster.terminate(BROKEN).await;

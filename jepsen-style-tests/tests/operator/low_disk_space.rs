@@ -14,14 +14,14 @@ const SHORT: u64 = 200 * 1024 * 1024;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// The first members have separate small disks.
-struct Scene {
+struct SmallDiskCluster {
     cluster: ProcessCluster,
     client: Client,
     disks: Vec<SmallDisk>,
     written: usize,
 }
 
-impl Scene {
+impl SmallDiskCluster {
     async fn set(small_disks: usize) -> Option<Self> {
         let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
         let mut disks = Vec::new();
@@ -104,7 +104,7 @@ async fn health(client: &Client, name: &str) -> Option<String> {
 
 /// The disk runs low, then full; then the member is killed; then the disk has free space again.
 pub async fn one_member() {
-    let Some(mut scene) = Scene::set(1).await else { return };
+    let Some(mut scene) = SmallDiskCluster::set(1).await else { return };
     let name = scene.cluster.name(0).to_owned();
     if scene.cluster.wait_leader(None).await != 0 {
         scene.cluster.move_leader(0).await;
@@ -161,7 +161,7 @@ pub async fn one_member() {
 /// The full member lacks more than its log can store, and the quorum needs it. Clients and operators must learn at once
 /// which disk to free.
 pub async fn needed_by_the_quorum() {
-    let Some(mut scene) = Scene::set(1).await else { return };
+    let Some(mut scene) = SmallDiskCluster::set(1).await else { return };
     let name = scene.cluster.name(0).to_owned();
     scene.disks[0].fill(0);
     let paused = |client: Client| {
@@ -197,7 +197,7 @@ pub async fn needed_by_the_quorum() {
 
 /// Growing writes are rejected until one of the two members has free space again.
 pub async fn a_quorum() {
-    let Some(mut scene) = Scene::set(2).await else { return };
+    let Some(mut scene) = SmallDiskCluster::set(2).await else { return };
     scene.disks.iter().for_each(|disk| disk.fill(SHORT));
     let refused = until(WAIT_TIMEOUT, "the alarm", || async {
         match scene.client.put("other", "x").await {

@@ -26,7 +26,7 @@ mod tools;
 use std::net::TcpListener;
 
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
-use log_output::Trouble;
+use log_output::OutputFault;
 
 async fn stopped_node(writes: usize) -> ProcessCluster {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
@@ -286,17 +286,17 @@ async fn learner_is_not_promoted_by_default() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_log_disk_is_full_goes_on() {
-    log_output::the_leader_goes_on(Trouble::DiskFull).await;
+    log_output::the_leader_goes_on(OutputFault::DiskFull).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_log_has_no_reader_goes_on() {
-    log_output::the_leader_goes_on(Trouble::ReaderGone).await;
+    log_output::the_leader_goes_on(OutputFault::ReaderGone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_log_is_not_read_goes_on() {
-    log_output::the_leader_goes_on(Trouble::ReaderStalled).await;
+    log_output::the_leader_goes_on(OutputFault::ReaderStalled).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

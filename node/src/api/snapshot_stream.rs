@@ -23,7 +23,7 @@ use super::rpc::{CallRecord, RpcMethod};
 use super::shutdown::TerminationSignal;
 use crate::backup::{STORAGE_VERSION, SnapshotWriter};
 use crate::ops::{Deadline, Ops, OpsError};
-use crate::rt::{self, ReadInfo, Turn};
+use crate::rt::{self, ReadAttempt, ReadInfo};
 use crate::storage::{CheckpointError, CountedView, Engine, EngineError, Store};
 
 /// Message size in bytes. As in etcd.
@@ -196,7 +196,7 @@ impl SnapshotFileReader {
         let made = rt::spawn_blocking(move || Checkpoint::create(store)).await.map_err(task_panicked)?;
         let checkpoint = made?;
         let engine = open_engine(&checkpoint)?;
-        let plan = move |turn: &Turn<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), turn));
+        let plan = move |turn: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), turn));
         let info = ReadInfo { kind: None, start_by: Deadline::after(PLAN_TIMEOUT).instant() };
         let file = Arc::new(rt::reads().read(info, plan).await.map_err(OpsError::from)??);
         let remaining_bytes = file.total_bytes();

@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::{EXIT_OK, EXIT_START_FAILED, print};
-use holdfast_node::node::{Finding, Verdict, verify};
+use holdfast_node::node::{Finding, Integrity, verify};
 
 /// Damaged, and the member repairs it. The same codes as those of `holdfastctl topology`.
 const EXIT_REPAIRABLE: u8 = 10;
@@ -25,7 +25,7 @@ pub fn command() -> Command {
 
 pub fn run(matches: &ArgMatches) -> u8 {
     let path = |name| matches.get_one::<std::path::PathBuf>(name).map(std::path::PathBuf::as_path);
-    let mut worst = Verdict::Whole;
+    let mut worst = Integrity::Whole;
     let mut printed = EXIT_OK;
     let verified = verify(path("path").unwrap_or(Path::new("")), path("wal-dir"), |finding| {
         worst = worst.max(finding.verdict);
@@ -36,18 +36,18 @@ pub fn run(matches: &ArgMatches) -> u8 {
         return EXIT_START_FAILED;
     }
     let code = match worst {
-        Verdict::Whole => EXIT_OK,
-        Verdict::Repairable => EXIT_REPAIRABLE,
-        Verdict::Lost => EXIT_LOST,
+        Integrity::Whole => EXIT_OK,
+        Integrity::Repairable => EXIT_REPAIRABLE,
+        Integrity::Lost => EXIT_LOST,
     };
     if printed == EXIT_OK { code } else { printed }
 }
 
 fn line(finding: &Finding) -> String {
     let verdict = match finding.verdict {
-        Verdict::Whole => "ok",
-        Verdict::Repairable => "DAMAGED",
-        Verdict::Lost => "LOST",
+        Integrity::Whole => "ok",
+        Integrity::Repairable => "DAMAGED",
+        Integrity::Lost => "LOST",
     };
     format!("{verdict:<8} {:<19} {}", finding.part, finding.detail).trim_end().to_owned()
 }

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 pub use error::StartError;
 pub use restore::{RestoreError, RestoreOptions, RestoreSummary, restore};
 #[cfg(not(madsim))]
-pub use verify::{Finding, Verdict, verify};
+pub use verify::{Finding, Integrity, verify};
 
 use crate::apply::{Applier, ApplyMetrics, ApplyStops, PendingParts};
 use crate::env::{Disk, DiskLock};

@@ -17,7 +17,7 @@ use crate::wal::{LOCK_NAME, Wal, WalIdentity, WalOpenError, WalOptions};
 const ENTRIES_SHOWN: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum Integrity {
     Whole,
     /// The member repairs it when it starts, from a copy or from the other members.
     Repairable,
@@ -29,21 +29,21 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub part: &'static str,
-    pub verdict: Verdict,
+    pub verdict: Integrity,
     pub detail: String,
 }
 
 impl Finding {
     fn whole(part: &'static str, detail: impl Into<String>) -> Self {
-        Self { part, verdict: Verdict::Whole, detail: detail.into() }
+        Self { part, verdict: Integrity::Whole, detail: detail.into() }
     }
 
     fn repairable(part: &'static str, detail: impl Into<String>) -> Self {
-        Self { part, verdict: Verdict::Repairable, detail: detail.into() }
+        Self { part, verdict: Integrity::Repairable, detail: detail.into() }
     }
 
     fn lost(part: &'static str, error: &dyn std::fmt::Display) -> Self {
-        Self { part, verdict: Verdict::Lost, detail: error.to_string() }
+        Self { part, verdict: Integrity::Lost, detail: error.to_string() }
     }
 }
 

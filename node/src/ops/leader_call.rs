@@ -80,16 +80,16 @@ impl Ops {
 
     /// Runs an operation on the leader, locally or remotely. Retries until the deadline while it was certainly not
     /// executed.
-    pub(super) async fn run_on_leader<T, Here, There>(
+    pub(super) async fn run_on_leader<T, Local, Remote>(
         &self,
         deadline: Deadline,
         when_replaced: WhenReplaced,
-        local: impl Fn() -> Here,
-        remote: impl Fn(MemberId) -> There,
+        local: impl Fn() -> Local,
+        remote: impl Fn(MemberId) -> Remote,
     ) -> Result<T, OpsError>
     where
-        Here: Future<Output = Result<T, OpsError>>,
-        There: Future<Output = Result<T, OpsError>>,
+        Local: Future<Output = Result<T, OpsError>>,
+        Remote: Future<Output = Result<T, OpsError>>,
     {
         let mut status_watcher = self.replica().watch_status();
         loop {

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use super::{Deadline, Ops, OpsError};
-use crate::rt::{self, NotRun, ReadInfo, Turn};
+use crate::rt::{self, NotRun, ReadAttempt, ReadInfo};
 use crate::storage::{CountedView, EngineError};
 
 /// Reads of the same kind touch about as many rows. `None`: unknown.
@@ -30,7 +30,7 @@ impl Ops {
         E: From<OpsError> + Send + 'static,
     {
         let store = Arc::clone(self.store());
-        let read = move |turn: &Turn<'_>| {
+        let read = move |turn: &ReadAttempt<'_>| {
             let engine = store.engine();
             let view = engine.view();
             read(&CountedView::new(&*view, turn))

@@ -40,7 +40,7 @@ pub mod nemesis {
     pub use super::sim::{bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled};
 }
 
-pub use client_pool::{HeldBytes, NotRun, ReadInfo, ReadStopped, Turn, conversions, passwords, reads};
+pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
 pub use net::{
     BoundListener, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit,
     NotConnected, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, Traffic, Windows, bind, connect,

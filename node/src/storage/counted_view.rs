@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::{Column, EngineError, Scan, ScanStep, View};
-use crate::rt::{ReadStopped, Turn};
+use crate::rt::{ReadAttempt, ReadStopped};
 
 /// A lookup takes as long as this many rows of a scan.
 const LOOKUP_ROWS: u64 = 4;
@@ -15,11 +15,11 @@ const BYTES_PER_ROW: u64 = 1024;
 /// Reads fail with an I/O error when the read must stop.
 pub struct CountedView<'a> {
     view: &'a dyn View,
-    turn: &'a Turn<'a>,
+    turn: &'a ReadAttempt<'a>,
 }
 
 impl<'a> CountedView<'a> {
-    pub fn new(view: &'a dyn View, turn: &'a Turn<'a>) -> Self {
+    pub fn new(view: &'a dyn View, turn: &'a ReadAttempt<'a>) -> Self {
         Self { view, turn }
     }
 

@@ -6,7 +6,7 @@ use crate::source::Source;
 
 /// A path as written, and the module that contains it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Named {
+pub struct UsedPath {
     pub segments: Vec<String>,
     /// Counted from 1.
     pub line: usize,
@@ -14,7 +14,7 @@ pub struct Named {
     inline: Vec<String>,
 }
 
-impl Named {
+impl UsedPath {
     /// The path relative to the crate root, if it is inside the crate: `super::super::wal` in `raft::log` gives
     /// `["wal"]`.
     pub fn inside_crate(&self, file_module: &[String]) -> Option<Vec<String>> {
@@ -46,7 +46,7 @@ impl Named {
 }
 
 /// Every path in non-test code. A single word only counts after `use`.
-pub fn named_paths(source: &Source) -> Vec<Named> {
+pub fn named_paths(source: &Source) -> Vec<UsedPath> {
     let mut reader = Reader { tokens: source.shipped_tokens(), found: Vec::new(), modules: Vec::new(), braces: 0 };
     let mut at = 0;
     while at < reader.tokens.len() {
@@ -57,7 +57,7 @@ pub fn named_paths(source: &Source) -> Vec<Named> {
 
 struct Reader {
     tokens: Vec<Token>,
-    found: Vec<Named>,
+    found: Vec<UsedPath>,
     /// Inline modules around the current position, with the brace depth at which each began.
     modules: Vec<(String, usize)>,
     braces: usize,
@@ -128,7 +128,7 @@ impl Reader {
             at += 1;
         }
         let inline = self.modules.iter().map(|(name, _)| name.clone()).collect();
-        self.found.push(Named { segments, line, inline });
+        self.found.push(UsedPath { segments, line, inline });
         at
     }
 
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn texts(text: &str) -> Vec<String> {
-        named_paths(&Source::new("node/src/raft/log.rs", text)).iter().map(Named::text).collect()
+        named_paths(&Source::new("node/src/raft/log.rs", text)).iter().map(UsedPath::text).collect()
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use holdfast_client::proto::v1::audited_member::Result as Verdict;
+use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedRange};
 
 use crate::Session;
@@ -17,9 +17,11 @@ pub(crate) async fn audit(session: &Session, args: AuditArgs) -> Result<(), Fail
     let outcome = if args.now { run(session, args).await? } else { last(session).await? };
     session.printer.show(&outcome)?;
     match outcome.result.members.iter().map(|member| member.result()).max() {
-        Some(Verdict::Equal) => Ok(()),
-        Some(Verdict::NotCompared | Verdict::Unknown) | None => Err(Failure::not_compared()),
-        Some(Verdict::Unreadable | Verdict::Different | Verdict::Disputed) => Err(Failure::members_differ()),
+        Some(MemberResult::Equal) => Ok(()),
+        Some(MemberResult::NotCompared | MemberResult::Unknown) | None => Err(Failure::not_compared()),
+        Some(MemberResult::Unreadable | MemberResult::Different | MemberResult::Disputed) => {
+            Err(Failure::members_differ())
+        }
     }
 }
 

@@ -51,8 +51,8 @@ pub struct Run {
     /// some of them]
     #[arg(long, value_delimiter = ',', value_parser = class)]
     nemesis: Vec<FaultClass>,
-    #[arg(long, value_enum, default_value_t = Which::Holdfast)]
-    server: Which,
+    #[arg(long, value_enum, default_value_t = ServerKind::Holdfast)]
+    server: ServerKind,
     /// Program of the server [default: the holdfast beside this program, or the etcd in PATH]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -62,7 +62,7 @@ pub struct Run {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Which {
+enum ServerKind {
     Holdfast,
     Etcd,
 }
@@ -141,7 +141,7 @@ impl Run {
         let drawn = WorkloadKind::ALL[usize::try_from(seed % count).expect("fewer workloads than that")];
         let kind = self.workload.unwrap_or(drawn);
         println!("{plan}");
-        let server = if self.server == Which::Etcd { Server::Etcd } else { Server::Holdfast };
+        let server = if self.server == ServerKind::Etcd { Server::Etcd } else { Server::Holdfast };
         let testbed =
             Arc::new(ProcessTestbed::start(ServerBinary { server, program: self.program.clone() }, &plan).await);
         let report = campaign::run(Arc::clone(&testbed) as _, &plan, kind).await;
@@ -160,7 +160,7 @@ impl Run {
             let names: Vec<&str> = self.nemesis.iter().map(|class| class.name()).collect();
             command.push_str(&format!(" --nemesis {}", names.join(",")));
         }
-        if self.server == Which::Etcd {
+        if self.server == ServerKind::Etcd {
             command.push_str(" --server etcd");
         }
         if let Some(program) = &self.program {

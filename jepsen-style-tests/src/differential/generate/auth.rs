@@ -23,7 +23,7 @@ const ROLES: [&str; 5] = [ROOT, "r1", "r2", "r3", "r4"];
 const PASSWORDS: [&str; 3] = ["one", "two", ""];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum CallerIdentity {
     Anonymous,
     /// With the last token that this user received, valid or not.
     User(&'static str),
@@ -61,7 +61,9 @@ impl Generator {
         }
         asked.push(Request::AuthEnable(pb::AuthEnableRequest {}));
         asked.extend([ROOT, "ann", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
-        let asked = asked.into_iter().map(|request| Planned { who: Who::Anonymous, step: DiffStep::Request(request) });
+        let asked = asked
+            .into_iter()
+            .map(|request| Planned { who: CallerIdentity::Anonymous, step: DiffStep::Request(request) });
         let witness = generator.next.split_off(0);
         generator.next.extend(asked.chain(witness));
         generator
@@ -73,7 +75,7 @@ impl Generator {
             return Planned { who, step: DiffStep::Request(self.auth_request(is_enabled)) };
         }
         let who = self.who(is_enabled);
-        self.keys_lie_in_ranges = is_enabled && who != Who::User(ROOT);
+        self.keys_lie_in_ranges = is_enabled && who != CallerIdentity::User(ROOT);
         let step = if self.keys_lie_in_ranges { self.users_step(&who) } else { self.any_step() };
         self.keys_lie_in_ranges = false;
         // Holdfast cancels a long-lived watch when its permission is revoked, etcd does not.
@@ -84,30 +86,30 @@ impl Generator {
         Planned { who, step }
     }
 
-    fn who(&mut self, is_enabled: bool) -> Who {
+    fn who(&mut self, is_enabled: bool) -> CallerIdentity {
         if !is_enabled {
             // etcd 3.5.1 rejects an invalid token even with authentication off.
-            return Who::Anonymous;
+            return CallerIdentity::Anonymous;
         }
         match self.rng.weighted(&[45, 25, 15, 7, 4, 4]) {
-            0 => Who::User(ROOT),
-            1 => Who::User("ann"),
-            2 => Who::User("bob"),
-            3 => Who::User("cee"),
-            4 => Who::Anonymous,
-            _ => Who::InvalidToken,
+            0 => CallerIdentity::User(ROOT),
+            1 => CallerIdentity::User("ann"),
+            2 => CallerIdentity::User("bob"),
+            3 => CallerIdentity::User("cee"),
+            4 => CallerIdentity::Anonymous,
+            _ => CallerIdentity::InvalidToken,
         }
     }
 
     /// Requests whose authorization is the same on both servers.
-    fn users_step(&mut self, who: &Who) -> DiffStep {
+    fn users_step(&mut self, who: &CallerIdentity) -> DiffStep {
         match self.rng.weighted(&[30, 30, 10, 25, 5, 5]) {
             0 => DiffStep::Request(Request::Put(self.put())),
             1 => DiffStep::Request(Request::Range(self.lone_range())),
             2 => DiffStep::Request(Request::DeleteRange(self.delete_range())),
             3 => DiffStep::Request(Request::Txn(self.flat_txn())),
             // etcd 3.5.1 lets unauthenticated callers revoke a lease without keys; these two users have tokens.
-            4 if matches!(who, Who::User("ann" | "bob")) => {
+            4 if matches!(who, CallerIdentity::User("ann" | "bob")) => {
                 DiffStep::Request(Request::LeaseRevoke(pb::LeaseRevokeRequest { id: self.known_lease() }))
             }
             _ => DiffStep::Watch(self.peek()),
@@ -234,7 +236,7 @@ impl Generator {
 
     pub(super) fn record_auth_response(&mut self, request: &Request, reply: &Reply) {
         let Some(plan) = &mut self.auth else { return };
-        let log_in = |user| Planned { who: Who::Anonymous, step: DiffStep::Request(user) };
+        let log_in = |user| Planned { who: CallerIdentity::Anonymous, step: DiffStep::Request(user) };
         match (request, reply) {
             (Request::AuthEnable(_), Reply::AuthEnable(_)) => {
                 plan.is_enabled = true;
@@ -253,8 +255,8 @@ impl Generator {
     }
 
     /// Root, if authentication is on.
-    pub(super) fn authorized_user(&self) -> Who {
-        if self.auth_is_on() == Some(true) { Who::User(ROOT) } else { Who::Anonymous }
+    pub(super) fn authorized_user(&self) -> CallerIdentity {
+        if self.auth_is_on() == Some(true) { CallerIdentity::User(ROOT) } else { CallerIdentity::Anonymous }
     }
 
     /// `None` in a round without users.

@@ -26,7 +26,7 @@ use super::normal::OWN;
 use super::request::{DiffAnswer, Reply, Request};
 use super::watching::WatchStep;
 
-pub use self::auth::Who;
+pub use self::auth::CallerIdentity;
 
 #[derive(Clone, Debug)]
 pub enum DiffStep {
@@ -45,7 +45,7 @@ impl DiffStep {
 
 #[derive(Clone, Debug)]
 pub struct Planned {
-    pub who: Who,
+    pub who: CallerIdentity,
     pub step: DiffStep,
 }
 
@@ -81,7 +81,8 @@ impl Generator {
             streams: watches::Streams::default(),
             auth: None,
             keys_lie_in_ranges: false,
-            next: [Planned { who: Who::User("root"), step: DiffStep::Watch(WatchStep::OpenFullWatch) }].into(),
+            next: [Planned { who: CallerIdentity::User("root"), step: DiffStep::Watch(WatchStep::OpenFullWatch) }]
+                .into(),
         }
     }
 
@@ -95,7 +96,7 @@ impl Generator {
         }
         match self.auth_is_on() {
             Some(is_enabled) => self.step_with_auth(is_enabled),
-            None => Planned { who: Who::Anonymous, step: self.any_step() },
+            None => Planned { who: CallerIdentity::Anonymous, step: self.any_step() },
         }
     }
 

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::v1::audited_member::Result as Verdict;
+use holdfast_proto::v1::audited_member::Result as MemberResult;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
 
 use crate::mvcc::ChunkHash;
@@ -35,7 +35,7 @@ pub enum ChunkAnswer {
 pub fn compare(
     answers: &BTreeMap<MemberId, ChunkAnswer>,
     voter_sets: &[BTreeSet<MemberId>],
-) -> BTreeMap<MemberId, (Verdict, String)> {
+) -> BTreeMap<MemberId, (MemberResult, String)> {
     let mut groups: BTreeMap<[u8; 32], Vec<MemberId>> = BTreeMap::new();
     for (member, answer) in answers {
         if let ChunkAnswer::Hash(hash) = answer {
@@ -45,25 +45,25 @@ pub fn compare(
     let majority = groups.iter().find(|(_, members)| is_quorum(members, voter_sets)).map(|(hash, _)| *hash);
     let verdict = |answer: &ChunkAnswer| match answer {
         ChunkAnswer::Hash(hash) => match majority {
-            Some(majority) if majority == hash.sha256 => (Verdict::Equal, String::new()),
-            Some(_) => (Verdict::Different, String::new()),
-            None if groups.len() > 1 => (Verdict::Disputed, String::new()),
-            None => (Verdict::NotCompared, "no majority of the voters answered".to_owned()),
+            Some(majority) if majority == hash.sha256 => (MemberResult::Equal, String::new()),
+            Some(_) => (MemberResult::Different, String::new()),
+            None if groups.len() > 1 => (MemberResult::Disputed, String::new()),
+            None => (MemberResult::NotCompared, "no majority of the voters answered".to_owned()),
         },
-        ChunkAnswer::Compacted(at) => (Verdict::NotCompared, format!("compacted at {at}")),
-        ChunkAnswer::Damaged(detail) => (Verdict::Unreadable, detail.clone()),
-        ChunkAnswer::Unavailable(reason) => (Verdict::NotCompared, reason.clone()),
+        ChunkAnswer::Compacted(at) => (MemberResult::NotCompared, format!("compacted at {at}")),
+        ChunkAnswer::Damaged(detail) => (MemberResult::Unreadable, detail.clone()),
+        ChunkAnswer::Unavailable(reason) => (MemberResult::NotCompared, reason.clone()),
     };
     answers.iter().map(|(member, answer)| (*member, verdict(answer))).collect()
 }
 
 pub fn has_difference(members: &[AuditedMember]) -> bool {
-    members.iter().any(|member| matches!(member.result(), Verdict::Different | Verdict::Disputed))
+    members.iter().any(|member| matches!(member.result(), MemberResult::Different | MemberResult::Disputed))
 }
 
 /// Members with damaged or different data.
 pub fn unequal_members(result: &AuditResult) -> usize {
-    result.members.iter().filter(|member| member.result() > Verdict::NotCompared).count()
+    result.members.iter().filter(|member| member.result() > MemberResult::NotCompared).count()
 }
 
 /// Adds a range to the result.
@@ -79,7 +79,7 @@ pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
             None => result.members.push(found.clone()),
         }
     }
-    if range.members.iter().any(|member| member.result() > Verdict::NotCompared)
+    if range.members.iter().any(|member| member.result() > MemberResult::NotCompared)
         && result.differences.len() < DIFFERENCES_MAX
     {
         result.differences.push(range.clone());
@@ -89,7 +89,7 @@ pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
 /// The members that were equal to the majority in all ranges. Only they may repair others: what differs in one range
 /// may be damaged in another.
 pub fn verified_members(result: &AuditResult) -> Vec<u64> {
-    result.members.iter().filter(|member| member.result() == Verdict::Equal).map(|member| member.id).collect()
+    result.members.iter().filter(|member| member.result() == MemberResult::Equal).map(|member| member.id).collect()
 }
 
 #[cfg(test)]
@@ -107,13 +107,13 @@ mod tests {
         };
         let answers = answers.chars().zip(1..).map(|(what, id)| (MemberId(id), answer(what))).collect();
         let sets = [(1..=voters).map(MemberId).collect()];
-        let letter = |(verdict, _): &(Verdict, String)| match verdict {
-            Verdict::Unknown => '?',
-            Verdict::Equal => '=',
-            Verdict::NotCompared => '-',
-            Verdict::Unreadable => '!',
-            Verdict::Different => 'X',
-            Verdict::Disputed => 'D',
+        let letter = |(verdict, _): &(MemberResult, String)| match verdict {
+            MemberResult::Unknown => '?',
+            MemberResult::Equal => '=',
+            MemberResult::NotCompared => '-',
+            MemberResult::Unreadable => '!',
+            MemberResult::Different => 'X',
+            MemberResult::Disputed => 'D',
         };
         compare(&answers, &sets).values().map(letter).collect()
     }
@@ -156,29 +156,29 @@ mod tests {
         let answers = BTreeMap::from([1, 2, 3, 4].map(|id| (MemberId(id), hash(u8::from(id > 2)))));
         let set = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
         let of = |sets: &[BTreeSet<MemberId>]| compare(&answers, sets)[&MemberId(1)].0;
-        assert_eq!(of(&[set(&[1, 2, 3])]), Verdict::Equal);
-        assert_eq!(of(&[set(&[1, 2, 3]), set(&[1, 3, 4])]), Verdict::Disputed);
-        assert_eq!(of(&[]), Verdict::Disputed, "no voters are no majority");
+        assert_eq!(of(&[set(&[1, 2, 3])]), MemberResult::Equal);
+        assert_eq!(of(&[set(&[1, 2, 3]), set(&[1, 3, 4])]), MemberResult::Disputed);
+        assert_eq!(of(&[]), MemberResult::Disputed, "no voters are no majority");
     }
 
     #[test]
     fn only_members_without_any_difference_may_repair_others() {
         let member = |id, verdict| AuditedMember { id, result: verdict as i32, ..AuditedMember::default() };
-        let range = |verdicts: [Verdict; 3]| AuditedRange {
+        let range = |verdicts: [MemberResult; 3]| AuditedRange {
             members: (1..).zip(verdicts).map(|(id, verdict)| member(id, verdict)).collect(),
             rows: 5,
             ..AuditedRange::default()
         };
         let mut result = AuditResult::default();
-        add_range(&mut result, &range([Verdict::Equal; 3]));
-        add_range(&mut result, &range([Verdict::Different, Verdict::Equal, Verdict::Equal]));
+        add_range(&mut result, &range([MemberResult::Equal; 3]));
+        add_range(&mut result, &range([MemberResult::Different, MemberResult::Equal, MemberResult::Equal]));
         assert_eq!(verified_members(&result), [2, 3]);
-        add_range(&mut result, &range([Verdict::Equal, Verdict::Different, Verdict::Equal]));
-        add_range(&mut result, &range([Verdict::Equal; 3]));
+        add_range(&mut result, &range([MemberResult::Equal, MemberResult::Different, MemberResult::Equal]));
+        add_range(&mut result, &range([MemberResult::Equal; 3]));
         assert_eq!(verified_members(&result), [3]);
         assert_eq!(unequal_members(&result), 2);
         assert!(has_difference(&result.members) && result.differences.len() == 2 && result.rows == 20);
-        add_range(&mut result, &range([Verdict::Disputed; 3]));
+        add_range(&mut result, &range([MemberResult::Disputed; 3]));
         assert_eq!(verified_members(&result), Vec::<u64>::new());
     }
 }

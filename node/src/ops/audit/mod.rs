@@ -25,7 +25,7 @@ use futures::future::join_all;
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_client::AuditorClient;
 use holdfast_proto::v1::AuditResult;
-use holdfast_proto::v1::audited_member::Result as Verdict;
+use holdfast_proto::v1::audited_member::Result as MemberResult;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
@@ -178,9 +178,9 @@ impl Ops {
         metrics.completed_at.set(result.finished_unix_s);
         metrics.unequal_members.set(i64::try_from(unequal_members(&result)).unwrap_or(i64::MAX));
         let own = result.members.iter().find(|member| member.id == self.member_id().0);
-        if own.is_some_and(|own| own.result() == Verdict::Different) && !verified.is_empty() {
+        if own.is_some_and(|own| own.result() == MemberResult::Different) && !verified.is_empty() {
             let first = result.differences.iter().find(|range| {
-                range.members.iter().any(|one| one.id == self.member_id().0 && one.result() == Verdict::Different)
+                range.members.iter().any(|one| one.id == self.member_id().0 && one.result() == MemberResult::Different)
             });
             let key = first.map_or_else(String::new, |range| range.start.escape_ascii().to_string());
             self.store().record_difference(&format!("data differs from the majority, from key {key:?} on"), verified);

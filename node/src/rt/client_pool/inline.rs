@@ -1,7 +1,7 @@
 //! The pool of a simulated node: work runs inline, after a simulated delay. Reads are stopped early, so that the
 //! simulator covers repeated ones.
 
-use super::{NotRun, ReadInfo, Turn};
+use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt::spawn_blocking;
 
 const ROWS_MAX: [u64; 3] = [16, 256, u64::MAX];
@@ -26,7 +26,7 @@ pub fn conversions() -> &'static ClientPool {
 impl ClientPool {
     pub async fn read<T, F>(&self, _info: ReadInfo, read: F) -> Result<T, NotRun>
     where
-        F: Fn(&Turn<'_>) -> T + Send + 'static,
+        F: Fn(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
     {
         for rows_max in ROWS_MAX {
@@ -52,8 +52,8 @@ impl ClientPool {
 }
 
 /// `None` if it was stopped.
-fn attempt<T>(rows_max: u64, read: impl Fn(&Turn<'_>) -> T) -> Option<T> {
-    let turn = Turn::new(rows_max, &|_| true);
+fn attempt<T>(rows_max: u64, read: impl Fn(&ReadAttempt<'_>) -> T) -> Option<T> {
+    let turn = ReadAttempt::new(rows_max, &|_| true);
     let result = read(&turn);
     (!turn.is_stopped()).then_some(result)
 }

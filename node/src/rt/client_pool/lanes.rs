@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{ReadInfo, Turn};
+use super::{ReadAttempt, ReadInfo};
 use crate::rt;
 
 const LANES: usize = 5;
@@ -32,7 +32,7 @@ pub struct Job {
     pub read: Option<ReadInfo>,
     pub caller: Arc<Caller>,
     /// Returns false if it was stopped.
-    pub attempt: Box<dyn FnMut(&Turn<'_>) -> bool + Send>,
+    pub attempt: Box<dyn FnMut(&ReadAttempt<'_>) -> bool + Send>,
 }
 
 #[derive(Debug, Default)]

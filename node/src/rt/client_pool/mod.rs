@@ -63,7 +63,7 @@ pub struct ReadInfo {
 }
 
 /// One attempt of a read. The read must count its rows here, and end with the error.
-pub struct Turn<'p> {
+pub struct ReadAttempt<'p> {
     rows_max: u64,
     rows: Cell<u64>,
     /// The rows at the last pause.
@@ -78,7 +78,7 @@ pub struct Turn<'p> {
 #[error("read stopped")]
 pub struct ReadStopped;
 
-impl<'p> Turn<'p> {
+impl<'p> ReadAttempt<'p> {
     fn new(rows_max: u64, pause: &'p dyn Fn(u64) -> bool) -> Self {
         Self { rows_max, rows: Cell::new(0), paused_at: Cell::new(0), is_stopped: Cell::new(false), pause }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::lanes::{Caller, Job, Lanes, ROWS_MAX, SHORT, STEPS, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
-use super::{NotRun, ReadInfo, Turn};
+use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
 
 const KIND: Option<u64> = Some(7);
@@ -31,7 +31,7 @@ impl EndlessRead {
     fn start(&self, pool: &Arc<ClientPool>) -> rt::JoinHandle<Result<(), NotRun>> {
         let (read, pool) = (self.clone(), Arc::clone(pool));
         rt::spawn(async move {
-            let run = move |turn: &Turn<'_>| {
+            let run = move |turn: &ReadAttempt<'_>| {
                 let mut rows = 0;
                 while !read.is_ended.load(Ordering::Relaxed) {
                     if turn.count_rows(1).is_err() {
@@ -102,7 +102,7 @@ async fn repeated_reads_start_in_the_lane_of_their_kind() {
     let attempts_for = async |rows: u64| {
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&attempts);
-        let read = move |turn: &Turn<'_>| {
+        let read = move |turn: &ReadAttempt<'_>| {
             counted.fetch_add(1, Ordering::Relaxed);
             (0..rows).all(|_| turn.count_rows(1).is_ok())
         };

@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::lanes::{Caller, Job, Lanes, ROWS_MAX, SHORT, STEP_ROWS, STEPS};
-use super::{NotRun, ReadInfo, Turn};
+use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt::{self, Panicked, catch_unwind};
 
 /// Size of finished responses that are not sent yet. Beyond it, only short reads start.
@@ -80,7 +80,7 @@ impl ClientPool {
     /// Runs a read, possibly several times until it is complete. It must count its rows.
     pub async fn read<T, F>(&self, info: ReadInfo, read: F) -> Result<T, NotRun>
     where
-        F: Fn(&Turn<'_>) -> T + Send + 'static,
+        F: Fn(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
     {
         self.run(SHORT, Some(info), read).await
@@ -99,12 +99,12 @@ impl ClientPool {
 
     async fn run<T, F>(&self, lane: usize, read: Option<ReadInfo>, mut work: F) -> Result<T, NotRun>
     where
-        F: FnMut(&Turn<'_>) -> T + Send + 'static,
+        F: FnMut(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
     {
         let (sender, mut answer) = oneshot::channel();
         let mut sender = Some(sender);
-        let attempt = move |turn: &Turn<'_>| {
+        let attempt = move |turn: &ReadAttempt<'_>| {
             let result = catch_unwind(|| work(turn));
             if turn.is_stopped() {
                 return false;
@@ -216,7 +216,7 @@ impl Shared {
             }
             !caller.is_gone.load(Ordering::Relaxed)
         };
-        let turn = Turn::new(ROWS_MAX[lane], &pause);
+        let turn = ReadAttempt::new(ROWS_MAX[lane], &pause);
         let is_done = (job.attempt)(&turn);
         let (rows, charged) = match lane {
             STEPS => (0, STEP_ROWS),

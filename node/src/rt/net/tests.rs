@@ -119,7 +119,7 @@ async fn request_has_the_verified_client_name_if_configured() {
 }
 
 /// Answers `/` at once, never finishes the response to `/open`, and never begins one to `/wait`.
-struct Limited {
+struct LimitedServer {
     address: SocketAddr,
     options: ServerOptions,
     /// Calls of `/wait` that have arrived.
@@ -128,7 +128,7 @@ struct Limited {
     served: rt::JoinHandle<std::io::Result<()>>,
 }
 
-impl Limited {
+impl LimitedServer {
     async fn start(connections_max: usize) -> Self {
         Self::start_with(options(connections_max)).await
     }
@@ -199,7 +199,7 @@ async fn silent_connections_replace_one_another_and_not_clients() {
     // Nothing, partial headers, a partial body, a partial HTTP/2 preface.
     let half_a_body = b"POST /post HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n1234";
     for sent_bytes in [&b""[..], b"GET / HTTP/1.1\r\nHos", half_a_body, b"PRI * HTTP/2.0\r\n"] {
-        let server = Limited::start(20).await;
+        let server = LimitedServer::start(20).await;
         let mut idle = server.connect_and_get("/").await;
         let mut stream = server.connect_and_get("/open").await;
         let silent = server.connect_many(100, sent_bytes).await;
@@ -217,7 +217,7 @@ async fn silent_connections_replace_one_another_and_not_clients() {
 
 #[tokio::test]
 async fn longest_idle_clients_are_closed_first() {
-    let server = Limited::start(8).await;
+    let server = LimitedServer::start(8).await;
     let mut clients = Vec::new();
     for _ in 0..8 {
         clients.push(server.connect_and_get("/").await);
@@ -237,7 +237,7 @@ async fn longest_idle_clients_are_closed_first() {
 #[tokio::test]
 async fn new_connection_is_rejected_when_all_are_in_use() {
     // Too few for a reserve.
-    let server = Limited::start(3).await;
+    let server = LimitedServer::start(3).await;
     let mut streams = Vec::new();
     for _ in 0..3 {
         streams.push(server.connect_and_get("/open").await);
@@ -260,7 +260,7 @@ async fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[tokio::test]
 async fn requests_are_served_while_streams_use_all_connections() {
-    let server = Limited::start(16).await;
+    let server = LimitedServer::start(16).await;
     let mut streams = Vec::new();
     // More than the limit, so the newest replace one another.
     for _ in 0..24 {
@@ -280,7 +280,7 @@ async fn requests_are_served_while_streams_use_all_connections() {
 
 #[tokio::test]
 async fn only_long_waiting_calls_are_closed() {
-    let server = Limited::start(4).await;
+    let server = LimitedServer::start(4).await;
     let started = rt::now();
     let mut waiting = Vec::new();
     for _ in 0..4 {
@@ -306,7 +306,7 @@ async fn only_long_waiting_calls_are_closed() {
 
 #[tokio::test]
 async fn first_call_of_an_old_connection_is_not_cut_off_at_once() {
-    let server = Limited::start(4).await;
+    let server = LimitedServer::start(4).await;
     let mut streams = Vec::new();
     for _ in 0..4 {
         streams.push(server.connect().await);
@@ -328,7 +328,7 @@ async fn first_call_of_an_old_connection_is_not_cut_off_at_once() {
 
 #[tokio::test]
 async fn partial_messages_share_a_limit() {
-    let server = Limited::start_with(ServerOptions { partial_bytes_max: Some(1000), ..options(10) }).await;
+    let server = LimitedServer::start_with(ServerOptions { partial_bytes_max: Some(1000), ..options(10) }).await;
     let post = |length: usize| {
         let head = "POST /post HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nContent-Length: 905\r\n\r\n";
         // The first `length` bytes of a message of 900 bytes.
@@ -374,7 +374,7 @@ async fn listen_backlog_holds_thousands_of_connections() {
 async fn client_that_answers_no_ping_is_disconnected() {
     let quickly = Some(Duration::from_millis(50));
     let options = ServerOptions { ping_interval: quickly, ping_timeout: Duration::from_millis(50), ..options(10) };
-    let server = Limited::start_with(options).await;
+    let server = LimitedServer::start_with(options).await;
     let mut stream = server.connect().await;
     // An HTTP/2 preface with empty settings, but no answers to pings.
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();

@@ -1,6 +1,6 @@
 //! Output of `audit`: the result by member and by range.
 
-use holdfast_client::proto::v1::audited_member::Result as Verdict;
+use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedMember, AuditedRange};
 
 use super::json::{Json, Object};
@@ -13,20 +13,20 @@ pub(crate) struct AuditOutcome {
     pub(crate) ranges: Vec<AuditedRange>,
 }
 
-fn verdict_text(verdict: Verdict) -> &'static str {
+fn verdict_text(verdict: MemberResult) -> &'static str {
     match verdict {
-        Verdict::Unknown => "unknown",
-        Verdict::Equal => "equal",
-        Verdict::NotCompared => "not compared",
-        Verdict::Unreadable => "DAMAGED",
-        Verdict::Different => "DIFFERENT",
-        Verdict::Disputed => "DISPUTED",
+        MemberResult::Unknown => "unknown",
+        MemberResult::Equal => "equal",
+        MemberResult::NotCompared => "not compared",
+        MemberResult::Unreadable => "DAMAGED",
+        MemberResult::Different => "DIFFERENT",
+        MemberResult::Disputed => "DISPUTED",
     }
 }
 
 /// The members that are not equal.
 fn range_text(range: &AuditedRange) -> String {
-    let others = range.members.iter().filter(|member| member.result() != Verdict::Equal);
+    let others = range.members.iter().filter(|member| member.result() != MemberResult::Equal);
     let others: Vec<_> = others.map(|one| format!("{} {}", one.name, verdict_text(one.result()))).collect();
     if others.is_empty() { "equal".to_owned() } else { others.join(", ") }
 }
