@@ -87,8 +87,8 @@ answers!(
     LastAuditResponse,
 );
 
-async fn with_timeout<T>(patience: Duration, answer: impl Future<Output = T>) -> Option<T> {
-    rt::timeout(patience, answer).await.ok()
+async fn with_timeout<T>(time_limit: Duration, answer: impl Future<Output = T>) -> Option<T> {
+    rt::timeout(time_limit, answer).await.ok()
 }
 
 /// Where a request goes, what repeating it would mean, and how long it may take.
@@ -165,9 +165,9 @@ impl ClientCore {
                 renewals += 1;
                 continue;
             }
-            let verdict = retry::classify(&status);
-            tracing::debug!(endpoint = slot.address, ?verdict, %status, "attempt failed");
-            if !retry::can_retry(route.request_kind, verdict) {
+            let failure_kind = retry::classify(&status);
+            tracing::debug!(endpoint = slot.address, ?failure_kind, %status, "attempt failed");
+            if !retry::can_retry(route.request_kind, failure_kind) {
                 return Err(self.final_error(route.request_kind, &status, begun));
             }
             // A request for one given endpoint cannot go to another.
@@ -212,18 +212,18 @@ impl ClientCore {
             Target::At(_) => self.connection(slot, deadline).await?,
             Target::Leader | Target::Any => self.quick_connection(slot, deadline).await?,
         };
-        let mut patience = deadline.saturating_duration_since(rt::Instant::now());
+        let mut time_limit = deadline.saturating_duration_since(rt::Instant::now());
         let has_choice = route.timeout.is_none() && !matches!(route.target, Target::At(_));
         if route.request_kind == RequestKind::Read && has_choice {
-            patience = patience.min(self.options.read_attempt_timeout);
+            time_limit = time_limit.min(self.options.read_attempt_timeout);
         }
         let mut request = tonic::Request::new(request);
-        request.set_timeout(patience);
+        request.set_timeout(time_limit);
         let answer = send(connection.channel.clone(), request);
         let outcome = if has_choice {
-            self.await_response(slot, patience, answer).await
+            self.await_response(slot, time_limit, answer).await
         } else {
-            with_timeout(patience, answer).await
+            with_timeout(time_limit, answer).await
         };
         let late = || Err(Status::new(Code::DeadlineExceeded, request_timeout_text(&slot.address)));
         let outcome = outcome.unwrap_or_else(late);
@@ -244,18 +244,18 @@ impl ClientCore {
     async fn await_response<T>(
         self: &Arc<Self>,
         slot: &Endpoint,
-        patience: Duration,
+        time_limit: Duration,
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         futures::pin_mut!(answer);
-        if let Some(outcome) = with_timeout(patience.min(SLOW_ENDPOINT_AFTER), answer.as_mut()).await {
+        if let Some(outcome) = with_timeout(time_limit.min(SLOW_ENDPOINT_AFTER), answer.as_mut()).await {
             return Some(outcome);
         }
         if slot.mark_slow() {
             // Also with a single endpoint: it may have no leader.
             self.search_in_background();
         }
-        with_timeout(patience.saturating_sub(SLOW_ENDPOINT_AFTER), answer).await
+        with_timeout(time_limit.saturating_sub(SLOW_ENDPOINT_AFTER), answer).await
     }
 
     /// A connection to `slot` with the client's token. A failure makes the slot back off.

@@ -81,18 +81,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PrefacedStream<S> {
     async fn new(mut stream: S) -> io::Result<Self> {
         stream.write_all(HTTP2_PREFACE).await?;
         stream.flush().await?;
-        let mut said = BytesMut::with_capacity(FIRST_READ_BYTES_MAX);
-        if stream.read_buf(&mut said).await? == 0 {
+        let mut message = BytesMut::with_capacity(FIRST_READ_BYTES_MAX);
+        if stream.read_buf(&mut message).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed before the HTTP/2 preface"));
         }
-        if said.starts_with(TLS_ALERT) || said.windows(TLS_REQUIRED_TEXT.len()).any(|words| words == TLS_REQUIRED_TEXT)
+        if message.starts_with(TLS_ALERT)
+            || message.windows(TLS_REQUIRED_TEXT.len()).any(|words| words == TLS_REQUIRED_TEXT)
         {
             return Err(io::Error::other("server requires TLS; use https:// in the endpoint"));
         }
-        if said.starts_with(HTTP_1) {
+        if message.starts_with(HTTP_1) {
             return Err(io::Error::other("server speaks HTTP/1, not gRPC; use the client URL of a member"));
         }
-        Ok(Self { stream, received: said, preface_bytes_left: HTTP2_PREFACE.len() })
+        Ok(Self { stream, received: message, preface_bytes_left: HTTP2_PREFACE.len() })
     }
 }
 

@@ -127,11 +127,11 @@ mod tests {
 
     #[test]
     fn quorum_hint_requires_no_leader_error() {
-        let said = |message: String| Error::Unavailable { code: Code::Unavailable, message }.to_string();
-        assert!(said("etcdserver: no leader".to_owned()).ends_with("; check the quorum"));
-        assert!(said(format!("{NO_CONNECTION}: a:1: refused")).ends_with("their members are up"));
-        let login = said(format!("{NO_CONNECTION}: {NO_LOGIN}: a:1: timeout"));
+        let text = |message: String| Error::Unavailable { code: Code::Unavailable, message }.to_string();
+        assert!(text("etcdserver: no leader".to_owned()).ends_with("; check the quorum"));
+        assert!(text(format!("{NO_CONNECTION}: a:1: refused")).ends_with("their members are up"));
+        let login = text(format!("{NO_CONNECTION}: {NO_LOGIN}: a:1: timeout"));
         assert!(login.ends_with("busy with other logins, or have no quorum"), "{login}");
-        assert_eq!(said("timeout: a:1".to_owned()), "request not accepted: timeout: a:1");
+        assert_eq!(text("timeout: a:1".to_owned()), "request not accepted: timeout: a:1");
     }
 }

@@ -109,14 +109,14 @@ impl Client {
         endpoint: &str,
         writer: &mut (impl AsyncWrite + Unpin + Send),
     ) -> Result<SavedSnapshot, Error> {
-        let refuse = |status: tonic::Status| retry::into_error(RequestKind::Read, &status);
+        let to_error = |status: tonic::Status| retry::into_error(RequestKind::Read, &status);
         let slot = self.core.endpoints.pick(&Target::At(endpoint.to_owned()));
         let deadline = rt::Instant::now() + self.core.options.request_timeout;
-        let connection = self.core.connection(&slot, deadline).await.map_err(refuse)?;
+        let connection = self.core.connection(&slot, deadline).await.map_err(to_error)?;
         let mut stub =
             MaintenanceClient::new(connection.channel).max_decoding_message_size(self.core.options.response_bytes_max);
         let stream = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(SnapshotRequest {})).await;
-        let mut stream = stream.map_err(|_| stream_idle_error(endpoint))?.map_err(refuse)?.into_inner();
+        let mut stream = stream.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?.into_inner();
 
         let mut intake = SnapshotDigest::default();
         let mut version = String::new();
@@ -156,9 +156,9 @@ impl SnapshotDigest {
     fn take(&mut self, blob: &[u8]) {
         self.bytes += blob.len() as u64;
         self.tail.extend_from_slice(blob);
-        let settled = self.tail.len().saturating_sub(DIGEST_BYTES);
-        self.hasher.update(&self.tail[..settled]);
-        self.tail.drain(..settled);
+        let hashable = self.tail.len().saturating_sub(DIGEST_BYTES);
+        self.hasher.update(&self.tail[..hashable]);
+        self.tail.drain(..hashable);
     }
 
     fn finish(self) -> Result<(u64, [u8; DIGEST_BYTES]), Error> {

@@ -166,13 +166,13 @@ mod tests {
     fn tls_error_names_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("ca.pem");
-        let said = |tls: &Tls| tls.check().expect_err("cannot be used").to_string();
+        let message = |tls: &Tls| tls.check().expect_err("cannot be used").to_string();
         let tls = Tls::new().ca_file(&file);
-        assert!(said(&tls).contains("TLS file unreadable"), "{}", said(&tls));
+        assert!(message(&tls).contains("TLS file unreadable"), "{}", message(&tls));
         std::fs::write(&file, "nothing").expect("written");
-        assert!(said(&tls).contains("no certificate: "), "{}", said(&tls));
+        assert!(message(&tls).contains("no certificate: "), "{}", message(&tls));
         let tls = Tls::new().insecure_skip_verify().identity_files(&file, &file);
-        assert!(said(&tls).contains("no certificate: "), "{}", said(&tls));
+        assert!(message(&tls).contains("no certificate: "), "{}", message(&tls));
     }
 
     #[test]

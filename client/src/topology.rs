@@ -62,9 +62,9 @@ impl Client {
 
     /// The answers, and the most informative failure.
     async fn query_topology(&self, endpoints: &[String]) -> (Vec<TopologyResponse>, Option<Status>) {
-        let asked = join_all(endpoints.iter().map(|endpoint| topology_at(&self.core, endpoint))).await;
+        let response = join_all(endpoints.iter().map(|endpoint| topology_at(&self.core, endpoint))).await;
         let (mut answers, mut failed) = (Vec::new(), None::<Status>);
-        for answer in asked {
+        for answer in response {
             match answer {
                 Ok(answer) => answers.push(answer),
                 Err(status) if failed.as_ref().is_none_or(|known| explains_more(&status, known)) => {
@@ -212,11 +212,11 @@ mod tests {
 
     #[test]
     fn most_informative_failure_is_reported() {
-        let refused = Status::unavailable("connection refused");
+        let rejected = Status::unavailable("connection refused");
         let waiting = Status::unavailable("etcdserver: no leader: waiting for bootstrap quorum: 1 of 2 ready");
         let denied = Status::permission_denied("etcdserver: permission denied");
-        assert!(explains_more(&waiting, &refused) && explains_more(&denied, &waiting));
-        assert!(!explains_more(&refused, &waiting) && !explains_more(&waiting, &waiting.clone()));
+        assert!(explains_more(&waiting, &rejected) && explains_more(&denied, &waiting));
+        assert!(!explains_more(&rejected, &waiting) && !explains_more(&waiting, &waiting.clone()));
     }
 
     #[test]

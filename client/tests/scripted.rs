@@ -222,15 +222,15 @@ async fn unavailable_error_keeps_earlier_connect_failure() {
 /// Members without a leader let reads wait.
 #[tokio::test]
 async fn timeout_reports_the_missing_leader() {
-    let patient = Options { request_timeout: Duration::from_secs(2), ..options() };
-    let patient = Options { read_attempt_timeout: Duration::from_secs(1), ..patient };
+    let long_timeout = Options { request_timeout: Duration::from_secs(2), ..options() };
+    let long_timeout = Options { read_attempt_timeout: Duration::from_secs(1), ..long_timeout };
     let cluster = || ScriptedCluster::new().with("a", &[Reaction::Hang]);
     for (cluster, expected) in [
         (cluster(), "request timeout: a; no leader known to a; check the quorum"),
         (cluster().unreachable("b"), "; no leader known to a; no response from b; check the quorum"),
         (cluster().led_by(1), "request timeout: a"),
     ] {
-        let error = cluster.client(patient.clone()).0.get("k").await.expect_err("no answer").to_string();
+        let error = cluster.client(long_timeout.clone()).0.get("k").await.expect_err("no answer").to_string();
         assert!(error.ends_with(expected), "{error}");
     }
 }
@@ -259,12 +259,12 @@ async fn read_is_retried_on_another_endpoint() {
 /// A hanging leader keeps its connections, so only the missing answer reveals it.
 #[tokio::test]
 async fn writes_pass_over_a_leader_that_does_not_answer() {
-    let patient = Options { request_timeout: Duration::from_secs(5), ..options() };
-    let world = ScriptedCluster::new()
+    let long_timeout = Options { request_timeout: Duration::from_secs(5), ..options() };
+    let script = ScriptedCluster::new()
         .with("a", &[Reaction::Answer])
         .with("b", &[Reaction::Answer, Reaction::Hang])
         .with("c", &[Reaction::Answer]);
-    let (client, log) = world.led_by(2).client(patient);
+    let (client, log) = script.led_by(2).client(long_timeout);
     while log.lock().expect("lock").last().is_none_or(|last| last != "b") {
         client.put("k", "until it is known who leads").await.expect("answered");
         tokio::time::sleep(Duration::from_millis(5)).await;

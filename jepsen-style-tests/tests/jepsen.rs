@@ -26,7 +26,7 @@ async fn a_bit_that_flips_on_the_disk_of_an_etcd_is_seen() {
     let corruption = tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_secs(2)).await;
-            corrupted.inject_fault(&Fault::Corruption { node: 0, place: CorruptionTarget::State }).await;
+            corrupted.inject_fault(&Fault::Corruption { node: 0, corruption_target: CorruptionTarget::State }).await;
         }
     });
     let report = campaign::run(testbed, &plan, WorkloadKind::Register).await;

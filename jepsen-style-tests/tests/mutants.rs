@@ -111,7 +111,7 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
     std::thread::spawn(move || {
         if setting("HOLDFAST_MUTANT").as_deref() == Some(SCENARIO_MUTANT) {
             let run = sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::only_whole_copy_is_down);
-            let violations = run.panic.iter().map(|said| Violation::of("scenario", said)).collect();
+            let violations = run.panic.iter().map(|message| Violation::of("scenario", message)).collect();
             let _too_late = sender.send(SeedResult { violations, mutant_reached: run.mutant_reached });
             return;
         }

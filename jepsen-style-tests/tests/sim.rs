@@ -182,9 +182,9 @@ fn print_digests() {
         &seeds,
         |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
         |seed, outcome| {
-            let told = outcome.report.as_ref().map(|report| report.timeline.text()).unwrap_or_default();
+            let reported = outcome.report.as_ref().map(|report| report.timeline.text()).unwrap_or_default();
             let timeline = sim::Trace::default();
-            timeline.note(told);
+            timeline.note(reported);
             println!("\nDIGEST {seed} {:016x} {:016x}", outcome.run.trace.digest(), timeline.digest());
             true
         },

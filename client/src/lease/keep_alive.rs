@@ -83,8 +83,8 @@ impl KeepAlive {
     /// # Errors
     /// [`Error::LeaseGone`] when the server reports that the lease does not exist.
     pub async fn renewed(&mut self) -> Result<LeaseKeepAliveResponse, Error> {
-        let told = self.renewals_returned;
-        let state = self.shared.wait(|state| state.end.is_some() || state.renewals > told).await;
+        let reported = self.renewals_returned;
+        let state = self.shared.wait(|state| state.end.is_some() || state.renewals > reported).await;
         match state.end {
             Some(end) => Err(end),
             None => {

@@ -101,11 +101,11 @@ impl Cluster {
         }
         // Each member publishes its client URLs some time after its start.
         let client = self.client(Options::default());
-        let told = || async {
+        let reported = || async {
             let members = client.member_list().await.expect("a cluster that serves lists its members").members;
             members.iter().filter(|member| !member.client_ur_ls.is_empty()).count()
         };
-        while told().await < self.members.len() {
+        while reported().await < self.members.len() {
             assert!(begun.elapsed() < START_TIMEOUT, "not all members are known");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

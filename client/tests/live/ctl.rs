@@ -224,7 +224,7 @@ async fn members_come_and_go_as_with_etcdctl() {
         let endpoint = &cluster.members[0].endpoint;
         let Some(theirs) = etcdctl(endpoint) else { return };
         let client = cluster.client(Options::default());
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         // Member IDs are derived from the address and the time in seconds, and no ID is used twice.
         for (tool, address) in [(theirs, "http://127.0.0.1:8"), (holdfastctl(endpoint), "http://127.0.0.1:9")] {
             let mut answers = Vec::new();
@@ -240,9 +240,9 @@ async fn members_come_and_go_as_with_etcdctl() {
             }
             answers.push(tool.answer(format, "lease grant 50", ""));
             let same_address = |answer: &String| without_chosen(answer).replace(address, "URL");
-            told.push(answers.iter().map(same_address).map(|answer| sorted(&answer)).collect::<Vec<_>>());
+            reported.push(answers.iter().map(same_address).map(|answer| sorted(&answer)).collect::<Vec<_>>());
         }
-        assert_eq!(told[1], told[0], "-w {format}");
+        assert_eq!(reported[1], reported[0], "-w {format}");
     }
 }
 

@@ -56,23 +56,23 @@ fn start(endpoints: &str, words: &str, input: &str) -> Child {
 /// Runs a command to its end, or until it has printed the expected output if it has no end.
 fn run(endpoints: &str, words: &str, row: &Row<'_>) -> String {
     let mut child = start(endpoints, words, &row.input);
-    let (mut said, mut out) = (String::new(), BufReader::new(child.stdout.take().expect("piped")));
-    while !(row.is_endless() && said.contains(row.expected)) && out.read_line(&mut said).expect("text") > 0 {}
-    if row.is_endless() && said.contains(row.expected) {
+    let (mut output, mut out) = (String::new(), BufReader::new(child.stdout.take().expect("piped")));
+    while !(row.is_endless() && output.contains(row.expected)) && out.read_line(&mut output).expect("text") > 0 {}
+    if row.is_endless() && output.contains(row.expected) {
         child.kill().expect("it goes on");
         child.wait().expect("reaped");
-        return said;
+        return output;
     }
-    child.stderr.take().expect("piped").read_to_string(&mut said).expect("text");
+    child.stderr.take().expect("piped").read_to_string(&mut output).expect("text");
     let status = child.wait().expect("reaped");
-    assert_eq!(status.success(), !row.fails, "{words}: {status}\n{said}");
-    assert!(said.contains(row.expected), "{words}: {:?} is not in\n{said}", row.expected);
-    said
+    assert_eq!(status.success(), !row.fails, "{words}: {status}\n{output}");
+    assert!(output.contains(row.expected), "{words}: {:?} is not in\n{output}", row.expected);
+    output
 }
 
 /// The ID in `lease 1234 granted` and `Member 1234 added`.
-fn id_in(said: &str) -> String {
-    said.split_whitespace().nth(1).expect("an id").to_owned()
+fn id_in(output: &str) -> String {
+    output.split_whitespace().nth(1).expect("an id").to_owned()
 }
 
 /// The ID of a follower.
@@ -105,10 +105,10 @@ async fn every_command_works_with_authentication_on() {
         // A snapshot is taken from one member.
         let endpoints = cluster.endpoints();
         let endpoints = if words.starts_with("snapshot") { endpoints[0].clone() } else { endpoints.join(",") };
-        let said = tokio::task::block_in_place(|| run(&endpoints, &words, &row));
+        let output = tokio::task::block_in_place(|| run(&endpoints, &words, &row));
         match words.split(' ').take(2).collect::<Vec<_>>().as_slice() {
-            ["lease", "grant"] => lease = id_in(&said),
-            ["member", "add"] => learner = id_in(&said),
+            ["lease", "grant"] => lease = id_in(&output),
+            ["member", "add"] => learner = id_in(&output),
             _ => {}
         }
     }

@@ -18,8 +18,8 @@ async fn a_lease_from_grant_to_revocation() {
     client.put("mine", "1").lease(lease.id).await.expect("put");
     client.put("other", "1").await.expect("put");
     client.lease_attach(lease.id, "other").await.expect("attach");
-    let told = client.lease_time_to_live(lease.id, AttachedKeys::List).await.expect("ttl");
-    assert_eq!((told.granted_ttl, told.keys.len()), (60, 2));
+    let response = client.lease_time_to_live(lease.id, AttachedKeys::List).await.expect("ttl");
+    assert_eq!((response.granted_ttl, response.keys.len()), (60, 2));
     assert_eq!(client.leases().await.expect("list").leases.len(), 1);
     assert_eq!(client.lease_keep_alive_once(lease.id).await.expect("renewed").ttl, 60);
 

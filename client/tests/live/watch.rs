@@ -33,7 +33,7 @@ async fn a_watch_from_now_delivers_what_comes_after_it_was_created() {
     while events.len() < 4 {
         events.extend(next_events(&mut watch).await);
     }
-    let told: Vec<_> = events
+    let reported: Vec<_> = events
         .iter()
         .map(|event| {
             let kv = event.kv.as_ref().expect("kv");
@@ -42,7 +42,7 @@ async fn a_watch_from_now_delivers_what_comes_after_it_was_created() {
         })
         .collect();
     assert_eq!(
-        told,
+        reported,
         [
             (EventType::Put, "k/1".to_owned(), 2, None),
             (EventType::Put, "k/2".to_owned(), 2, None),
@@ -94,7 +94,7 @@ async fn watch_progress_can_be_requested() {
     let client = cluster.client(Options::default());
     let mut watch = client.watch("k").await.expect("watch");
     let revision = client.put("other", "1").await.expect("put").header.expect("header").revision;
-    let told = loop {
+    let reported = loop {
         // The server answers only when all watches of the stream are synced, and may drop a request before that.
         watch.request_progress();
         let timeout = std::time::Duration::from_millis(300);
@@ -103,7 +103,7 @@ async fn watch_progress_can_be_requested() {
             break header.revision;
         }
     };
-    assert_eq!(told, revision);
+    assert_eq!(reported, revision);
 }
 
 #[tokio::test]

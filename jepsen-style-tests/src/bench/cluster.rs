@@ -141,7 +141,7 @@ impl BenchCluster {
         let begun = Instant::now();
         loop {
             let not_yet = match self.try_replicated().await {
-                Ok(settled) => return Ok(settled),
+                Ok(converged) => return Ok(converged),
                 Err(not_yet) => not_yet,
             };
             if begun.elapsed() > REPLICATION_TIMEOUT {

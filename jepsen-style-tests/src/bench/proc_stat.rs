@@ -96,14 +96,16 @@ mod tests {
 
     #[test]
     fn cpu_time_increases_with_work() {
-        let me = [std::process::id()];
-        let before = cpu(&me);
+        let own_pid = [std::process::id()];
+        let before = cpu(&own_pid);
         let begun = std::time::Instant::now();
         let mut sum = 0u64;
-        while (cpu(&me) - before).duration() < Duration::from_millis(20) && begun.elapsed() < Duration::from_secs(30) {
+        while (cpu(&own_pid) - before).duration() < Duration::from_millis(20)
+            && begun.elapsed() < Duration::from_secs(30)
+        {
             sum = std::hint::black_box(sum.wrapping_mul(31).wrapping_add(1));
         }
-        assert!((cpu(&me) - before).duration() >= Duration::from_millis(20));
-        assert!(resident_bytes(&me) > 100_000);
+        assert!((cpu(&own_pid) - before).duration() >= Duration::from_millis(20));
+        assert!(resident_bytes(&own_pid) > 100_000);
     }
 }

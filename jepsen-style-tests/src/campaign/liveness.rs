@@ -73,7 +73,7 @@ async fn poll_cluster(
         }
     } else if leader.is_some() {
         // A leader detects a hung disk only when it writes.
-        let _asked = write(testbed, nodes[0]).await;
+        let _requested = write(testbed, nodes[0]).await;
     }
     ClusterSample { after: Duration::ZERO, leader, without_write: without_write.clone(), states }
 }

@@ -188,8 +188,8 @@ impl Run {
             Err(what) => self.add_violation(Violation::of("convergence", what)),
         }
         self.check_stopped_nodes(injector);
-        let last_look: BoxFuture<'static, ()> = workload.final_reads(&self.context);
-        if rt::timeout(FINAL_READS_TIMEOUT, run_as_client(&self.testbed, last_look)).await.is_err() {
+        let last_reads: BoxFuture<'static, ()> = workload.final_reads(&self.context);
+        if rt::timeout(FINAL_READS_TIMEOUT, run_as_client(&self.testbed, last_reads)).await.is_err() {
             self.add_violation(Violation::of(
                 "clients",
                 format!("final check timed out after {FINAL_READS_TIMEOUT:?}"),

@@ -27,8 +27,8 @@ impl fmt::Display for Violation {
 /// Compares with the first member that has a hash.
 #[must_use]
 pub fn check(members: &[MemberHash]) -> Vec<Violation> {
-    let first = members.iter().find_map(|(node, told)| Some((*node, *told.as_ref().ok()?)));
-    let differs = |(node, told): &MemberHash| match (told, first) {
+    let first = members.iter().find_map(|(node, reported)| Some((*node, *reported.as_ref().ok()?)));
+    let differs = |(node, reported): &MemberHash| match (reported, first) {
         (Err(why), _) => Some(Violation::NoHash { node: *node, why: why.clone() }),
         (Ok(hash), Some(one)) if *hash != one.1 => Some(Violation::Differ { one, other: (*node, *hash) }),
         (Ok(_), _) => None,

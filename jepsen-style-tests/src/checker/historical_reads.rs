@@ -106,8 +106,8 @@ pub fn check_watches(compactions: &[Compaction], watches: &[ResumedWatch]) -> Ve
         ObservedValue::Value { modified, .. } if modified == one.at => None,
         ObservedValue::Value { .. } | ObservedValue::Absent => Some(WatchViolation::Skipped { watch }),
         ObservedValue::Compacted => {
-            let asked = |compaction: &Compaction| compaction.revision > one.at && compaction.called < one.returned;
-            (!compactions.iter().any(asked)).then_some(WatchViolation::FalselyCompacted { watch })
+            let requested = |compaction: &Compaction| compaction.revision > one.at && compaction.called < one.returned;
+            (!compactions.iter().any(requested)).then_some(WatchViolation::FalselyCompacted { watch })
         }
     };
     watches.iter().enumerate().filter_map(violation).collect()
@@ -125,8 +125,8 @@ pub fn check(writes: &[RevisionWrite], compactions: &[Compaction], reads: &[Read
     let mut first: BTreeMap<(&str, i64), usize> = BTreeMap::new();
     for (read, one) in reads.iter().enumerate() {
         if one.seen == ObservedValue::Compacted {
-            let asked = |compaction: &Compaction| compaction.revision > one.at && compaction.called < one.returned;
-            if !compactions.iter().any(asked) {
+            let requested = |compaction: &Compaction| compaction.revision > one.at && compaction.called < one.returned;
+            if !compactions.iter().any(requested) {
                 violations.push(Violation::FalselyCompacted { read });
             }
             continue;

@@ -100,7 +100,7 @@ fn check_lease(lease: &LeaseHistory, fast_ppm: u32, over_by: Duration) -> Vec<Vi
             .filter(|observation| observation.is_alive)
             .map(|observation| observation.requested_at);
         let renewed = lease.grants.iter().map(|grant| grant.requested_at);
-        if let Some(alive_at) = seen.chain(renewed).find(|asked| *asked > dead_at) {
+        if let Some(alive_at) = seen.chain(renewed).find(|requested| *requested > dead_at) {
             violations.push(Violation::Revived { id, dead_at, alive_at });
         }
     }
@@ -122,12 +122,12 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn grant(asked: u64, answered: u64, ttl: u64) -> TtlGrant {
-        TtlGrant { requested_at: seconds(asked), answered_at: seconds(answered), ttl: seconds(ttl) }
+    fn grant(requested: u64, answered: u64, ttl: u64) -> TtlGrant {
+        TtlGrant { requested_at: seconds(requested), answered_at: seconds(answered), ttl: seconds(ttl) }
     }
 
-    fn observation(asked: u64, answered: u64, is_alive: bool) -> LeaseObservation {
-        LeaseObservation { requested_at: seconds(asked), answered_at: seconds(answered), is_alive }
+    fn observation(requested: u64, answered: u64, is_alive: bool) -> LeaseObservation {
+        LeaseObservation { requested_at: seconds(requested), answered_at: seconds(answered), is_alive }
     }
 
     fn lease_history(grants: Vec<TtlGrant>, observations: Vec<LeaseObservation>) -> LeaseHistory {

@@ -80,13 +80,13 @@ pub fn check_by_key<A, M: Model>(
     configurations_max: usize,
 ) -> CheckResult {
     let mut objects: BTreeMap<String, Object<M::Action>> = BTreeMap::new();
-    for (place, operation) in operations.iter().enumerate() {
+    for (position, operation) in operations.iter().enumerate() {
         let (name, action) = split(&operation.action);
         let Operation { process, completion: fate, called, returned, line, .. } = *operation;
         let new = || Object { name: Some(name.clone()), operations: Vec::new(), indexes: Vec::new() };
         let object = objects.entry(name.clone()).or_insert_with(new);
         object.operations.push(Operation { process, action, completion: fate, called, returned, line });
-        object.indexes.push(place);
+        object.indexes.push(position);
     }
     check_objects(model, objects.into_values().collect(), configurations_max)
 }

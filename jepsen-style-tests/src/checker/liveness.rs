@@ -141,8 +141,8 @@ mod tests {
         assert_eq!(lacks(&|sample| sample.leader = None), [Missing::Leader]);
         assert_eq!(lacks(&|sample| sample.leader = Some(1)), [Missing::LeaderOutsideCore { leads: 1 }]);
         let why = "no leader".to_owned();
-        let refuses = Missing::Write { node: 0, why: why.clone() };
-        assert_eq!(lacks(&|sample| sample.without_write = vec![(0, why.clone())]), [refuses]);
+        let rejects = Missing::Write { node: 0, why: why.clone() };
+        assert_eq!(lacks(&|sample| sample.without_write = vec![(0, why.clone())]), [rejects]);
         assert_eq!(lacks(&|sample| sample.states = vec![member_hash(0, 7)]), [Missing::State { node: 2 }]);
         let differ = lacks(&|sample| sample.states = vec![member_hash(0, 7), member_hash(2, 8)]);
         assert!(matches!(differ.as_slice(), [Missing::Equality(_)]), "{differ:?}");

@@ -55,10 +55,10 @@ impl fmt::Display for Violation {
 pub fn check(updates: &[Update], content: &[Mark]) -> Vec<Violation> {
     let mut violations = Vec::new();
     let by_mark: BTreeMap<Mark, Update> = updates.iter().map(|update| (update.mark, *update)).collect();
-    let mut places: BTreeMap<Mark, usize> = BTreeMap::new();
+    let mut positions: BTreeMap<Mark, usize> = BTreeMap::new();
     let mut before: Option<Update> = None;
     for (at, &mark) in content.iter().enumerate() {
-        if places.insert(mark, at).is_some() {
+        if positions.insert(mark, at).is_some() {
             violations.push(Violation::Duplicate { mark });
         }
         let Some(update) = by_mark.get(&mark).filter(|update| update.completion != Completion::Failed) else {
@@ -72,7 +72,7 @@ pub fn check(updates: &[Update], content: &[Mark]) -> Vec<Violation> {
         before = Some(*update);
     }
     let acknowledged = updates.iter().filter(|update| update.completion == Completion::Ok);
-    let lost = acknowledged.filter(|update| !places.contains_key(&update.mark));
+    let lost = acknowledged.filter(|update| !positions.contains_key(&update.mark));
     violations.extend(lost.map(|update| Violation::Lost { mark: update.mark, token: update.token }));
     violations
 }

@@ -89,7 +89,7 @@ pub fn check(operations: &[Operation<SetAction>]) -> Vec<Violation> {
         }
     }
     reads.sort_by_key(|(at, _)| operations[*at].called);
-    for (place, (read, seen)) in reads.iter().enumerate() {
+    for (position, (read, seen)) in reads.iter().enumerate() {
         let (read, now) = (*read, &operations[*read]);
         for element in seen {
             match adds.get(element).map(|add| &operations[*add]) {
@@ -107,7 +107,7 @@ pub fn check(operations: &[Operation<SetAction>]) -> Vec<Violation> {
             }
         }
         // One earlier read is enough: those in between must have seen its elements too.
-        let earlier = reads[..place].iter().rev().find(|(at, _)| operations[*at].returned < Some(now.called));
+        let earlier = reads[..position].iter().rev().find(|(at, _)| operations[*at].returned < Some(now.called));
         if let Some((before, then)) = earlier {
             let gone = then.difference(seen);
             violations.extend(gone.map(|element| Violation::Vanished { reads: [*before, read], element: *element }));

@@ -245,8 +245,8 @@ impl<'a> SessionChecker<'a> {
         };
         match (shown.state, *state) {
             (None, None) => {}
-            (Some(right), Some(said)) if right.value == said.value => {
-                if right != said {
+            (Some(right), Some(reported)) if right.value == reported.value => {
+                if right != reported {
                     self.found(Property::CorrectCreateRevision, *revision, key);
                 }
             }

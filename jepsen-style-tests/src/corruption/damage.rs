@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_is_lost_only_if_the_scenario_says_so() {
+    fn entry_is_lost_only_if_the_scenario_allows_it() {
         for (scenario, is_one_lost) in [(Scenario::EntryCopies, false), (Scenario::LostEntry, true)] {
             for seed in 0..20 {
                 let folder = tempfile::tempdir().unwrap();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn each_scenario_changes_as_many_members_as_it_says() {
+    fn each_scenario_changes_its_number_of_members() {
         for scenario in Scenario::ALL.into_iter().filter(|scenario| !scenario.hits_last_entries()) {
             let folder = tempfile::tempdir().unwrap();
             let dirs = data_dirs(folder.path());

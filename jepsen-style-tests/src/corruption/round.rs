@@ -160,11 +160,11 @@ impl Testbed {
         }
         // Running members verify their state only once a day. The next round's start finds what is left.
         let verified_since = (!scenario.hits_running_members()).then_some(begun_at);
-        let outcome = self.judge(begun, verified_since, &mut random).await;
+        let outcome = self.classify(begun, verified_since, &mut random).await;
         Round { seed, damage, outcome }
     }
 
-    async fn judge(&mut self, begun: Instant, verified_since: Option<SystemTime>, random: &mut StdRng) -> Outcome {
+    async fn classify(&mut self, begun: Instant, verified_since: Option<SystemTime>, random: &mut StdRng) -> Outcome {
         let mut ended = vec![None; self.cluster.len()];
         loop {
             let reason = match self.check(verified_since, random).await {

@@ -232,7 +232,7 @@ fn reads_only(txn: &TxnRequest) -> bool {
 
 fn requested_revision(difference: &Difference) -> i64 {
     match &difference.step {
-        DiffStep::Request(Request::HashKv(asked)) => asked.revision,
+        DiffStep::Request(Request::HashKv(requested)) => requested.revision,
         _ => 0,
     }
 }

@@ -53,9 +53,11 @@ impl Names {
             (Request::MemberAdd(_), Reply::MemberAdd(added)) => {
                 self.learner = added.member.as_ref().map_or(0, |member| member.id);
             }
-            (Request::LeaseGrant(asked), Reply::LeaseGrant(granted)) if asked.id == 0 => self.chosen_lease = granted.id,
-            (Request::Authenticate(asked), Reply::Authenticate(given)) => {
-                self.tokens.insert(asked.name.clone(), given.token.clone());
+            (Request::LeaseGrant(requested), Reply::LeaseGrant(granted)) if requested.id == 0 => {
+                self.chosen_lease = granted.id
+            }
+            (Request::Authenticate(requested), Reply::Authenticate(given)) => {
+                self.tokens.insert(requested.name.clone(), given.token.clone());
             }
             _ => {}
         }

@@ -25,10 +25,10 @@ impl DiffReport {
         self.steps.values().map(|count| count.requests).sum()
     }
 
-    pub fn note(&mut self, step: &'static str, is_refused: bool) {
+    pub fn note(&mut self, step: &'static str, is_rejected: bool) {
         let count = self.steps.entry(step).or_default();
         count.requests += 1;
-        count.rejected += u64::from(is_refused);
+        count.rejected += u64::from(is_rejected);
     }
 
     pub fn note_known(&mut self, known: &KnownDifference) {
@@ -42,8 +42,8 @@ impl fmt::Display for DiffReport {
         for (name, count) in &self.steps {
             writeln!(f, "{name:<18}{:>9}{:>9}", count.requests, count.rejected)?;
         }
-        let refused: u64 = self.steps.values().map(|count| count.rejected).sum();
-        writeln!(f, "{:<18}{:>9}{refused:>9}   in {} rounds", "all", self.requests(), self.rounds)?;
+        let rejection: u64 = self.steps.values().map(|count| count.rejected).sum();
+        writeln!(f, "{:<18}{:>9}{rejection:>9}   in {} rounds", "all", self.requests(), self.rounds)?;
         for known in
             KNOWN.iter().chain([&ETCD_ENDED, &ETCD_STALE_ROLES]).filter(|known| self.known.contains_key(known.name))
         {

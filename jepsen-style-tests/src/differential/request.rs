@@ -38,7 +38,7 @@ macro_rules! requests {
         }
 
         impl Clients {
-            pub async fn ask(&self, request: Request, token: Option<&str>) -> Result<Reply, Status> {
+            pub async fn execute(&self, request: Request, token: Option<&str>) -> Result<Reply, Status> {
                 match request {
                     $(Request::$name(request) => {
                         let answer = self.$client.clone().$method(with_token(request, token)).await?;

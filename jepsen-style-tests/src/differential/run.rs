@@ -122,8 +122,8 @@ impl Round {
     /// According to the reference.
     async fn has_no_roles(&mut self, who: &CallerIdentity) -> bool {
         let CallerIdentity::User(name) = who else { return false };
-        let asked = Request::UserGet(AuthUserGetRequest { name: (*name).to_owned() });
-        matches!(self.etcd.send(&CallerIdentity::User("root"), asked).await,
+        let requested = Request::UserGet(AuthUserGetRequest { name: (*name).to_owned() });
+        matches!(self.etcd.send(&CallerIdentity::User("root"), requested).await,
             DiffAnswer::Reply(reply) if matches!(&*reply, Reply::UserGet(user) if user.roles.is_empty()))
     }
 
@@ -326,15 +326,15 @@ impl Round {
     }
 
     fn differing_streams(&self, step: &Planned) -> Vec<Difference> {
-        let told = |side: &TestServer, other: &TestServer| {
+        let describe = |side: &TestServer, other: &TestServer| {
             let differing = side.streams.iter().flat_map(|(number, stream)| {
                 let others = &other.streams[number].received;
-                let differing = stream.received.iter().filter(move |(id, told)| others.get(id) != Some(told));
-                differing.map(move |(id, told)| (*number, *id, told.clone()))
+                let differing = stream.received.iter().filter(move |(id, describe)| others.get(id) != Some(describe));
+                differing.map(move |(id, describe)| (*number, *id, describe.clone()))
             });
             differing.collect::<Vec<_>>()
         };
-        let (etcd, holdfast) = (told(&self.etcd, &self.holdfast), told(&self.holdfast, &self.etcd));
+        let (etcd, holdfast) = (describe(&self.etcd, &self.holdfast), describe(&self.holdfast, &self.etcd));
         if !etcd.is_empty() || !holdfast.is_empty() {
             return vec![difference(step, DiffOutcome::WatchMessages(etcd), DiffOutcome::WatchMessages(holdfast))];
         }
@@ -353,7 +353,7 @@ impl Round {
 }
 
 fn has_ended(stream: &DiffStream, watcher: i64) -> bool {
-    matches!(stream.received.get(&watcher).and_then(|told| told.last()), Some(WatcherMessage::Canceled { .. }))
+    matches!(stream.received.get(&watcher).and_then(|describe| describe.last()), Some(WatcherMessage::Canceled { .. }))
 }
 
 fn has_unsolicited_response(one: &DiffStream, other: &DiffStream) -> bool {
@@ -361,7 +361,7 @@ fn has_unsolicited_response(one: &DiffStream, other: &DiffStream) -> bool {
 }
 
 fn newest_event_revision(stream: &DiffStream) -> i64 {
-    let newest = stream.received.values().flatten().rev().find_map(|told| match told {
+    let newest = stream.received.values().flatten().rev().find_map(|describe| match describe {
         WatcherMessage::Event(event) => event.kv.as_ref().map(|kv| kv.mod_revision),
         WatcherMessage::Canceled { .. } => None,
     });

@@ -83,7 +83,7 @@ fn lines_of_outcome(outcome: &DiffOutcome) -> Vec<String> {
     match outcome {
         DiffOutcome::Answer(answer) => lines_of(answer),
         DiffOutcome::WatchReply(reply) => lines_of(reply),
-        DiffOutcome::WatchMessages(told) => lines_of(told),
+        DiffOutcome::WatchMessages(reported) => lines_of(reported),
         DiffOutcome::Ended(ended) => lines_of(ended),
     }
 }

@@ -60,14 +60,14 @@ impl TestServer {
 
     pub async fn send(&mut self, who: &CallerIdentity, mut request: Request) -> DiffAnswer {
         let token = self.token(who);
-        let asked = request.clone();
+        let requested = request.clone();
         self.names.fill(&mut request);
-        let Ok(answer) = timeout(RESPONSE_TIMEOUT, self.clients.ask(request, token.as_deref())).await else {
+        let Ok(answer) = timeout(RESPONSE_TIMEOUT, self.clients.execute(request, token.as_deref())).await else {
             return DiffAnswer::Timeout;
         };
         let mut answer = DiffAnswer::from(answer);
         if let DiffAnswer::Reply(reply) = &mut answer {
-            self.names.record_response(&asked, reply);
+            self.names.record_response(&requested, reply);
             self.names.normal(reply);
         }
         answer

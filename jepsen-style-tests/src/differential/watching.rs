@@ -97,7 +97,7 @@ impl DiffStream {
             let mut stream = match client.watch(outgoing).await {
                 Ok(answer) => answer.into_inner(),
                 Err(status) => {
-                    let _nobody_listens = received.send(Err(status));
+                    let _receiver_gone = received.send(Err(status));
                     return;
                 }
             };

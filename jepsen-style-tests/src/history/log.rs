@@ -18,8 +18,8 @@ pub fn register_log(text: &str) -> Result<Vec<Operation<RegisterAction>>, Histor
     let mut events = Vec::new();
     for (at, line) in text.lines().enumerate() {
         let number = at + 1;
-        if let Some((_, said)) = line.split_once(LOGGER) {
-            events.extend(event(number, said)?);
+        if let Some((_, message)) = line.split_once(LOGGER) {
+            events.extend(event(number, message)?);
         } else if !line.trim().is_empty() && !of_another_logger(line) {
             return Err(HistoryError::malformed(number, format!("not a line of a Jepsen log: {line:?}")));
         }
@@ -32,16 +32,16 @@ fn of_another_logger(line: &str) -> bool {
 }
 
 /// `None` for the nemesis.
-fn event(line: usize, said: &str) -> Result<Option<Event<RegisterAction>>, HistoryError> {
+fn event(line: usize, message: &str) -> Result<Option<Event<RegisterAction>>, HistoryError> {
     let wrong = |what: String| HistoryError::malformed(line, what);
-    if said.starts_with(':') {
+    if message.starts_with(':') {
         return Ok(None);
     }
-    let (process, rest) = field(said);
+    let (process, rest) = field(message);
     let (kind, rest) = field(rest);
     let (function, value) = field(rest);
     if value.is_empty() {
-        return Err(wrong(format!("expected process, type, function and value, found {said:?}")));
+        return Err(wrong(format!("expected process, type, function and value, found {message:?}")));
     }
     let process = process.parse().map_err(|_| wrong(format!("invalid process number: {process:?}")))?;
     let phase = kind.strip_prefix(':').and_then(phase).ok_or_else(|| wrong(format!("unknown type {kind:?}")))?;
@@ -109,14 +109,14 @@ mod tests {
 
     #[test]
     fn inconsistent_log_is_rejected_with_line() {
-        let refused = |text: &str| register_log(text).expect_err("it is wrong").to_string();
-        assert!(refused("INFO  jepsen.util - 0 :invoke :write 1\nINFO  jepsen.ut").starts_with("line 2: not a line"));
-        assert!(refused("INFO  jepsen.util - 0 :ok :write 1").contains("line 1: process 0 ends an operation"));
+        let rejected = |text: &str| register_log(text).expect_err("it is wrong").to_string();
+        assert!(rejected("INFO  jepsen.util - 0 :invoke :write 1\nINFO  jepsen.ut").starts_with("line 2: not a line"));
+        assert!(rejected("INFO  jepsen.util - 0 :ok :write 1").contains("line 1: process 0 ends an operation"));
         let twice = "INFO  jepsen.util - 0 :invoke :write 1\nINFO  jepsen.util - 0 :invoke :write 1";
-        assert!(refused(twice).starts_with("line 2: process 0 invokes"));
+        assert!(rejected(twice).starts_with("line 2: process 0 invokes"));
         let other = "INFO  jepsen.util - 0 :invoke :write 1\nINFO  jepsen.util - 0 :ok :write 2";
-        assert!(refused(other).contains("write 1 is not write 2"));
-        assert!(refused("INFO  jepsen.util - 0 :invoke :push 1").contains(":push"));
-        assert!(refused("").contains("no operation"));
+        assert!(rejected(other).contains("write 1 is not write 2"));
+        assert!(rejected("INFO  jepsen.util - 0 :invoke :push 1").contains(":push"));
+        assert!(rejected("").contains("no operation"));
     }
 }

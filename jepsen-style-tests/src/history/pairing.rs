@@ -21,7 +21,7 @@ pub trait Answered: Sized {
 pub fn pair<A: Answered + Clone>(events: &[Event<A>]) -> Result<Vec<Operation<A>>, HistoryError> {
     let mut operations: Vec<Operation<A>> = Vec::new();
     let mut open: BTreeMap<Process, usize> = BTreeMap::new();
-    for (place, event) in events.iter().enumerate() {
+    for (position, event) in events.iter().enumerate() {
         let Event { process, phase, ref action, line } = *event;
         if phase == Phase::Invoke {
             if let Some(&at) = open.get(&process) {
@@ -33,7 +33,7 @@ pub fn pair<A: Answered + Clone>(events: &[Event<A>]) -> Result<Vec<Operation<A>
                 process,
                 action,
                 completion: Completion::Unknown,
-                called: place,
+                called: position,
                 returned: None,
                 line,
             });
@@ -41,7 +41,7 @@ pub fn pair<A: Answered + Clone>(events: &[Event<A>]) -> Result<Vec<Operation<A>
         }
         let at = open.remove(&process).ok_or(HistoryError::NotInvoked { line, process })?;
         let operation = &mut operations[at];
-        operation.returned = Some(place);
+        operation.returned = Some(position);
         match phase {
             Phase::Ok => {
                 let pending = operation.line;

@@ -117,8 +117,8 @@ pub struct PendingOperation<A> {
 
 impl<A: Clone + fmt::Display> PendingOperation<A> {
     pub fn ok(self, action: A) {
-        let said = format!("{action} ok");
-        self.end(Completion::Ok, Some(action), said);
+        let message = format!("{action} ok");
+        self.end(Completion::Ok, Some(action), message);
     }
 
     /// Certainly not executed.
@@ -135,14 +135,14 @@ impl<A: Clone + fmt::Display> PendingOperation<A> {
         self.end(fate, None, format!("{action} {how}"));
     }
 
-    fn end(self, fate: Completion, action: Option<A>, said: String) {
-        let now = self.recorder.timeline.record(&self.recorder.client(self.process), said);
+    fn end(self, fate: Completion, action: Option<A>, message: String) {
+        let now = self.recorder.timeline.record(&self.recorder.client(self.process), message);
         let mut record = self.recorder.record.lock();
-        let place = record.next_position;
+        let position = record.next_position;
         record.next_position += 1;
         record.history.times[self.index].1 = Some(now);
         let operation = &mut record.history.operations[self.index];
-        (operation.completion, operation.returned) = (fate, Some(place));
+        (operation.completion, operation.returned) = (fate, Some(position));
         if let Some(action) = action {
             operation.action = action;
         }

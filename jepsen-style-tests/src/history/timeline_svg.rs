@@ -20,9 +20,9 @@ const LABEL_CHARS_MAX: usize = 28;
 pub fn svg<A: std::fmt::Display>(name: &str, operations: &[Operation<A>], result: &CheckResult) -> String {
     let explanation = if let CheckResult::NotLinearizable(explanation) = result { Some(&**explanation) } else { None };
     let rows = rows(operations);
-    let places =
+    let offsets =
         2 + operations.iter().map(|operation| operation.returned.unwrap_or(operation.called)).max().unwrap_or(0);
-    let (width, height) = (LEFT_PX + (places + 1) * STEP_PX, TOP_PX + rows.len() * ROW_PX + 20);
+    let (width, height) = (LEFT_PX + (offsets + 1) * STEP_PX, TOP_PX + rows.len() * ROW_PX + 20);
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
          viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" font-size=\"11\">\n\
@@ -50,7 +50,7 @@ pub fn svg<A: std::fmt::Display>(name: &str, operations: &[Operation<A>], result
     let order = explanation.and_then(longest).unwrap_or_default();
     for (index, operation) in operations.iter().enumerate() {
         let stuck = explanation.is_some_and(|explanation| explanation.stuck == index);
-        bar(&mut out, operation, rows[&operation.process], places, stuck, order.get(&index).copied());
+        bar(&mut out, operation, rows[&operation.process], offsets, stuck, order.get(&index).copied());
     }
     out.push_str("</svg>\n");
     out
@@ -101,8 +101,8 @@ fn bar<A: std::fmt::Display>(
     let stroke = if stuck { "#b00000" } else { "#888888" };
     let number = number.map(|number| format!("{number}. ")).unwrap_or_default();
     let whole = format!("{number}{}", operation.action);
-    let room = (width / 6).clamp(1, LABEL_CHARS_MAX);
-    let label: String = whole.chars().take(room).collect();
+    let chars_max = (width / 6).clamp(1, LABEL_CHARS_MAX);
+    let label: String = whole.chars().take(chars_max).collect();
     let fate = operation.completion;
     let tip = format!("process {}: {whole}, {fate:?}, line {}", operation.process.0, operation.line);
     let _ = writeln!(

@@ -212,16 +212,16 @@ impl State {
 
 /// Unknown revisions match any.
 fn agrees(expected: &Answer, answered: &Answer) -> bool {
-    let unknown_or = |expected: i64, said: i64| expected == 0 || expected == said;
+    let unknown_or = |expected: i64, reported: i64| expected == 0 || expected == reported;
     let same = |pair: (&Outcome, &Outcome)| match pair {
-        (Outcome::Got(Some(right)), Outcome::Got(Some(said))) => {
-            right.value == said.value
-                && right.version == said.version
-                && unknown_or(right.created, said.created)
-                && unknown_or(right.modified, said.modified)
+        (Outcome::Got(Some(right)), Outcome::Got(Some(reported))) => {
+            right.value == reported.value
+                && right.version == reported.version
+                && unknown_or(right.created, reported.created)
+                && unknown_or(right.modified, reported.modified)
         }
-        (Outcome::Nested(right), Outcome::Nested(said)) => agrees(right, said),
-        (right, said) => right == said,
+        (Outcome::Nested(right), Outcome::Nested(reported)) => agrees(right, reported),
+        (right, reported) => right == reported,
     };
     expected.succeeded == answered.succeeded
         && expected.outcomes.len() == answered.outcomes.len()

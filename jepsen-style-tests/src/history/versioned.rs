@@ -303,13 +303,13 @@ mod tests {
 
     #[test]
     fn consistent_versions_and_revisions_pass() {
-        let refused = ReadResult { found: Some(Found { value: 2, version: 2, created: 5, modified: 6 }), revision: 9 };
+        let rejected = ReadResult { found: Some(Found { value: 2, version: 2, created: 5, modified: 6 }), revision: 9 };
         assert!(all_ok(vec![
             Action::Get(Some(ReadResult { found: None, revision: 3 })),
             put(1, 5),
             Action::Cas { expected: Expected::Value(1), new: 2, answer: Some(CasResult::Done { at: 6 }) },
             found(2, 2, 5, 6, 8),
-            Action::Cas { expected: Expected::Modified(5), new: 3, answer: Some(CasResult::Rejected(refused)) },
+            Action::Cas { expected: Expected::Modified(5), new: 3, answer: Some(CasResult::Rejected(rejected)) },
             Action::Delete(Some((true, 10))),
             Action::Delete(Some((false, 10))),
             Action::Cas { expected: Expected::Absent, new: 4, answer: Some(CasResult::Done { at: 11 }) },

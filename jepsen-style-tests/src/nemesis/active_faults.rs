@@ -32,11 +32,11 @@ impl ActiveFaults {
 
     /// Returns whether it was active.
     pub fn end(&mut self, fault: &Fault) -> bool {
-        let place = self.faults.iter().position(|active| active == fault);
-        if let Some(place) = place {
-            self.faults.remove(place);
+        let index = self.faults.iter().position(|active| active == fault);
+        if let Some(index) = index {
+            self.faults.remove(index);
         }
-        place.is_some()
+        index.is_some()
     }
 
     pub fn end_all(&mut self) -> Vec<Fault> {

@@ -84,7 +84,7 @@ pub enum Fault {
     RollingRestart { settings: ServerSettings },
     /// The node starts with corrupted data. End: if it could not repair itself, it is removed, and joins again with an
     /// empty data directory.
-    Corruption { node: NodeIndex, place: CorruptionTarget },
+    Corruption { node: NodeIndex, corruption_target: CorruptionTarget },
 }
 
 /// As counted in reports.
@@ -237,7 +237,9 @@ impl fmt::Display for Fault {
             Self::MoveLeader { to } => write!(out, "leadership goes to {}", name(*to)),
             Self::RollingRestart { settings: ServerSettings::Mixed } => write!(out, "rolling restart, settings mixed"),
             Self::RollingRestart { settings: ServerSettings::Uniform } => write!(out, "rolling restart"),
-            Self::Corruption { node, place } => write!(out, "corruption in the {place:?} of {}", name(*node)),
+            Self::Corruption { node, corruption_target } => {
+                write!(out, "corruption in the {corruption_target:?} of {}", name(*node))
+            }
         }
     }
 }

@@ -47,9 +47,9 @@ impl Partition {
     /// same one. Fewer than four nodes form a chain, as all would be neighbours.
     pub fn ring(order: &[NodeIndex], nodes: usize) -> Self {
         let closed = order.len() > 3;
-        let place = |node: NodeIndex| order.iter().position(|other| *other == node);
+        let index = |node: NodeIndex| order.iter().position(|other| *other == node);
         let far = |from: NodeIndex, to: NodeIndex| {
-            let (Some(one), Some(other)) = (place(from), place(to)) else { return true };
+            let (Some(one), Some(other)) = (index(from), index(to)) else { return true };
             let apart = one.abs_diff(other);
             !(apart == 1 || closed && apart == order.len() - 1)
         };

@@ -87,8 +87,9 @@ impl PlannedFault {
             }
             // The other members must have an intact copy.
             FaultClass::Corruption => {
-                let place = rng.pick(&[CorruptionTarget::Log, CorruptionTarget::State, CorruptionTarget::Vote]);
-                (!view.is_membership_changing).then_some(Fault::Corruption { node, place })
+                let corruption_target =
+                    rng.pick(&[CorruptionTarget::Log, CorruptionTarget::State, CorruptionTarget::Vote]);
+                (!view.is_membership_changing).then_some(Fault::Corruption { node, corruption_target })
             }
             FaultClass::Kill
             | FaultClass::KillMany

@@ -91,8 +91,8 @@ impl fmt::Display for Report {
             .filter(|(_, hits)| hits.injected > 0)
             .map(|(class, hits)| format!("{class} {}", hits.injected))
             .collect();
-        let verdict = if violations.is_empty() { "right" } else { "VIOLATED" };
-        write!(out, "seed {seed}, {workload}: {verdict}; {tally}; injected: ")?;
+        let result = if violations.is_empty() { "right" } else { "VIOLATED" };
+        write!(out, "seed {seed}, {workload}: {result}; {tally}; injected: ")?;
         out.write_str(&if injected.is_empty() { "nothing".to_owned() } else { injected.join(", ") })?;
         for Count { name, count } in &self.counts {
             write!(out, "; {count} {name}")?;

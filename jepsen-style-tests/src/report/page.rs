@@ -157,7 +157,7 @@ mod tests {
         let right = Report { violations: Vec::new(), ..report() };
         right.assert_passed(folder.path(), "again");
         let panic = std::panic::catch_unwind(|| report().assert_passed(folder.path(), "make sim SEED=7"));
-        let said = panic.expect_err("a violation was reported").downcast::<String>().expect("in words");
-        assert!(said.contains("linearizable: 1 < 2") && said.contains("register-7.html"), "{said}");
+        let message = panic.expect_err("a violation was reported").downcast::<String>().expect("in words");
+        assert!(message.contains("linearizable: 1 < 2") && message.contains("register-7.html"), "{message}");
     }
 }

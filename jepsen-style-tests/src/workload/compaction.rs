@@ -79,7 +79,7 @@ impl Workload for Compact {
     fn check(&self) -> Vec<Violation> {
         let record = self.record.lock();
         let found = historical_reads::check(&record.writes, &record.compactions, &record.reads);
-        let told = |violation: &historical_reads::Violation| {
+        let describe = |violation: &historical_reads::Violation| {
             let of = match violation {
                 historical_reads::Violation::Lost { read, .. }
                 | historical_reads::Violation::WrongValue { read }
@@ -95,7 +95,7 @@ impl Workload for Compact {
                 | historical_reads::WatchViolation::FalselyCompacted { watch }) = violation;
                 Violation::of("past", format!("{violation}: {:?}", record.watches[watch]))
             });
-        found.iter().map(told).chain(watches).take(10).collect()
+        found.iter().map(describe).chain(watches).take(10).collect()
     }
 
     fn operation_counts(&self) -> OperationCounts {
@@ -213,7 +213,7 @@ async fn watch(client: &mut Client, record: &Mutex<Record>) {
 async fn compact(client: &mut Client, record: &Mutex<Record>) {
     let Some(revision) = record.lock().recent(client) else { return };
     let request = CompactionRequest { revision, physical: client.below(2) == 0 };
-    let place = {
+    let index = {
         let mut record = record.lock();
         let called = record.next_position();
         record.compactions.push(Compaction { revision, called, acknowledged: None });
@@ -226,7 +226,7 @@ async fn compact(client: &mut Client, record: &Mutex<Record>) {
         CallResult::Ok(_) => {
             log(client, format!("compacted to {revision}"));
             let returned = record.next_position();
-            record.compactions[place].acknowledged = Some(returned);
+            record.compactions[index].acknowledged = Some(returned);
             record.count(Completion::Ok);
         }
         CallResult::Failed(_) => record.count(Completion::Failed),

@@ -181,13 +181,13 @@ impl Holder {
 
     /// `None` if it was not granted, or the outcome is unknown.
     async fn grant(&mut self, ttl: u64) -> Option<LeaseHistory> {
-        let asked = self.log(format!("grant {ttl} s ..."));
+        let requested = self.log(format!("grant {ttl} s ..."));
         let grant = LeaseGrantRequest { ttl: i64::try_from(ttl).expect("small"), id: 0 };
         let granted = await_response(LeaseClient::new(self.client.random_channel()).lease_grant(grant)).await;
         self.count(completion_of(&granted));
         let granted = granted.ok()?;
         let answered = self.log(format!("granted {:x} for {} s", granted.id, granted.ttl));
-        let grant = TtlGrant { requested_at: asked, answered_at: answered, ttl: seconds(granted.ttl) };
+        let grant = TtlGrant { requested_at: requested, answered_at: answered, ttl: seconds(granted.ttl) };
         let wanted = Duration::from_secs(ttl);
         Some(LeaseHistory { id: granted.id, requested_ttl: wanted, grants: vec![grant], ..LeaseHistory::default() })
     }
@@ -195,13 +195,13 @@ impl Holder {
     /// Returns whether the key has the lease.
     async fn attach(&mut self, lease_history: &mut LeaseHistory) -> bool {
         let put = PutRequest { key: key_of(lease_history.id), lease: lease_history.id, ..PutRequest::default() };
-        let asked = self.client.context().timeline.now();
+        let requested = self.client.context().timeline.now();
         match await_response(KvClient::new(self.client.random_channel()).put(put)).await {
             CallResult::Ok(_) => true,
             CallResult::Failed(why) if why.contains("lease not found") => {
                 let answered = self.log(format!("{:x} has no lease any more", lease_history.id));
                 lease_history.observations.push(LeaseObservation {
-                    requested_at: asked,
+                    requested_at: requested,
                     answered_at: answered,
                     is_alive: false,
                 });
@@ -224,7 +224,7 @@ impl Holder {
 
     /// Returns whether the lease may still be alive.
     async fn renew(&mut self, lease_history: &mut LeaseHistory) -> bool {
-        let asked = self.log(format!("renew {:x} ...", lease_history.id));
+        let requested = self.log(format!("renew {:x} ...", lease_history.id));
         let id = lease_history.id;
         let answer = await_response(keep_alive(LeaseClient::new(self.client.random_channel()), id)).await;
         self.count(completion_of(&answer));
@@ -232,13 +232,13 @@ impl Holder {
         let answered = self.log(format!("renewed {id:x}: {} s", answer.ttl));
         if answer.ttl > 0 {
             lease_history.grants.push(TtlGrant {
-                requested_at: asked,
+                requested_at: requested,
                 answered_at: answered,
                 ttl: seconds(answer.ttl),
             });
         } else {
             lease_history.observations.push(LeaseObservation {
-                requested_at: asked,
+                requested_at: requested,
                 answered_at: answered,
                 is_alive: false,
             });
@@ -269,12 +269,12 @@ async fn read_lease_key(client: &mut Client, lease_history: &mut LeaseHistory) -
     if lease_history.id == 0 {
         return None;
     }
-    let asked = client.context().timeline.now();
+    let requested = client.context().timeline.now();
     let get = RangeRequest { key: key_of(lease_history.id), ..RangeRequest::default() };
     let answer = await_response(KvClient::new(client.random_channel()).range(get)).await.ok()?;
     let is_alive = answer.count > 0;
     lease_history.observations.push(LeaseObservation {
-        requested_at: asked,
+        requested_at: requested,
         answered_at: client.context().timeline.now(),
         is_alive,
     });

@@ -70,9 +70,9 @@ pub struct WorkloadContext {
 }
 
 impl WorkloadContext {
-    pub fn new(world: Arc<dyn Testbed>, plan: &FaultPlan, timeline: Timeline) -> Self {
+    pub fn new(testbed: Arc<dyn Testbed>, plan: &FaultPlan, timeline: Timeline) -> Self {
         Self {
-            testbed: world,
+            testbed,
             timeline,
             acknowledged_writes: Arc::default(),
             clients: plan.clients,

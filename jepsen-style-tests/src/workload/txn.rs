@@ -86,11 +86,11 @@ impl User {
             let open = self
                 .recorder
                 .begin(self.client.process, ObjectAction { object: object.clone(), action: action.clone() });
-            let told = await_response(kv.txn(request)).await.and_then(|told| match answer(&told) {
-                Ok(answer) => CallResult::Ok((revision(told.header.as_ref()), answer)),
+            let reply = await_response(kv.txn(request)).await.and_then(|reply| match answer(&reply) {
+                Ok(answer) => CallResult::Ok((revision(reply.header.as_ref()), answer)),
                 Err(what) => CallResult::Unexpected(what),
             });
-            match told {
+            match reply {
                 CallResult::Ok((at, answer)) => {
                     self.remember_reads(&answer);
                     let action = Action { at: Some(at), answer: Some(answer), ..action };
@@ -230,9 +230,9 @@ fn to_request_op(object: &str, op: &Op) -> RequestOp {
     })
 }
 
-fn answer(told: &TxnResponse) -> Result<Answer, String> {
-    let outcomes: Result<Vec<Outcome>, String> = told.responses.iter().map(outcome).collect();
-    Ok(Answer { succeeded: told.succeeded, outcomes: outcomes? })
+fn answer(reply: &TxnResponse) -> Result<Answer, String> {
+    let outcomes: Result<Vec<Outcome>, String> = reply.responses.iter().map(outcome).collect();
+    Ok(Answer { succeeded: reply.succeeded, outcomes: outcomes? })
 }
 
 fn outcome(response: &ResponseOp) -> Result<Outcome, String> {

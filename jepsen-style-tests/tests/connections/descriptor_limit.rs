@@ -70,8 +70,8 @@ pub async fn writes_go_on(limit: &str) {
     let leader = cluster.leader().await.expect("there is a leader");
     cluster.kill9(leader);
     let next = cluster.wait_leader(Some(leader)).await;
-    let patient = cluster.client_of(next, Duration::from_secs(10));
-    patient.put("after", "x").await.expect("two members of three take writes");
+    let long_timeout_client = cluster.client_of(next, Duration::from_secs(10));
+    long_timeout_client.put("after", "x").await.expect("two members of three take writes");
     drop(silent);
 }
 

@@ -59,7 +59,7 @@ fn server_behind(folder: &Path, command: &str) -> PathBuf {
 /// `series` is the metric's name with labels.
 fn metric(endpoint: &str, series: &str) -> Result<f64, String> {
     let address = endpoint.trim_start_matches("http://");
-    let ask = || -> std::io::Result<String> {
+    let query = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
@@ -67,7 +67,7 @@ fn metric(endpoint: &str, series: &str) -> Result<f64, String> {
         stream.read_to_string(&mut answer)?;
         Ok(answer)
     };
-    let answer = ask().map_err(|error| error.to_string())?;
+    let answer = query().map_err(|error| error.to_string())?;
     let value = answer.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).ok_or_else(|| format!("{series} is missing"))
 }

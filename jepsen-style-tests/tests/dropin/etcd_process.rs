@@ -58,18 +58,18 @@ impl EtcdProcess {
             .stderr(Stdio::piped())
             .spawn()
             .expect("the built binary starts");
-        let said = Arc::new(Mutex::new(Vec::new()));
+        let printed = Arc::new(Mutex::new(Vec::new()));
         let stdout: Box<dyn Read + Send> = Box::new(child.stdout.take().expect("stdout is piped"));
         let stderr: Box<dyn Read + Send> = Box::new(child.stderr.take().expect("stderr is piped"));
         for stream in [stdout, stderr] {
-            let said = Arc::clone(&said);
+            let printed = Arc::clone(&printed);
             std::thread::spawn(move || {
                 for line in BufReader::new(stream).lines().map_while(Result::ok) {
-                    said.lock().expect("no reader panics").push(line);
+                    printed.lock().expect("no reader panics").push(line);
                 }
             });
         }
-        Self { child, output: said }
+        Self { child, output: printed }
     }
 
     pub fn start_one(folder: &Path, ports: &Ports, environment: &[(&str, String)]) -> Self {

@@ -74,32 +74,32 @@ pub async fn probes() {
     let client = cluster.client();
     client.put("a", "1").await.expect("a write");
     let endpoint = cluster.endpoint(0);
-    let ask = |path: &str| get(&endpoint, path);
-    assert_eq!(ask("/health"), (200, r#"{"health":"true","reason":""}"#.to_owned()));
-    assert_eq!(ask("/health?serializable=true").0, 200);
-    assert_eq!(ask("/livez"), (200, "ok\n".to_owned()));
-    assert_eq!(ask("/readyz"), (200, "ok\n".to_owned()));
-    assert_eq!(ask("/livez?verbose").1, "[+]serializable_read ok\nok\n");
+    let query = |path: &str| get(&endpoint, path);
+    assert_eq!(query("/health"), (200, r#"{"health":"true","reason":""}"#.to_owned()));
+    assert_eq!(query("/health?serializable=true").0, 200);
+    assert_eq!(query("/livez"), (200, "ok\n".to_owned()));
+    assert_eq!(query("/readyz"), (200, "ok\n".to_owned()));
+    assert_eq!(query("/livez?verbose").1, "[+]serializable_read ok\nok\n");
     for check in ["data_corruption", "serializable_read", "linearizable_read", "non_learner"] {
-        assert_eq!(ask(&format!("/readyz/{check}")), (200, "ok\n".to_owned()), "{check}");
-        assert!(ask("/readyz?verbose=true").1.contains(&format!("[+]{check} ok\n")), "{check}");
+        assert_eq!(query(&format!("/readyz/{check}")), (200, "ok\n".to_owned()), "{check}");
+        assert!(query("/readyz?verbose=true").1.contains(&format!("[+]{check} ok\n")), "{check}");
     }
-    assert_eq!(ask("/readyz/nonsense").0, 404);
+    assert_eq!(query("/readyz/nonsense").0, 404);
 
     let corrupt = holdfast_client::proto::etcdserverpb::AlarmType::Corrupt;
-    let me = client.member_list().await.expect("members are listed").members[0].id;
-    client.alarm_raise(me, corrupt).await.expect("an alarm can be raised");
-    assert_eq!(ask("/health"), (503, r#"{"health":"false","reason":"ALARM CORRUPT"}"#.to_owned()));
-    assert_eq!(ask("/health?exclude=CORRUPT").0, 200);
-    assert_eq!(ask("/livez").0, 200, "a restart would help nothing");
-    let (status, body) = ask("/readyz");
+    let member_id = client.member_list().await.expect("members are listed").members[0].id;
+    client.alarm_raise(member_id, corrupt).await.expect("an alarm can be raised");
+    assert_eq!(query("/health"), (503, r#"{"health":"false","reason":"ALARM CORRUPT"}"#.to_owned()));
+    assert_eq!(query("/health?exclude=CORRUPT").0, 200);
+    assert_eq!(query("/livez").0, 200, "a restart would help nothing");
+    let (status, body) = query("/readyz");
     assert_eq!(status, 503);
     assert!(body.contains("[-]data_corruption failed: alarm activated: CORRUPT\n"), "{body}");
-    assert_eq!(ask("/readyz?exclude=data_corruption").0, 200);
-    assert_eq!(ask("/readyz/data_corruption").0, 503);
-    let metrics = ask("/metrics").1;
+    assert_eq!(query("/readyz?exclude=data_corruption").0, 200);
+    assert_eq!(query("/readyz/data_corruption").0, 503);
+    let metrics = query("/metrics").1;
     assert!(metrics.contains("etcd_server_healthcheck{name=\"data_corruption\",type=\"readyz\"} 0"), "{metrics}");
     assert!(metrics.contains("{name=\"serializable_read\",status=\"success\",type=\"livez\"}"), "{metrics}");
-    client.alarm_disarm(me, corrupt).await.expect("an alarm can be taken back");
-    assert_eq!(ask("/readyz").0, 200);
+    client.alarm_disarm(member_id, corrupt).await.expect("an alarm can be taken back");
+    assert_eq!(query("/readyz").0, 200);
 }

@@ -99,17 +99,17 @@ async fn checks(pair: Option<Pair>) {
     }
     let mut session = Session::begin(ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await, &etcdctl).await;
     let perf = session.check("perf").await;
-    println!("check perf:\n{}", verdicts(&perf));
+    println!("check perf:\n{}", results(&perf));
     assert!(perf.code.is_some() && !perf.out().contains("FAIL: too many errors"), "{}", perf.combined_output());
     assert!(perf.out().contains("Throughput"), "{}", perf.combined_output());
     let scale = session.check("datascale").await;
-    println!("check datascale:\n{}", verdicts(&scale));
+    println!("check datascale:\n{}", results(&scale));
     // The result compares the server's memory before and after, from the metrics.
     assert!(scale.out().contains("Approximate system memory used"), "{}", scale.combined_output());
 }
 
 /// Without the progress bars.
-fn verdicts(ran: &CommandOutput) -> String {
+fn results(ran: &CommandOutput) -> String {
     let out = ran.out();
     let lines = out.lines().filter(|line| line.starts_with("PASS") || line.starts_with("FAIL"));
     lines.map(|line| format!("  {line}\n")).collect()
@@ -146,8 +146,8 @@ async fn restored_cluster_requires_authentication() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_refuses_in_words_and_takes_nothing_away() {
-    restored::refuses_in_words().await;
+async fn invalid_restore_is_rejected_and_deletes_nothing() {
+    restored::rejects_with_reason().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

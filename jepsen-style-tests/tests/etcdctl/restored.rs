@@ -150,14 +150,14 @@ pub async fn an_etcds(pair: Option<Pair>) {
 
     let path = file.display().to_string();
     let ours = holdfast(&["snapshot", "status", &path].map(str::to_owned));
-    let asked = ["snapshot", "status", &path].map(str::to_owned);
-    let theirs = tokio::task::block_in_place(|| run(&etcdctl, &asked, "", LIMIT));
+    let request = ["snapshot", "status", &path].map(str::to_owned);
+    let theirs = tokio::task::block_in_place(|| run(&etcdctl, &request, "", LIMIT));
     assert_eq!(ours.out(), theirs.out(), "{} {}", ours.err(), theirs.err());
     for form in ["json", "table", "fields"] {
         let with = |words: [&str; 3]| [words.map(str::to_owned).as_slice(), &[format!("--write-out={form}")]].concat();
         let ours = holdfast(&with(["snapshot", "status", &path]));
         let theirs = tokio::task::block_in_place(|| run(&etcdctl, &with(["snapshot", "status", &path]), "", LIMIT));
-        let same = |said: String| said.replace(",\"version\":\"\"", "");
+        let same = |output: String| output.replace(",\"version\":\"\"", "");
         assert_eq!(ours.out().trim(), same(theirs.out()).trim(), "{form}");
     }
     is_all_there(&file, lease, before, revision).await;
@@ -175,10 +175,10 @@ pub async fn requires_authentication() {
     let root = client_as(&cluster, 0, "root", "root-password");
     save(&root, &file).await;
     let cluster = restored(&file);
-    let nobody = cluster.client();
+    let anonymous = cluster.client();
     until(LIMIT, "an answer of the restored cluster", || async {
-        let refused = nobody.get("key/1").await.expect_err("nobody may").to_string();
-        if refused.contains("user name is empty") { Ok(()) } else { Err(refused) }
+        let rejected = anonymous.get("key/1").await.expect_err("nobody may").to_string();
+        if rejected.contains("user name is empty") { Ok(()) } else { Err(rejected) }
     })
     .await;
     for index in 0..cluster.len() {
@@ -190,7 +190,7 @@ pub async fn requires_authentication() {
 }
 
 /// Each invalid restore fails with a clear message, and removes no data.
-pub async fn refuses_in_words() {
+pub async fn rejects_with_reason() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     cluster.client().put("key/1", "1").await.expect("put");
     let file = cluster.folder().join("saved.db");
@@ -245,6 +245,6 @@ pub async fn refuses_in_words() {
         assert!(begun.elapsed() < LIMIT, "{}\n{}", target.logs(0), target.logs(1));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let told = (0..2).any(|index| target.log_text(index).contains("cluster ID mismatch"));
-    assert!(told, "{}\n{}", target.logs(0), target.logs(1));
+    let reported = (0..2).any(|index| target.log_text(index).contains("cluster ID mismatch"));
+    assert!(reported, "{}\n{}", target.logs(0), target.logs(1));
 }

@@ -20,7 +20,7 @@ fn run_etcdctl(etcdctl: &Path, args: &[&str]) -> CommandOutput {
 /// Without the fields that identify the server.
 fn everything(etcdctl: &Path, cluster: &ProcessCluster) -> Vec<String> {
     let endpoints = format!("--endpoints={}", cluster.endpoint(0));
-    let asked: [&[&str]; 5] = [
+    let requests: [&[&str]; 5] = [
         &["get", "", "--prefix", "--write-out=fields"],
         &["get", "", "--prefix", "--rev=60", "--write-out=fields"],
         &["lease", "list"],
@@ -28,9 +28,10 @@ fn everything(etcdctl: &Path, cluster: &ProcessCluster) -> Vec<String> {
         &["role", "get", "r"],
     ];
     let own = ["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""];
-    let answers = asked.into_iter().map(|args| {
-        let said = run_etcdctl(etcdctl, &[&[endpoints.as_str()], args].concat()).out();
-        said.lines()
+    let answers = requests.into_iter().map(|args| {
+        let output = run_etcdctl(etcdctl, &[&[endpoints.as_str()], args].concat()).out();
+        output
+            .lines()
             .filter(|line| !own.iter().any(|name| line.starts_with(name)))
             .map(|line| format!("{line}\n"))
             .collect()

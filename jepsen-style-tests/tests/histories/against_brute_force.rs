@@ -12,10 +12,10 @@ fn history(seed: u64) -> Vec<Operation<RegisterAction>> {
     let mut rng = TestRng::new(seed);
     let mut operations: Vec<Operation<RegisterAction>> = Vec::new();
     let mut open: Vec<usize> = Vec::new();
-    for place in 0..18 {
+    for position in 0..18 {
         if !open.is_empty() && (open.len() == 4 || rng.below(2) == 0) {
             let at = open.swap_remove(rng.index(open.len()));
-            operations[at].returned = Some(place);
+            operations[at].returned = Some(position);
             operations[at].completion = match rng.below(8) {
                 0 => Completion::Unknown,
                 1 => Completion::Failed,
@@ -35,7 +35,7 @@ fn history(seed: u64) -> Vec<Operation<RegisterAction>> {
             process,
             action,
             completion: Completion::Unknown,
-            called: place,
+            called: position,
             returned: None,
             line: 0,
         });
@@ -112,7 +112,7 @@ fn what_does_not_fit_the_budget_is_undecided() {
         operation.returned.get_or_insert(40);
     }
     for (at, operation) in operations.iter_mut().enumerate() {
-        operation.returned = operation.returned.map(|place| if place == 40 { 40 + at } else { place });
+        operation.returned = operation.returned.map(|position| if position == 40 { 40 + at } else { position });
     }
     let register = RegisterModel { initial: Some(0) };
     assert_eq!(check(&register, &operations, 2), CheckResult::Undecided { configurations: 2 });

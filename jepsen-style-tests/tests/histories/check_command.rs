@@ -35,10 +35,10 @@ fn each_file_has_its_line_and_all_together_an_exit_code() {
         ("not-linearizable", "not-linearizable", 1),
         ("unreadable", "undecided", 2),
     ];
-    for (folder, verdict, code) in cases {
+    for (folder, result, code) in cases {
         let files = files(folder);
         let output = check_files(&files);
-        let expected: String = files.iter().map(|file| format!("{file} {verdict}\n")).collect();
+        let expected: String = files.iter().map(|file| format!("{file} {result}\n")).collect();
         assert_eq!(text(&output.stdout), expected, "{}", text(&output.stderr));
         assert_eq!(output.status.code(), Some(code), "{folder}");
     }
@@ -77,21 +77,21 @@ fn svg_marks_operation_that_cannot_be_ordered() {
 }
 
 #[test]
-fn recorded_verdicts_are_reached() {
+fn recorded_results_are_reproduced() {
     let Some(folder) = std::env::var_os("HOLDFAST_HISTORIES").map(PathBuf::from) else {
         eprintln!("skipped: HOLDFAST_HISTORIES names no folder with a verdicts.csv");
         return;
     };
-    let verdicts = fs::read_to_string(folder.join("verdicts.csv")).expect("verdicts.csv is readable");
-    let verdicts: Vec<(&str, &str)> = verdicts.lines().filter_map(|line| line.split_once(',')).collect();
-    let files: Vec<String> = verdicts.iter().map(|(file, _)| folder.join(file).display().to_string()).collect();
+    let results = fs::read_to_string(folder.join("verdicts.csv")).expect("verdicts.csv is readable");
+    let results: Vec<(&str, &str)> = results.lines().filter_map(|line| line.split_once(',')).collect();
+    let files: Vec<String> = results.iter().map(|(file, _)| folder.join(file).display().to_string()).collect();
     let output = check_files(&files);
     let expected: String = files
         .iter()
-        .zip(&verdicts)
-        .map(|(file, (_, verdict))| {
-            let verdict = if *verdict == "true" { "linearizable" } else { "not-linearizable" };
-            format!("{file} {verdict}\n")
+        .zip(&results)
+        .map(|(file, (_, result))| {
+            let result = if *result == "true" { "linearizable" } else { "not-linearizable" };
+            format!("{file} {result}\n")
         })
         .collect();
     assert_eq!(text(&output.stdout), expected, "{}", text(&output.stderr));

@@ -23,7 +23,7 @@ fn spread(mut all: Vec<Duration>) -> String {
 }
 
 /// Most changes must need no election. Their duration depends on the machine.
-fn expect_handed_over(what: &str, seen: &[WriteAvailability]) {
+fn expect_transferred(what: &str, seen: &[WriteAvailability]) {
     let waited = seen.iter().filter(|seen| seen.longest_gap > ELECTION).count();
     assert!(waited * 2 < seen.len(), "{what}: in {waited} of {} rounds there was an election", seen.len());
 }
@@ -58,7 +58,7 @@ pub async fn stopped(rounds: usize) {
     let last_failure = load.last_failure();
     let findings = stop_load_and_verify(&mut cluster, load).await;
     report("leader stopped", &seen, findings);
-    expect_handed_over("leader stopped", &seen);
+    expect_transferred("leader stopped", &seen);
     expect_none_failed("leader stopped", findings, &last_failure);
 }
 
@@ -82,7 +82,7 @@ pub async fn moved(rounds: usize) {
     let theirs = fixed.stop().await.check(&cluster.client(), "fixed/").await;
     let findings = stop_load_and_verify(&mut cluster, load).await;
     report("leadership moved", &seen, findings);
-    expect_handed_over("leadership moved", &seen);
+    expect_transferred("leadership moved", &seen);
     expect_none_failed("leadership moved", findings, &failures);
     expect_none_failed("leadership moved, clients of one node", theirs, &failures);
 }

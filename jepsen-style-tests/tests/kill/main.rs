@@ -185,8 +185,8 @@ async fn wiped_node_is_rejected_and_rejoins_as_new_member() {
     cluster.spawn(emptied);
     let status = cluster.wait_exit(emptied).await;
     assert!(!status.success(), "a node whose vote is lost started as if it were new");
-    let said = cluster.log_text(emptied);
-    assert!(said.contains("has already been bootstrapped"), "{said}");
+    let logged = cluster.log_text(emptied);
+    assert!(logged.contains("has already been bootstrapped"), "{logged}");
     load.wait_writes(BREATH).await;
 
     cluster.remove_member(emptied).await;
@@ -214,8 +214,8 @@ async fn a_new_node_joins_as_a_learner_and_is_promoted_under_load() {
     let id = cluster.add_member(joiner, holdfast_client::JoinAs::Learner).await;
     cluster.spawn(joiner);
     cluster.wait_caught_up(joiner).await;
-    let refused = cluster.client_of(joiner, Duration::from_secs(2)).put("to-a-learner", "x").await;
-    assert!(refused.is_err(), "a learner took a write: {refused:?}");
+    let rejected = cluster.client_of(joiner, Duration::from_secs(2)).put("to-a-learner", "x").await;
+    assert!(rejected.is_err(), "a learner took a write: {rejected:?}");
     cluster.promote(id).await;
     load.wait_writes(BREATH).await;
     let listed = cluster.members().await.into_iter().find(|member| member.id == id).expect("the new member is listed");

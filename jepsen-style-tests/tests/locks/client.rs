@@ -28,11 +28,11 @@ pub async fn locks_and_guards() {
     let held = waiting.await.expect("no panic").expect("the lock passes on").into_inner();
 
     if is_holdfast(&cluster) {
-        let refused = first.guarded().put("x", "late").await.expect_err("the lock has moved on");
-        assert!(matches!(refused, Error::Rejected { code: Code::FailedPrecondition, .. }), "{refused:?}");
-        assert!(refused.message().contains("since newer revision"), "{refused}");
-        let refused = first.guarded().delete("x").await.expect_err("the lock has moved on");
-        assert!(matches!(refused, Error::Rejected { code: Code::FailedPrecondition, .. }), "{refused:?}");
+        let rejected = first.guarded().put("x", "late").await.expect_err("the lock has moved on");
+        assert!(matches!(rejected, Error::Rejected { code: Code::FailedPrecondition, .. }), "{rejected:?}");
+        assert!(rejected.message().contains("since newer revision"), "{rejected}");
+        let rejected = first.guarded().delete("x").await.expect_err("the lock has moved on");
+        assert!(matches!(rejected, Error::Rejected { code: Code::FailedPrecondition, .. }), "{rejected:?}");
         assert_eq!(client.get("x").await.expect("read").count, 0);
     }
     client.delete(held.key.to_vec()).await.expect("unlocked");
@@ -43,8 +43,8 @@ pub async fn locks_and_guards() {
         let txn = next.guarded().txn().then(holdfast_client::Put::new("y", "good"));
         assert!(txn.await.expect("the holder writes").succeeded);
     } else {
-        let refused = next.guarded().put("x", "good").await.expect_err("etcd knows nothing of guards");
-        assert_eq!(refused.code(), Some(Code::Unimplemented));
+        let rejected = next.guarded().put("x", "good").await.expect_err("etcd knows nothing of guards");
+        assert_eq!(rejected.code(), Some(Code::Unimplemented));
     }
     next.unlock().await.expect("unlocked");
     queue_of(&client, "jobs", 0).await;
@@ -113,14 +113,14 @@ pub async fn elections() {
     assert_eq!(client.leader("chief").await.expect("asked").expect("a leader").value, "one a");
     first.resign().await.expect("resigned");
     let second = waiting.await.expect("no panic").expect("the leadership passes on");
-    let mut told = Vec::new();
-    while told.last().is_none_or(|value| value != "two") {
+    let mut reported = Vec::new();
+    while reported.last().is_none_or(|value| value != "two") {
         let next = tokio::time::timeout(WAIT_TIMEOUT, leaders.next()).await.expect("in time").expect("it goes on");
-        told.push(String::from_utf8(next.expect("it goes on").value.to_vec()).expect("text"));
+        reported.push(String::from_utf8(next.expect("it goes on").value.to_vec()).expect("text"));
     }
     // The observer may have started late.
-    assert!(told == ["one", "one a", "two"] || told == ["one a", "two"] || told == ["two"], "{told:?}");
+    assert!(reported == ["one", "one a", "two"] || reported == ["one a", "two"] || reported == ["two"], "{reported:?}");
     client.lease_revoke(second.session().lease()).await.expect("the lease ends");
-    let refused = second.proclaim("late").await.expect_err("it leads no more");
-    assert!(matches!(refused, Error::Rejected { .. }), "{refused:?}");
+    let rejected = second.proclaim("late").await.expect_err("it leads no more");
+    assert!(matches!(rejected, Error::Rejected { .. }), "{rejected:?}");
 }

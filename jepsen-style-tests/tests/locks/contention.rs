@@ -28,20 +28,20 @@ pub async fn thousand_waiters() {
     let holder = lease(&client, LONG_TTL_S).await;
     let held = first.acquire("crowd", holder).await.expect("locked").into_inner();
 
-    let door = Arc::new(CriticalSection::default());
+    let section = Arc::new(CriticalSection::default());
     let mut crowd = Vec::new();
     for group in 0..WAITERS / CALLS_ON_A_CONNECTION {
         let stubs = Stubs::of(&cluster, group % 3).await;
         for _ in 0..CALLS_ON_A_CONNECTION {
-            let (client, stubs, door) = (client.clone(), stubs.clone(), Arc::clone(&door));
+            let (client, stubs, section) = (client.clone(), stubs.clone(), Arc::clone(&section));
             crowd.push(tokio::spawn(async move {
                 let own = lease(&client, LONG_TTL_S).await;
                 let held = stubs.acquire("crowd", own).await.expect("its turn comes").into_inner();
-                assert_eq!(door.inside.fetch_add(1, Ordering::SeqCst), 0, "two hold the lock");
+                assert_eq!(section.inside.fetch_add(1, Ordering::SeqCst), 0, "two hold the lock");
                 let token = created(&client, &held.key).await;
-                assert!(door.newest.swap(token, Ordering::SeqCst) < token, "out of turn");
-                door.passed.fetch_add(1, Ordering::SeqCst);
-                door.inside.fetch_sub(1, Ordering::SeqCst);
+                assert!(section.newest.swap(token, Ordering::SeqCst) < token, "out of turn");
+                section.passed.fetch_add(1, Ordering::SeqCst);
+                section.inside.fetch_sub(1, Ordering::SeqCst);
                 stubs.release(&held.key).await.expect("unlocked");
             }));
         }
@@ -52,7 +52,7 @@ pub async fn thousand_waiters() {
     for waiter in crowd {
         waiter.await.expect("no panic");
     }
-    assert_eq!(door.passed.load(Ordering::SeqCst), WAITERS);
+    assert_eq!(section.passed.load(Ordering::SeqCst), WAITERS);
     let ms = begun.elapsed().as_millis();
     println!("{WAITERS} waiters had the lock one after another in {ms} ms");
     queue_of(&client, "crowd", 0).await;

@@ -72,8 +72,8 @@ pub async fn campaigns() {
     assert_eq!(next_leader_value(observed).await, "two");
 
     // After resigning, a proclamation fails, and resigning again succeeds.
-    let refused = one.election().proclaim(proclaim(&leader, "late")).await.expect_err("it leads no more");
-    assert_eq!((refused.code(), refused.message()), (Code::Unknown, "election: not leader"));
+    let rejected = one.election().proclaim(proclaim(&leader, "late")).await.expect_err("it leads no more");
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, "election: not leader"));
     one.election().resign(ResignRequest { leader: Some(leader) }).await.expect("idempotent");
     assert_eq!(created(&client, &next.key).await, next.rev, "a stale resignation took nobody's place");
 }
@@ -81,20 +81,20 @@ pub async fn campaigns() {
 pub async fn rejected_requests() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
-    let nobody = stubs.election().leader(LeaderRequest { name: "chief".into() }).await.expect_err("nobody leads");
-    assert_eq!((nobody.code(), nobody.message()), (Code::Unknown, "election: no leader"));
+    let no_leader = stubs.election().leader(LeaderRequest { name: "chief".into() }).await.expect_err("nobody leads");
+    assert_eq!((no_leader.code(), no_leader.message()), (Code::Unknown, "election: no leader"));
     let nameless = "\"leader\" field must be provided";
-    let refused = stubs.election().resign(ResignRequest { leader: None }).await.expect_err("no leader is named");
-    assert_eq!((refused.code(), refused.message()), (Code::Unknown, nameless));
+    let rejected = stubs.election().resign(ResignRequest { leader: None }).await.expect_err("no leader is named");
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, nameless));
     let request = ProclaimRequest { leader: None, value: "x".into() };
-    let refused = stubs.election().proclaim(request).await.expect_err("no leader is named");
-    assert_eq!((refused.code(), refused.message()), (Code::Unknown, nameless));
+    let rejected = stubs.election().proclaim(request).await.expect_err("no leader is named");
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, nameless));
     let unknown = stubs.election().campaign(campaign(77, "x")).await.expect_err("there is no such lease");
     let code = code_through_recipe(&cluster, Code::NotFound);
     assert_eq!((unknown.code(), unknown.message()), (code, "etcdserver: requested lease not found"));
     // A leader key that never existed.
     let ours = lease(&client, LONG_TTL_S).await;
     let leader = LeaderKey { name: "chief".into(), key: format!("chief/{ours:x}").into(), rev: 5, lease: ours };
-    let refused = stubs.election().proclaim(proclaim(&leader, "x")).await.expect_err("it never led");
-    assert_eq!((refused.code(), refused.message()), (Code::Unknown, "election: not leader"));
+    let rejected = stubs.election().proclaim(proclaim(&leader, "x")).await.expect_err("it never led");
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, "election: not leader"));
 }

@@ -68,8 +68,8 @@ pub async fn rejected_when_stale() {
         client.delete(new.0.to_vec()).await.expect("unlocked");
     }
     let unguarded = GuardedPutRequest { guard: None, put: Some(put("x")) };
-    let refused = Stubs::of(&cluster, 0).await.guarded_kv().put(unguarded).await.expect_err("no guard");
-    assert_eq!(refused.code(), Code::InvalidArgument);
+    let rejected = Stubs::of(&cluster, 0).await.guarded_kv().put(unguarded).await.expect_err("no guard");
+    assert_eq!(rejected.code(), Code::InvalidArgument);
 }
 
 fn with_guard<T>(message: T, (key, token): &(Bytes, i64)) -> Request<T> {

@@ -162,9 +162,9 @@ pub async fn ends_with_its_lease() {
         let waiting = tokio::spawn(async move { waiter.acquire("jobs", ends).await });
         queue_of(&client, "jobs", 2).await;
         client.lease_revoke(ends).await.expect("revoked");
-        let told = tokio::time::timeout(WAIT_TIMEOUT, waiting).await.expect("in time").expect("no panic");
-        let told = told.expect_err("its place is gone");
-        assert_eq!((told.code(), told.message()), (Code::Unknown, "mutex: session is expired"));
+        let response = tokio::time::timeout(WAIT_TIMEOUT, waiting).await.expect("in time").expect("no panic");
+        let response = response.expect_err("its place is gone");
+        assert_eq!((response.code(), response.message()), (Code::Unknown, "mutex: session is expired"));
     }
 }
 

@@ -29,7 +29,7 @@ async fn who_gives_up_waiting_leaves_the_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_calls_again_keeps_its_place() {
+async fn repeated_call_keeps_its_queue_position() {
     lock::calling_again().await;
 }
 

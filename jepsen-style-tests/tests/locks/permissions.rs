@@ -22,8 +22,8 @@ struct User {
 impl User {
     async fn new(cluster: &ProcessCluster, name: &str) -> Self {
         let stubs = Stubs::of(cluster, 0).await;
-        let asked = AuthenticateRequest { name: name.to_owned(), password: PASSWORD.to_owned() };
-        let answer = AuthClient::new(stubs.channel()).authenticate(asked).await.expect("the password is right");
+        let requested = AuthenticateRequest { name: name.to_owned(), password: PASSWORD.to_owned() };
+        let answer = AuthClient::new(stubs.channel()).authenticate(requested).await.expect("the password is right");
         Self { stubs, token: answer.into_inner().token }
     }
 
@@ -46,24 +46,24 @@ impl User {
 
 /// Returns root's client.
 async fn with_users(cluster: &ProcessCluster) -> Client {
-    let nobody = cluster.client();
-    nobody.user_add("root", Some(PASSWORD)).await.expect("user root");
-    nobody.user_grant_role("root", "root").await.expect("role root");
+    let anonymous = cluster.client();
+    anonymous.user_add("root", Some(PASSWORD)).await.expect("user root");
+    anonymous.user_grant_role("root", "root").await.expect("role root");
     let jobs = || PermittedKeys::prefix("jobs/");
-    let place = PermittedKeys::key(format!("jobs/{EVES_LEASE:x}"));
+    let own_key = PermittedKeys::key(format!("jobs/{EVES_LEASE:x}"));
     let permitted = [
         ("ann", Access::Readwrite, jobs()),
         ("bob", Access::Write, jobs()),
         ("cee", Access::Readwrite, jobs()),
-        ("eve", Access::Readwrite, place),
+        ("eve", Access::Readwrite, own_key),
     ];
     for (name, access, keys) in permitted {
-        nobody.user_add(name, Some(PASSWORD)).await.expect("a user");
-        nobody.role_add(name).await.expect("a role of the same name");
-        nobody.role_grant_permission(name, access, keys).await.expect("granted");
-        nobody.user_grant_role(name, name).await.expect("granted");
+        anonymous.user_add(name, Some(PASSWORD)).await.expect("a user");
+        anonymous.role_add(name).await.expect("a role of the same name");
+        anonymous.role_grant_permission(name, access, keys).await.expect("granted");
+        anonymous.user_grant_role(name, name).await.expect("granted");
     }
-    nobody.auth_enable().await.expect("enabled");
+    anonymous.auth_enable().await.expect("enabled");
     let login = Some(Login { user: "root".to_owned(), password: PASSWORD.to_owned() });
     Client::connect(cluster.endpoints(), Options { login, ..Options::default() }).expect("options")
 }
@@ -71,12 +71,12 @@ async fn with_users(cluster: &ProcessCluster) -> Client {
 pub async fn locks() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     let root = with_users(&cluster).await;
-    let denied = |refused: Status| {
+    let denied = |rejected: Status| {
         let code = code_through_recipe(&cluster, Code::PermissionDenied);
-        assert_eq!((refused.code(), refused.message()), (code, "etcdserver: permission denied"));
+        assert_eq!((rejected.code(), rejected.message()), (code, "etcdserver: permission denied"));
     };
-    let nobody = Stubs::of(&cluster, 0).await.acquire("jobs", 0).await.expect_err("who is it?");
-    assert_eq!(nobody.message(), "etcdserver: user name is empty");
+    let anonymous = Stubs::of(&cluster, 0).await.acquire("jobs", 0).await.expect_err("who is it?");
+    assert_eq!(anonymous.message(), "etcdserver: user name is empty");
     let (ann, bob, cee) =
         (User::new(&cluster, "ann").await, User::new(&cluster, "bob").await, User::new(&cluster, "cee").await);
     denied(ann.lock("other", 0).await.expect_err("she may not write there"));
@@ -106,8 +106,8 @@ pub async fn elections() {
     let root = with_users(&cluster).await;
     let (ann, bob) = (User::new(&cluster, "ann").await, User::new(&cluster, "bob").await);
     let code = code_through_recipe(&cluster, Code::PermissionDenied);
-    let refused = bob.campaign("jobs").await.expect_err("he may not read the queue");
-    assert_eq!((refused.code(), refused.message()), (code, "etcdserver: permission denied"));
+    let rejected = bob.campaign("jobs").await.expect_err("he may not read the queue");
+    assert_eq!((rejected.code(), rejected.message()), (code, "etcdserver: permission denied"));
     ann.campaign("jobs").await.expect("she may");
     let observe = |user: &User| user.with_token(LeaderRequest { name: "jobs".into() });
     let mut seen = ann.stubs.election().observe(observe(&ann)).await.expect("she may").into_inner();
@@ -115,11 +115,11 @@ pub async fn elections() {
     assert_eq!(leader.value, "me");
     if is_holdfast(&cluster) {
         // etcd ends the stream without an error.
-        let refused = match bob.stubs.election().observe(observe(&bob)).await {
+        let rejected = match bob.stubs.election().observe(observe(&bob)).await {
             Ok(stream) => stream.into_inner().message().await.expect_err("he may not read the queue"),
-            Err(refused) => refused,
+            Err(rejected) => rejected,
         };
-        assert_eq!(refused.message(), "etcdserver: permission denied");
+        assert_eq!(rejected.message(), "etcdserver: permission denied");
         // Holdfast checks the permission again while the stream is open; etcd does not.
         root.role_revoke_permission("ann", PermittedKeys::prefix("jobs/")).await.expect("root may");
         root.put(leader.key, "not for ann").await.expect("root may");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 const LIMIT: Duration = Duration::from_secs(20);
-const NOT_STARTED: i32 = 1;
+const EXIT_START_FAILED: i32 = 1;
 const HALTED: i32 = 70;
 const SURVIVOR: usize = 2;
 const READY: &str = "ready to serve client requests";
@@ -40,7 +40,7 @@ async fn found_anew(cluster: &mut ProcessCluster) {
 async fn expect_no_new_cluster(cluster: &mut ProcessCluster) {
     for index in 0..SURVIVOR {
         let status = cluster.wait_exit(index).await;
-        assert_eq!(status.code(), Some(NOT_STARTED), "{}", cluster.logs(index));
+        assert_eq!(status.code(), Some(EXIT_START_FAILED), "{}", cluster.logs(index));
         assert!(cluster.log_text(index).contains("has already been bootstrapped"), "{}", cluster.log_text(index));
     }
     let survivor = cluster.client_of(SURVIVOR, LIMIT);
@@ -60,7 +60,7 @@ pub async fn survivor_starts_last() {
     cluster.spawn(SURVIVOR);
     let status = cluster.wait_exit(SURVIVOR).await;
     // Its own queries or the new leader's heartbeat: either may be first.
-    assert!([Some(NOT_STARTED), Some(HALTED)].contains(&status.code()), "{}", cluster.logs(SURVIVOR));
+    assert!([Some(EXIT_START_FAILED), Some(HALTED)].contains(&status.code()), "{}", cluster.logs(SURVIVOR));
     let log = cluster.log_text(SURVIVOR);
     assert!(log.contains("cluster bootstrapped twice"), "{log}");
     put(&cluster, "new").await;

@@ -22,8 +22,8 @@ fn demanding_watch() -> tonic::Request<impl futures::Stream<Item = WatchRequest>
 }
 
 async fn serving_status(channel: &rt::Channel) -> Result<ServingStatus, String> {
-    let asked = HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await;
-    asked.map(|answer| answer.into_inner().status()).map_err(|status| status.to_string())
+    let response = HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await;
+    response.map(|answer| answer.into_inner().status()).map_err(|status| status.to_string())
 }
 
 /// A leader without a quorum cannot tell whether it was replaced, so it sends clients to other members, as etcd does. A
@@ -42,8 +42,8 @@ async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
     let saying = |wanted| {
         let channel = &channel;
         until(WAIT_TIMEOUT, "the member's word about its health", move || async move {
-            let said = serving_status(channel).await;
-            if said == Ok(wanted) { Ok(()) } else { Err(format!("{said:?}, not {wanted:?}")) }
+            let reported = serving_status(channel).await;
+            if reported == Ok(wanted) { Ok(()) } else { Err(format!("{reported:?}, not {wanted:?}")) }
         })
     };
     saying(ServingStatus::Serving).await;
@@ -57,8 +57,8 @@ async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
     let ended = tokio::time::timeout(Duration::from_secs(20), watch.next()).await.expect("the watch is ended");
     let status = ended.expect("a reason").expect_err("no event");
     assert_eq!(status.message(), "etcdserver: no leader");
-    let refused = WatchClient::new(channel.clone()).watch(demanding_watch()).await.expect_err("there is no leader");
-    assert_eq!(refused.message(), "etcdserver: no leader");
+    let rejected = WatchClient::new(channel.clone()).watch(demanding_watch()).await.expect_err("there is no leader");
+    assert_eq!(rejected.message(), "etcdserver: no leader");
 
     others.iter().for_each(|node| cluster.resume(*node));
     saying(ServingStatus::Serving).await;

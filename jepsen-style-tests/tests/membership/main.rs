@@ -49,7 +49,7 @@ async fn initial_member_with_lost_disk_does_not_bootstrap_and_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_with_old_data_refuses_a_cluster_founded_anew() {
+async fn member_with_old_data_rejects_a_cluster_bootstrapped_again() {
     bootstrapped_twice::survivor_starts_last().await;
 }
 
@@ -64,7 +64,7 @@ async fn emptied_members_found_nothing_beside_one_that_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_with_old_data_stops_when_it_reaches_a_cluster_founded_anew() {
+async fn member_with_old_data_stops_when_it_reaches_a_cluster_bootstrapped_again() {
     bootstrapped_twice::survivor_comes_back().await;
 }
 

@@ -40,11 +40,11 @@ pub async fn one_to_two() {
     let warnings = client.topology().await.expect("the topology").warnings;
     let about = warnings.iter().filter(|warning| warning.contains(&format!("{id:x}"))).collect::<Vec<_>>();
     assert!(matches!(about[..], [one] if one.starts_with("member not started")), "{warnings:?}");
-    let refused =
+    let rejected =
         client.member_add(["http://127.0.0.1:9"], JoinAs::Voter).await.expect_err("a third before the second");
-    assert!(refused.to_string().contains("not enough started members"), "{refused}");
-    let refused = client.member_promote(id).await.expect_err("it is no learner").to_string();
-    assert!(refused.contains("can only promote a learner"), "{refused}");
+    assert!(rejected.to_string().contains("not enough started members"), "{rejected}");
+    let rejected = client.member_promote(id).await.expect_err("it is no learner").to_string();
+    assert!(rejected.contains("can only promote a learner"), "{rejected}");
     client.put("meanwhile", "x").await.expect("the cluster goes on with the member it has");
 
     let all = format!("n1={},n2={}", cluster.peer_url(0), cluster.peer_url(second));
@@ -74,8 +74,8 @@ pub async fn a_removed_member() {
     let channel = rt::connect(&cluster.endpoint(removed), &rt::PeerTls::default()).expect("a well-formed URL");
     let begun = Instant::now();
     let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
-    let refused = KvClient::new(channel).range(request).await.expect_err("it does not know");
-    assert_eq!((refused.code(), refused.message()), (Code::Unavailable, REMOVED));
+    let rejected = KvClient::new(channel).range(request).await.expect_err("it does not know");
+    assert_eq!((rejected.code(), rejected.message()), (Code::Unavailable, REMOVED));
     assert!(begun.elapsed() < AT_ONCE, "it took {:?}", begun.elapsed());
 }
 

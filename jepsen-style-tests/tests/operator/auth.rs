@@ -66,17 +66,17 @@ pub fn error_message(result: Result<impl std::fmt::Debug, Status>) -> String {
 }
 
 pub async fn set_up(cluster: &ProcessCluster) -> Client {
-    let nobody = cluster.client();
-    nobody.put("secret", "1").await.expect("put");
-    nobody.user_add("root", Some(ROOTS_PASSWORD)).await.expect("user root");
-    nobody.user_grant_role("root", "root").await.expect("role root");
-    nobody.user_add("ann", Some(ANNS_PASSWORD)).await.expect("user ann");
-    nobody.user_add("cert", None).await.expect("user cert");
-    nobody.role_add("r").await.expect("role r");
-    nobody.role_grant_permission("r", Access::Readwrite, PermittedKeys::prefix("p/")).await.expect("granted");
-    nobody.role_grant_permission("r", Access::Read, PermittedKeys::key("one")).await.expect("granted");
-    nobody.user_grant_role("ann", "r").await.expect("granted");
-    nobody.auth_enable().await.expect("enabled");
+    let anonymous = cluster.client();
+    anonymous.put("secret", "1").await.expect("put");
+    anonymous.user_add("root", Some(ROOTS_PASSWORD)).await.expect("user root");
+    anonymous.user_grant_role("root", "root").await.expect("role root");
+    anonymous.user_add("ann", Some(ANNS_PASSWORD)).await.expect("user ann");
+    anonymous.user_add("cert", None).await.expect("user cert");
+    anonymous.role_add("r").await.expect("role r");
+    anonymous.role_grant_permission("r", Access::Readwrite, PermittedKeys::prefix("p/")).await.expect("granted");
+    anonymous.role_grant_permission("r", Access::Read, PermittedKeys::key("one")).await.expect("granted");
+    anonymous.user_grant_role("ann", "r").await.expect("granted");
+    anonymous.auth_enable().await.expect("enabled");
     login(cluster, "root", ROOTS_PASSWORD)
 }
 
@@ -95,8 +95,8 @@ pub async fn in_a_cluster() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--audit-log-path", "stderr")).await;
     let root = set_up(&cluster).await;
     for (user, password) in [("ann", "wrong"), ("stranger", "any"), ("cert", "any"), ("cert", "")] {
-        let refused = error_message(token(&cluster, 0, user, password).await);
-        assert_eq!(refused, "etcdserver: authentication failed, invalid user ID or password", "{user}");
+        let rejected = error_message(token(&cluster, 0, user, password).await);
+        assert_eq!(rejected, "etcdserver: authentication failed, invalid user ID or password", "{user}");
     }
     let status = AuthClient::new(channel(&cluster, 0).await).auth_status(AuthStatusRequest {}).await;
     assert!(status.expect("allowed without login").into_inner().enabled);
@@ -170,8 +170,8 @@ pub async fn is_good_no_more(cluster: &ProcessCluster, node: usize, token: &str)
 /// Any user may list alarms, as `etcdctl endpoint health` does; only root may change them.
 async fn alarms(root: &Client, ann: &Client) {
     assert!(ann.alarms().await.expect("a user may read").alarms.is_empty());
-    let refused = ann.alarm_raise(0, AlarmType::Nospace).await.expect_err("that is root's");
-    assert!(refused.to_string().contains("permission denied"), "{refused}");
+    let rejected = ann.alarm_raise(0, AlarmType::Nospace).await.expect_err("that is root's");
+    assert!(rejected.to_string().contains("permission denied"), "{rejected}");
     root.alarm_raise(0, AlarmType::Nospace).await.expect("root may");
     assert_eq!(ann.alarms().await.expect("a user may read").alarms.len(), 1);
     ann.alarm_disarm(0, AlarmType::Nospace).await.expect_err("that is root's");
@@ -181,8 +181,8 @@ async fn alarms(root: &Client, ann: &Client) {
 /// Permission on a key does not include the keys after it. An open watch ends when its permission is revoked.
 async fn watches(cluster: &ProcessCluster, root: &Client) {
     let ann = login(cluster, "ann", ANNS_PASSWORD);
-    let refused = ann.watch("one").from_key().await.expect_err("one key is not all behind it");
-    assert!(refused.to_string().contains("permission denied"), "{refused}");
+    let rejected = ann.watch("one").from_key().await.expect_err("one key is not all behind it");
+    assert!(rejected.to_string().contains("permission denied"), "{rejected}");
     let mut watch = ann.watch("p/").prefix().await.expect("ann may");
     root.put("p/b", "1").await.expect("root may");
     watch.next().await.expect("goes on").expect("an event");

@@ -48,9 +48,9 @@ pub async fn sizes_and_encodings() {
 
     // 3 MB of zeros compress to 3 KB.
     for mut client in [plain, gzip] {
-        let refused = client.put(put_of("b", vec![0; 3_000_000])).await.expect_err("more than --max-request-bytes");
-        assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-        assert!(refused.message().starts_with("grpc: received message "), "{refused}");
+        let rejected = client.put(put_of("b", vec![0; 3_000_000])).await.expect_err("more than --max-request-bytes");
+        assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
+        assert!(rejected.message().starts_with("grpc: received message "), "{rejected}");
     }
 }
 
@@ -73,9 +73,9 @@ pub async fn unreadable_requests() {
             http_body_util::BodyExt::collect(answer.into_body()).await.expect("an answer to its end");
         }
     }
-    let said = cluster.log_text(0);
+    let logged = cluster.log_text(0);
     let new: Vec<&str> =
-        said.lines().skip(before).filter(|line| line.contains("rror") || line.contains("fail")).collect();
+        logged.lines().skip(before).filter(|line| line.contains("rror") || line.contains("fail")).collect();
     assert!(new.is_empty(), "any client can fill the log with: {new:#?}");
 }
 
@@ -137,6 +137,6 @@ pub async fn many_logins() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--bcrypt-cost", "7")).await;
     set_up(&cluster).await;
     let logins = join_all((0..LOGINS).map(|_| token(&cluster, 0, "ann", ANNS_PASSWORD))).await;
-    let refused: Vec<_> = logins.into_iter().filter_map(Result::err).collect();
-    assert!(refused.is_empty(), "{} of {LOGINS}: {}", refused.len(), refused[0]);
+    let rejected: Vec<_> = logins.into_iter().filter_map(Result::err).collect();
+    assert!(rejected.is_empty(), "{} of {LOGINS}: {}", rejected.len(), rejected[0]);
 }

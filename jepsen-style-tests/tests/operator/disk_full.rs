@@ -24,8 +24,8 @@ fn key(number: usize) -> String {
 async fn write_until_rejected(client: &Client, from: usize) -> usize {
     let begun = std::time::Instant::now();
     for number in from.. {
-        if let Err(refused) = client.put(key(number), value(number)).await {
-            assert!(refused.to_string().contains(NO_SPACE), "{refused}");
+        if let Err(rejected) = client.put(key(number), value(number)).await {
+            assert!(rejected.to_string().contains(NO_SPACE), "{rejected}");
             return number;
         }
         assert!(begun.elapsed() < WAIT_TIMEOUT, "NOSPACE does not arrive");
@@ -97,10 +97,10 @@ pub async fn writes_resume_without_loss() {
 /// Operations that flush must be rejected: after a flush without space, RocksDB would reject all writes.
 async fn no_flush_on_a_full_disk(cluster: &ProcessCluster, client: &Client) {
     let endpoint = cluster.endpoint(0);
-    let refused = client.snapshot(&endpoint, &mut tokio::io::sink()).await.expect_err("a checkpoint flushes");
-    assert!(refused.to_string().contains(NO_SPACE), "{refused}");
-    let refused = client.defragment(&endpoint).await.expect_err("it flushes, too");
-    assert!(refused.to_string().contains(NO_SPACE), "{refused}");
+    let rejected = client.snapshot(&endpoint, &mut tokio::io::sink()).await.expect_err("a checkpoint flushes");
+    assert!(rejected.to_string().contains(NO_SPACE), "{rejected}");
+    let rejected = client.defragment(&endpoint).await.expect_err("it flushes, too");
+    assert!(rejected.to_string().contains(NO_SPACE), "{rejected}");
     let now = client.get("key/").prefix().limit(1).await.expect("a read").header.expect("a header").revision;
     client.compact(now).await.expect("a compaction needs no space");
 }

@@ -7,7 +7,7 @@ use holdfast_jepsen::testbed::process::{CommandOutput, ProcessCluster, ProcessCl
 /// The error comes at once.
 const LIMIT: Duration = Duration::from_secs(20);
 /// For an invalid command line.
-const MISUSED: i32 = 2;
+const EXIT_USAGE: i32 = 2;
 
 pub fn serve(args: &[&str]) -> CommandOutput {
     let args: Vec<String> = std::iter::once("serve").chain(args.iter().copied()).map(str::to_owned).collect();
@@ -16,10 +16,10 @@ pub fn serve(args: &[&str]) -> CommandOutput {
 
 /// The command must have failed.
 pub fn expect_words(ran: &CommandOutput, words: &[&str]) {
-    let said = ran.combined_output();
-    assert_ne!(ran.code, Some(0), "it should have failed, and said:\n{said}");
+    let output = ran.combined_output();
+    assert_ne!(ran.code, Some(0), "it should have failed, and said:\n{output}");
     for word in words {
-        assert!(said.contains(word), "it should have said {word:?}, and said:\n{said}");
+        assert!(output.contains(word), "it should have said {word:?}, and said:\n{output}");
     }
 }
 
@@ -38,7 +38,7 @@ pub fn wrong_settings() {
         all.extend(args);
         let ran = serve(&all);
         expect_words(&ran, words);
-        assert_eq!(ran.code, Some(MISUSED), "{args:?}: {}", ran.combined_output());
+        assert_eq!(ran.code, Some(EXIT_USAGE), "{args:?}: {}", ran.combined_output());
     }
     assert!(!folder.path().join("data").exists(), "a refused start leaves nothing behind");
 }
@@ -87,8 +87,8 @@ pub async fn too_large() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client();
     let large = client.put("large", vec![b'x'; 1600 * 1024]).await;
-    let refused = large.expect_err("a request over the limit").to_string();
-    assert!(refused.contains("etcdserver: request is too large"), "{refused}");
+    let rejected = large.expect_err("a request over the limit").to_string();
+    assert!(rejected.contains("etcdserver: request is too large"), "{rejected}");
     client.put("small", "x").await.expect("the next one is served");
     assert_eq!(client.get("large").await.expect("a read").count, 0, "a refused write leaves nothing");
 }

@@ -30,14 +30,14 @@ fn dev_full() -> File {
 }
 
 /// The returned reader keeps the pipe open.
-fn break_log(cluster: &mut ProcessCluster, trouble: OutputFault) -> Option<PipeReader> {
-    if trouble == OutputFault::DiskFull {
+fn break_log(cluster: &mut ProcessCluster, fault: OutputFault) -> Option<PipeReader> {
+    if fault == OutputFault::DiskFull {
         cluster.set_stderr(BROKEN, dev_full());
         return None;
     }
     let (reader, mut writer) = pipe().expect("a pipe");
     cluster.set_stderr(BROKEN, writer.try_clone().expect("a descriptor can be duplicated"));
-    if trouble == OutputFault::ReaderGone {
+    if fault == OutputFault::ReaderGone {
         return None;
     }
     // Blocks while the pipe is full, and ends with its reader.
@@ -48,11 +48,11 @@ fn break_log(cluster: &mut ProcessCluster, trouble: OutputFault) -> Option<PipeR
 fn lines_lost(cluster: &ProcessCluster) -> Result<u64, String> {
     let address = cluster.endpoint(BROKEN).replace("http://", "");
     let mut answer = String::new();
-    let asked = TcpStream::connect(&address).and_then(|mut stream| {
+    let response = TcpStream::connect(&address).and_then(|mut stream| {
         write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
         stream.read_to_string(&mut answer)
     });
-    asked.map_err(|error| error.to_string())?;
+    response.map_err(|error| error.to_string())?;
     let line = answer.lines().find_map(|line| line.strip_prefix("holdfast_log_lines_lost_total "));
     line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| "the metric is missing".to_owned())
 }
@@ -65,17 +65,17 @@ pub async fn a_restart_in_phases() {
     for phase in phases {
         cluster.wait_for_log(0, phase).await;
     }
-    let said = cluster.log_text(0);
-    let lines: Vec<&str> = said.lines().filter(|line| phases.iter().any(|phase| line.contains(phase))).collect();
-    assert_eq!(lines.len(), phases.len(), "{said}");
+    let logged = cluster.log_text(0);
+    let lines: Vec<&str> = logged.lines().filter(|line| phases.iter().any(|phase| line.contains(phase))).collect();
+    assert_eq!(lines.len(), phases.len(), "{logged}");
     assert!(lines.iter().all(|line| line.contains("took_ms")), "{lines:?}");
     assert!(!lines[0].contains(r#""entries":0"#) && !lines[0].contains(r#""bytes":0"#), "{}", lines[0]);
 }
 
 /// A follower restarts, a member is added, and the other follower is killed: writes must continue.
-pub async fn the_leader_goes_on(trouble: OutputFault) {
+pub async fn the_leader_goes_on(fault: OutputFault) {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
-    let _kept = break_log(&mut cluster, trouble);
+    let _kept = break_log(&mut cluster, fault);
     (0..3).for_each(|index| cluster.spawn(index));
     cluster.wait_formed().await;
     if cluster.wait_leader(None).await != BROKEN {
@@ -100,11 +100,7 @@ pub async fn the_leader_goes_on(trouble: OutputFault) {
         .await;
     }
     let lost = lines_lost(&cluster).expect("the leader shows its metrics");
-    assert_eq!(
-        lost > 0,
-        trouble != OutputFault::ReaderStalled,
-        "{lost} lines are lost; a stalled reader may come back"
-    );
+    assert_eq!(lost > 0, fault != OutputFault::ReaderStalled, "{lost} lines are lost; a stalled reader may come back");
 
     let begun = Instant::now();
     let status = cluster.terminate(BROKEN).await;
@@ -175,16 +171,16 @@ pub async fn tools_end_with_their_reader() {
     let get = [endpoints.as_str(), "get", "", "--prefix"];
     let (ctl, server) = (holdfastctl_bin(), holdfast_bin());
     for (program, args) in [(&ctl, &get[..]), (&ctl, &["version"]), (&server, &["version"])] {
-        let (mut said, stderr) = pipe().expect("a pipe");
+        let (mut logged, stderr) = pipe().expect("a pipe");
         let status = ends(program, args, unread(), stderr.into());
         let mut words = String::new();
-        said.read_to_string(&mut words).expect("text");
+        logged.read_to_string(&mut words).expect("text");
         assert_eq!((status.code(), words.as_str()), (Some(READER_GONE), ""), "{args:?}");
     }
     // The error cannot be written, but the tool must not panic.
     let status = ends(&ctl, &["no-such-command"], Stdio::null(), dev_full().into());
     assert_eq!(status.code(), Some(1), "{status}");
-    let refused = [endpoints.as_str(), "lease", "revoke", "77"];
-    let status = ends(&ctl, &refused, Stdio::null(), unread());
+    let rejected = [endpoints.as_str(), "lease", "revoke", "77"];
+    let status = ends(&ctl, &rejected, Stdio::null(), unread());
     assert_eq!(status.code(), Some(1), "{status}");
 }

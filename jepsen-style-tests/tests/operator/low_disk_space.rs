@@ -40,9 +40,9 @@ impl SmallDiskCluster {
         (0..3).for_each(|node| cluster.spawn(node));
         cluster.wait_formed().await;
         let client = cluster.client();
-        let mut scene = Self { cluster, client, disks, written: 0 };
-        scene.put(50).await;
-        Some(scene)
+        let mut fixture = Self { cluster, client, disks, written: 0 };
+        fixture.put(50).await;
+        Some(fixture)
     }
 
     /// No write may fail.
@@ -69,8 +69,8 @@ impl SmallDiskCluster {
 
     /// The number of log lines of the other members with this text.
     fn log_count_of_others(&self, words: &str) -> usize {
-        let said = (1..3).map(|node| self.cluster.log_text(node)).collect::<String>();
-        said.lines().filter(|line| line.contains(words)).count()
+        let logged = (1..3).map(|node| self.cluster.log_text(node)).collect::<String>();
+        logged.lines().filter(|line| line.contains(words)).count()
     }
 
     async fn expect_all(&self) {
@@ -104,15 +104,15 @@ async fn health(client: &Client, name: &str) -> Option<String> {
 
 /// The disk runs low, then full; then the member is killed; then the disk has free space again.
 pub async fn one_member() {
-    let Some(mut scene) = SmallDiskCluster::set(1).await else { return };
-    let name = scene.cluster.name(0).to_owned();
-    if scene.cluster.wait_leader(None).await != 0 {
-        scene.cluster.move_leader(0).await;
+    let Some(mut fixture) = SmallDiskCluster::set(1).await else { return };
+    let name = fixture.cluster.name(0).to_owned();
+    if fixture.cluster.wait_leader(None).await != 0 {
+        fixture.cluster.move_leader(0).await;
     }
 
-    scene.disks[0].fill(SHORT);
-    let id = scene.cluster.member_id(0).await;
-    scene
+    fixture.disks[0].fill(SHORT);
+    let id = fixture.cluster.member_id(0).await;
+    fixture
         .put_until("another leader", |client| async move {
             client
                 .topology()
@@ -120,109 +120,110 @@ pub async fn one_member() {
                 .is_ok_and(|topology| topology.members.iter().any(|one| one.role == 1 && one.id != id))
         })
         .await;
-    let warnings = scene.client.topology().await.expect("the topology").warnings;
-    let place = scene.disks[0].root().join("data").display().to_string();
-    let says = |warning: &String| [&name, "zone a", &place, "MB missing"].iter().all(|word| warning.contains(*word));
-    assert!(warnings.iter().any(says), "{warnings:?}");
-    scene.put(50).await;
-    scene.cluster.wait_caught_up(0).await;
+    let warnings = fixture.client.topology().await.expect("the topology").warnings;
+    let data_path = fixture.disks[0].root().join("data").display().to_string();
+    let has_details =
+        |warning: &String| [&name, "zone a", &data_path, "MB missing"].iter().all(|word| warning.contains(*word));
+    assert!(warnings.iter().any(has_details), "{warnings:?}");
+    fixture.put(50).await;
+    fixture.cluster.wait_caught_up(0).await;
 
-    let unreachable = scene.log_count_of_others("peer unreachable");
-    scene.disks[0].fill(0);
+    let unreachable = fixture.log_count_of_others("peer unreachable");
+    fixture.disks[0].fill(0);
     let paused = |client: Client| {
         let name = name.clone();
         async move { health(&client, &name).await.as_deref() == Some("paused(space)") }
     };
-    scene.put_until("the pause", paused).await;
-    let readiness = readiness(&scene.cluster.endpoint(0));
+    fixture.put_until("the pause", paused).await;
+    let readiness = readiness(&fixture.cluster.endpoint(0));
     assert!(readiness.contains(" 503 ") && readiness.contains("[-]disk failed: disk almost full"), "{readiness}");
-    scene.put(100).await;
-    scene.expect_no_alarm().await;
-    assert!(scene.cluster.is_running(0), "{}", scene.cluster.log_text(0));
+    fixture.put(100).await;
+    fixture.expect_no_alarm().await;
+    assert!(fixture.cluster.is_running(0), "{}", fixture.cluster.log_text(0));
     // Longer than the timeout of an append.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(scene.log_count_of_others("peer rejects entries"), 1);
-    assert_eq!(scene.log_count_of_others("peer unreachable"), unreachable);
+    assert_eq!(fixture.log_count_of_others("peer rejects entries"), 1);
+    assert_eq!(fixture.log_count_of_others("peer unreachable"), unreachable);
 
-    scene.disks[0].clear();
-    scene.cluster.wait_caught_up(0).await;
+    fixture.disks[0].clear();
+    fixture.cluster.wait_caught_up(0).await;
 
-    scene.disks[0].fill(0);
-    scene.put_until("the pause", paused).await;
-    scene.cluster.kill9(0);
-    scene.put(100).await;
-    scene.expect_no_alarm().await;
-    scene.disks[0].clear();
-    scene.cluster.restart(0).await;
-    scene.cluster.wait_caught_up(0).await;
-    scene.expect_all().await;
+    fixture.disks[0].fill(0);
+    fixture.put_until("the pause", paused).await;
+    fixture.cluster.kill9(0);
+    fixture.put(100).await;
+    fixture.expect_no_alarm().await;
+    fixture.disks[0].clear();
+    fixture.cluster.restart(0).await;
+    fixture.cluster.wait_caught_up(0).await;
+    fixture.expect_all().await;
 }
 
 /// The full member lacks more than its log can store, and the quorum needs it. Clients and operators must learn at once
 /// which disk to free.
 pub async fn needed_by_the_quorum() {
-    let Some(mut scene) = SmallDiskCluster::set(1).await else { return };
-    let name = scene.cluster.name(0).to_owned();
-    scene.disks[0].fill(0);
+    let Some(mut fixture) = SmallDiskCluster::set(1).await else { return };
+    let name = fixture.cluster.name(0).to_owned();
+    fixture.disks[0].fill(0);
     let paused = |client: Client| {
         let name = name.clone();
         async move { health(&client, &name).await.as_deref() == Some("paused(space)") }
     };
-    scene.put_until("the pause", paused).await;
+    fixture.put_until("the pause", paused).await;
     for _ in 0..150 {
-        scene.client.put("large", vec![b'x'; 1_000_000]).await.expect("two members are enough");
+        fixture.client.put("large", vec![b'x'; 1_000_000]).await.expect("two members are enough");
     }
-    scene.cluster.kill9(1);
+    fixture.cluster.kill9(1);
     let full_disk = format!("{NO_SPACE}: disk full: {name}");
     until(WAIT_TIMEOUT, "rejection of writes", || async {
-        match scene.client.put("other", "x").await {
+        match fixture.client.put("other", "x").await {
             Err(error) if error.to_string().contains(&full_disk) => Ok(()),
             other => Err(format!("{other:?}")),
         }
     })
     .await;
     let begun = std::time::Instant::now();
-    scene.client.delete("large").await.expect_err("a delete cannot be stored either");
+    fixture.client.delete("large").await.expect_err("a delete cannot be stored either");
     assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
-    let topology = scene.client.topology().await.expect("the topology");
+    let topology = fixture.client.topology().await.expect("the topology");
     assert!(topology.summary.starts_with("NO SPACE") && topology.summary.contains(&name), "{}", topology.summary);
 
-    scene.disks[0].clear();
+    fixture.disks[0].clear();
     until(WAIT_TIMEOUT, "a write", || async {
-        scene.client.put("other", "x").await.map(drop).map_err(|error| error.to_string())
+        fixture.client.put("other", "x").await.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    scene.expect_all().await;
+    fixture.expect_all().await;
 }
 
 /// Growing writes are rejected until one of the two members has free space again.
 pub async fn a_quorum() {
-    let Some(mut scene) = SmallDiskCluster::set(2).await else { return };
-    scene.disks.iter().for_each(|disk| disk.fill(SHORT));
-    let refused = until(WAIT_TIMEOUT, "the alarm", || async {
-        match scene.client.put("other", "x").await {
+    let Some(mut fixture) = SmallDiskCluster::set(2).await else { return };
+    fixture.disks.iter().for_each(|disk| disk.fill(SHORT));
+    let rejected = until(WAIT_TIMEOUT, "the alarm", || async {
+        match fixture.client.put("other", "x").await {
             Ok(_) => Err("the write was taken".to_owned()),
             Err(error) => Ok(error.to_string()),
         }
     })
     .await;
-    assert!(refused.contains(NO_SPACE), "{refused}");
-    let alarms = scene.client.alarms().await.expect("alarms are listed").alarms;
+    assert!(rejected.contains(NO_SPACE), "{rejected}");
+    let alarms = fixture.client.alarms().await.expect("alarms are listed").alarms;
     assert!(!alarms.is_empty());
-    assert_eq!(scene.client.delete("key/00000").await.expect("deletes go on").deleted, 1);
+    assert_eq!(fixture.client.delete("key/00000").await.expect("deletes go on").deleted, 1);
 
     // The cluster must not wait for a dead member with a full disk.
-    scene.cluster.kill9(0);
-    scene.disks[1].clear();
+    fixture.cluster.kill9(0);
+    fixture.disks[1].clear();
     until(WAIT_TIMEOUT, "end of the alarm", || async {
-        scene.client.put("key/00000", "x").await.map(drop).map_err(|error| error.to_string())
+        fixture.client.put("key/00000", "x").await.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    scene.put(20).await;
+    fixture.put(20).await;
     until(WAIT_TIMEOUT, "end of every alarm", || async {
-        let alarms = scene.client.alarms().await.map_err(|error| error.to_string())?.alarms;
+        let alarms = fixture.client.alarms().await.map_err(|error| error.to_string())?.alarms;
         if alarms.is_empty() { Ok(()) } else { Err(format!("{alarms:?}")) }
     })
     .await;
-    scene.expect_all().await;
+    fixture.expect_all().await;
 }

@@ -220,7 +220,7 @@ async fn full_disk_that_the_quorum_needs_is_named_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quorum_without_space_refuses_growth_until_one_has_space() {
+async fn a_quorum_without_space_rejects_growth_until_one_has_space() {
     low_disk_space::a_quorum().await;
 }
 

@@ -22,22 +22,22 @@ pub async fn probe_names_the_reason() {
     for distance in [0, 1] {
         let leader = cluster.wait_leader(None).await;
         let left = (leader + distance) % 3;
-        let ask = |cluster: &ProcessCluster| {
+        let query = |cluster: &ProcessCluster| {
             let endpoint = cluster.endpoint(left);
             tokio::task::block_in_place(|| http_get(&endpoint, "/readyz/linearizable_read"))
         };
-        assert_eq!(ask(&cluster), (200, "ok\n".to_owned()));
+        assert_eq!(query(&cluster), (200, "ok\n".to_owned()));
         let others = pause_others(&mut cluster, left);
         // The first request arrives before the member knows, the second after.
         for _ in 0..2 {
             let begun = Instant::now();
-            let (status, body) = ask(&cluster);
+            let (status, body) = query(&cluster);
             assert_eq!((status, body.as_str()), (503, "[-]linearizable_read failed: no leader\n\n"));
             assert!(begun.elapsed() < AT_ONCE, "the answer took {:?}", begun.elapsed());
         }
         others.iter().for_each(|node| cluster.resume(*node));
         until(WAIT_TIMEOUT, "readiness", || async {
-            let answer = ask(&cluster);
+            let answer = query(&cluster);
             if answer.0 == 200 { Ok(()) } else { Err(answer.1) }
         })
         .await;

@@ -57,12 +57,12 @@ pub async fn by_hand_stays() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client();
     client.alarm_raise(0, AlarmType::Nospace).await.expect("an operator may raise it");
-    let me = client.member_list().await.expect("members are listed").members[0].id;
-    client.alarm_raise(me, AlarmType::Nospace).await.expect("an operator may raise it for a member");
+    let member_id = client.member_list().await.expect("members are listed").members[0].id;
+    client.alarm_raise(member_id, AlarmType::Nospace).await.expect("an operator may raise it for a member");
     tokio::time::sleep(LONG_ENOUGH).await;
     client.put("a", "1").await.expect_err("it does not end by itself, however much room there is");
     assert_eq!(client.alarms().await.expect("alarms are listed").alarms.len(), 2);
-    client.alarm_disarm(me, AlarmType::Nospace).await.expect("it can be taken back");
+    client.alarm_disarm(member_id, AlarmType::Nospace).await.expect("it can be taken back");
     client.put("a", "1").await.expect_err("one of two is left");
     client.alarm_disarm(0, AlarmType::Nospace).await.expect("it can be taken back");
     client.put("a", "1").await.expect("none is left");

@@ -11,7 +11,7 @@ use holdfast_jepsen::testbed::process::{
 };
 
 const LIMIT: Duration = Duration::from_secs(20);
-const NOT_STARTED: i32 = 1;
+const EXIT_START_FAILED: i32 = 1;
 const OLDER: &str = "stale data directory";
 
 fn copy(from: &Path, to: &Path) {
@@ -27,7 +27,7 @@ fn keep_copy(cluster: &ProcessCluster, index: NodeIndex) -> PathBuf {
     kept
 }
 
-fn put_back(cluster: &ProcessCluster, index: NodeIndex, kept: &Path) {
+fn restore_copy(cluster: &ProcessCluster, index: NodeIndex, kept: &Path) {
     std::fs::remove_dir_all(cluster.data_dir(index)).expect("the data directory can be removed");
     copy(kept, cluster.data_dir(index));
 }
@@ -47,7 +47,7 @@ async fn write(cluster: &ProcessCluster, numbers: std::ops::Range<usize>) {
 async fn expect_start_rejected(cluster: &mut ProcessCluster, index: NodeIndex) {
     cluster.spawn(index);
     let status = cluster.wait_exit(index).await;
-    assert_eq!(status.code(), Some(NOT_STARTED), "{}", cluster.logs(index));
+    assert_eq!(status.code(), Some(EXIT_START_FAILED), "{}", cluster.logs(index));
     assert!(cluster.log_text(index).contains(OLDER), "{}", cluster.logs(index));
     assert!(cluster.log_text(index).contains("remove the member from the cluster"), "{}", cluster.logs(index));
 }
@@ -63,7 +63,7 @@ async fn with_old_follower() -> (ProcessCluster, NodeIndex, PathBuf) {
     write(&cluster, 20..620).await;
     cluster.wait_caught_up(follower).await;
     cluster.kill9(follower);
-    put_back(&cluster, follower, &kept);
+    restore_copy(&cluster, follower, &kept);
     (cluster, follower, kept)
 }
 
@@ -109,7 +109,7 @@ pub async fn former_leader() {
     write(&cluster, 20..620).await;
     assert_eq!(cluster.leader().await, Some(leader));
     cluster.kill9(leader);
-    put_back(&cluster, leader, &kept);
+    restore_copy(&cluster, leader, &kept);
     cluster.wait_leader(Some(leader)).await;
     expect_start_rejected(&mut cluster, leader).await;
     write(&cluster, 620..640).await;
@@ -129,7 +129,7 @@ pub async fn after_an_outage_of_all() {
     })
     .await;
     others.iter().for_each(|index| cluster.kill9(*index));
-    put_back(&cluster, follower, &kept);
+    restore_copy(&cluster, follower, &kept);
 
     (0..3).for_each(|index| cluster.spawn(index));
     cluster.wait_exit(follower).await;
@@ -168,10 +168,10 @@ pub async fn removed_member() {
     cluster.remove_member(removed).await;
     cluster.spawn(removed);
     let status = cluster.wait_exit(removed).await;
-    assert_eq!(status.code(), Some(NOT_STARTED), "{}", cluster.logs(removed));
-    let said = cluster.log_text(removed);
-    assert!(said.contains("member removed from cluster") && said.contains("member add"), "{said}");
-    assert!(!said.contains("ready to serve client requests"), "{said}");
+    assert_eq!(status.code(), Some(EXIT_START_FAILED), "{}", cluster.logs(removed));
+    let logged = cluster.log_text(removed);
+    assert!(logged.contains("member removed from cluster") && logged.contains("member add"), "{logged}");
+    assert!(!logged.contains("ready to serve client requests"), "{logged}");
 }
 
 /// It is not ready, and detects its removal when the others are back.
@@ -188,7 +188,7 @@ pub async fn removed_member_that_starts_alone() {
     cluster.wait_for_log(removed, "connection limits").await;
     [leader, other].into_iter().for_each(|index| cluster.spawn(index));
     cluster.wait_exit(removed).await;
-    let said = cluster.log_text(removed);
-    assert!(said.contains("member removed from cluster"), "{said}");
-    assert!(!said.contains("ready to serve client requests"), "{said}");
+    let logged = cluster.log_text(removed);
+    assert!(logged.contains("member removed from cluster"), "{logged}");
+    assert!(!logged.contains("ready to serve client requests"), "{logged}");
 }

@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const SURVIVOR: usize = 1;
 const KEYS: i64 = 300;
 
-async fn count_here(cluster: &ProcessCluster, token: &str) -> Result<i64, String> {
+async fn count_locally(cluster: &ProcessCluster, token: &str) -> Result<i64, String> {
     let range = RangeRequest {
         key: "p/".into(),
         range_end: "p0".into(),
@@ -44,9 +44,9 @@ pub async fn saves_what_was_committed() {
         auth::token_of_root(&cluster, SURVIVOR).await.map_err(|status| status.to_string())
     })
     .await;
-    assert_eq!(count_here(&cluster, &token).await, Ok(KEYS), "{}", cluster.logs(SURVIVOR));
-    let refused = auth::error_message(auth::token(&cluster, SURVIVOR, "ann", auth::ANNS_PASSWORD).await);
-    assert!(!refused.is_empty(), "only root can log in without a quorum");
+    assert_eq!(count_locally(&cluster, &token).await, Ok(KEYS), "{}", cluster.logs(SURVIVOR));
+    let rejected = auth::error_message(auth::token(&cluster, SURVIVOR, "ann", auth::ANNS_PASSWORD).await);
+    assert!(!rejected.is_empty(), "only root can log in without a quorum");
 
     let file = cluster.folder().join("survivor.db").display().to_string();
     let (endpoint, user) = (cluster.endpoint(SURVIVOR), auth::login_of_root());

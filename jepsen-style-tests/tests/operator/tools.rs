@@ -48,8 +48,8 @@ pub async fn topology_counts_the_living() {
     expect_topology(&all, UNAVAILABLE, lost).await;
     // Any running member can answer, given only its own address.
     expect_topology(&[cluster.endpoint(leader)], UNAVAILABLE, lost).await;
-    let nobody = ctl(&[cluster.endpoint(last), cluster.endpoint(frozen)], "topology");
-    assert_eq!(nobody.code, Some(NO_ANSWER), "{}", nobody.combined_output());
+    let unanswered = ctl(&[cluster.endpoint(last), cluster.endpoint(frozen)], "topology");
+    assert_eq!(unanswered.code, Some(NO_ANSWER), "{}", unanswered.combined_output());
     // `member list` works without a quorum.
     let list = ctl(&[cluster.endpoint(leader)], "member list");
     assert!(list.code == Some(0) && list.out().lines().count() == 3, "{}", list.combined_output());

@@ -10,10 +10,10 @@ use crate::fixture::{TlsFixture, add_flag, hosts, put_as, start};
 
 pub async fn only_good_ones() {
     let fixture = TlsFixture::new();
-    let stranger = Authority::new(fixture.folder.path(), "stranger");
+    let other_ca = Authority::new(fixture.folder.path(), "stranger");
     let [good, gone] = ["good", "gone"].map(|name| fixture.authority.issue(name, &[]));
     let over = fixture.authority.issue_valid("over", &[], Validity::Over);
-    let strange = stranger.issue("good", &[]);
+    let strange = other_ca.issue("good", &[]);
     let list = fixture.path("crl.pem");
     std::fs::write(&list, fixture.authority.revoked(&[&gone])).expect("a file can be written");
 
@@ -30,10 +30,10 @@ pub async fn only_good_ones() {
         (fixture.tls_as(&over), "CertificateExpired", "expired"),
         (fixture.tls_as(&gone), "CertificateRevoked", "Revoked"),
     ];
-    for (tls, told, logged) in rows {
-        let refused = put_as(&cluster, tls.clone()).await.expect_err("it is refused");
-        assert_eq!(refused.execution_status(), ExecutionStatus::NotExecuted, "{tls:?}: {refused}");
-        assert!(refused.to_string().contains(told), "{tls:?}: {refused}");
+    for (tls, reported, logged) in rows {
+        let rejected = put_as(&cluster, tls.clone()).await.expect_err("it is refused");
+        assert_eq!(rejected.execution_status(), ExecutionStatus::NotExecuted, "{tls:?}: {rejected}");
+        assert!(rejected.to_string().contains(reported), "{tls:?}: {rejected}");
         cluster.wait_for_log(0, logged).await;
     }
     let held = cluster.client().get("key").await.expect("a read");
@@ -52,8 +52,8 @@ pub async fn revoked_while_running() {
     put_as(&cluster, fixture.tls_as(&gone)).await.expect("not revoked yet");
     replace_file(&list, &fixture.authority.revoked(&[&gone]));
     cluster.wait_for_log(0, "certificates reloaded").await;
-    let refused = put_as(&cluster, fixture.tls_as(&gone)).await.expect_err("revoked");
-    assert!(refused.to_string().contains("CertificateRevoked"), "{refused}");
+    let rejected = put_as(&cluster, fixture.tls_as(&gone)).await.expect_err("revoked");
+    assert!(rejected.to_string().contains("CertificateRevoked"), "{rejected}");
     put_as(&cluster, fixture.tls_as(&good)).await.expect("others are let in as before");
 }
 
@@ -100,11 +100,11 @@ pub async fn self_signed_server() {
 
 pub async fn strange_servers() {
     let fixture = TlsFixture::new();
-    let stranger = Authority::new(fixture.folder.path(), "stranger");
+    let other_ca = Authority::new(fixture.folder.path(), "stranger");
     let mut cluster = fixture.lay_out(1, fixture.tls());
     start(&mut cluster).await;
 
-    let strange = put_as(&cluster, Tls::new().ca_file(stranger.file())).await.expect_err("not to be verified");
+    let strange = put_as(&cluster, Tls::new().ca_file(other_ca.file())).await.expect_err("not to be verified");
     assert!(strange.to_string().contains("UnknownIssuer"), "{strange}");
     assert_eq!(strange.execution_status(), ExecutionStatus::NotExecuted);
     let misnamed = put_as(&cluster, fixture.tls().server_name("store.example")).await.expect_err("another name");

@@ -9,7 +9,7 @@ use crate::authority::{Pair, Validity};
 use crate::fixture::TlsFixture;
 
 const LIMIT: Duration = Duration::from_secs(20);
-const NOT_STARTED: i32 = 1;
+const EXIT_START_FAILED: i32 = 1;
 
 /// Certificate, key, another flag with its file, and words of the error message.
 type Row<'f> = (&'f Path, &'f Path, Option<(&'f str, &'f Path)>, [&'f str; 2]);
@@ -53,7 +53,7 @@ pub fn invalid_files_are_reported() {
             args.push(format!("--{flag}={}", file.display()));
         }
         let ran = run(&holdfast_bin(), &args, "", LIMIT);
-        assert_eq!(ran.code, Some(NOT_STARTED), "{}", ran.combined_output());
+        assert_eq!(ran.code, Some(EXIT_START_FAILED), "{}", ran.combined_output());
         for word in words {
             assert!(
                 ran.combined_output().contains(word),

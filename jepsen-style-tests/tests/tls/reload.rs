@@ -140,13 +140,13 @@ pub async fn broken() {
 
     let another = fixture.authority.issue("other", &hosts(&cluster, 0));
     let others = std::fs::read_to_string(&another.certificate).expect("a file can be read");
-    for (number, (contents, said)) in
+    for (number, (contents, message)) in
         [("not a certificate", "no certificate"), (others.as_str(), "certificate and key do not match")]
             .into_iter()
             .enumerate()
     {
         replace_file(&own.certificate, contents);
-        cluster.wait_for_log(0, said).await;
+        cluster.wait_for_log(0, message).await;
         // New connections still get the old certificate.
         let counted = metric(&cluster, 0, &roots, None, failures).await;
         assert_eq!(counted, number as u64 + 1, "each broken renewal is counted once");

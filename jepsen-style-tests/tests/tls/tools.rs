@@ -54,7 +54,7 @@ pub async fn with_the_trial_authority() {
     cluster.add_flag(0, "--client-cert-auth");
     start(&mut cluster).await;
 
-    let ask = |program: &Path, who: &str, words: &[&str]| -> CommandOutput {
+    let query = |program: &Path, who: &str, words: &[&str]| -> CommandOutput {
         let file = |name: String| at(&name).display().to_string();
         let mut args = vec![
             format!("--endpoints={}", cluster.endpoint(0)),
@@ -67,18 +67,18 @@ pub async fn with_the_trial_authority() {
         args.extend(words.iter().map(|word| (*word).to_owned()));
         run(program, &args, "", LIMIT)
     };
-    let put = ask(&holdfastctl_bin(), "alice", &["put", "key", "value"]);
+    let put = query(&holdfastctl_bin(), "alice", &["put", "key", "value"]);
     assert_eq!((put.code, put.out().as_str()), (Some(0), "OK\n"), "{}", put.combined_output());
-    let status = ask(&holdfastctl_bin(), "alice", &["endpoint", "status", "--cluster"]);
+    let status = query(&holdfastctl_bin(), "alice", &["endpoint", "status", "--cluster"]);
     assert_eq!(status.code, Some(0), "{}", status.combined_output());
     assert!(status.out().contains("https://"), "{}", status.combined_output());
-    assert_ne!(ask(&holdfastctl_bin(), "bob", &["get", "key"]).code, Some(0), "bob is revoked");
+    assert_ne!(query(&holdfastctl_bin(), "bob", &["get", "key"]).code, Some(0), "bob is revoked");
 
     let Some(etcdctl) = find(Program::Etcdctl) else {
         eprintln!("etcdctl is not installed: only holdfastctl was asked");
         return;
     };
-    let got = ask(&etcdctl, "alice", &["get", "key"]);
+    let got = query(&etcdctl, "alice", &["get", "key"]);
     assert_eq!((got.code, got.out().as_str()), (Some(0), "key\nvalue\n"), "{}", got.combined_output());
-    assert_ne!(ask(&etcdctl, "bob", &["get", "key"]).code, Some(0), "bob is revoked");
+    assert_ne!(query(&etcdctl, "bob", &["get", "key"]).code, Some(0), "bob is revoked");
 }

@@ -7,7 +7,7 @@ use crate::fixture::{TlsFixture, add_flag, connect, post, start};
 
 pub async fn by_common_name() {
     let fixture = TlsFixture::new();
-    let [root, ann, stranger] = ["root", "ann", "stranger"].map(|name| fixture.authority.issue(name, &[]));
+    let [root, ann, unknown_user] = ["root", "ann", "stranger"].map(|name| fixture.authority.issue(name, &[]));
     let mut cluster = fixture.lay_out(1, fixture.tls_as(&root));
     cluster.add_flag(0, "--client-cert-auth");
     add_flag(&mut cluster, 0, "trusted-ca-file", &fixture.authority.file());
@@ -32,8 +32,8 @@ pub async fn by_common_name() {
     let denied = "etcdserver: permission denied";
     assert!(as_ann.get("secret").await.expect_err("not hers").message().contains(denied));
     assert!(as_ann.user_list().await.expect_err("not hers").message().contains(denied));
-    let as_stranger = with(&stranger);
-    assert!(as_stranger.get("p/a").await.expect_err("a good certificate of no user").message().contains(denied));
+    let as_unknown_user = with(&unknown_user);
+    assert!(as_unknown_user.get("p/a").await.expect_err("a good certificate of no user").message().contains(denied));
 
     let stream = connect(&cluster.endpoint(0), &fixture.authority.file(), Some(&root), rustls::ALL_VERSIONS).await;
     let answer = post(stream, "/v3/kv/range", r#"{"key":"c2VjcmV0"}"#).await.expect("an answer");

@@ -27,8 +27,8 @@ pub async fn versions() {
         let answer =
             http_get(connect(&url, &roots, None, &[good]).await, "/version").await.expect("a version that is spoken");
         assert!(answer.contains("etcdserver"), "{answer}");
-        let refused = connect(&url, &roots, None, &[bad]).await.expect_err("a version that is not");
-        assert!(refused.to_string().contains("ProtocolVersion"), "{flag}: {refused}");
+        let rejected = connect(&url, &roots, None, &[bad]).await.expect_err("a version that is not");
+        assert!(rejected.to_string().contains("ProtocolVersion"), "{flag}: {rejected}");
     }
 }
 
@@ -54,9 +54,9 @@ pub async fn silent_clients() {
     let begun = Instant::now();
     let silent = join_all((0..SILENT).map(|_| TcpStream::connect(&address))).await;
     let mut silent: Vec<TcpStream> = silent.into_iter().map(|stream| stream.expect("accepted")).collect();
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     put_as(&cluster, fixture.tls()).await.expect("who speaks is served");
-    assert!(asked.elapsed() < AT_ONCE, "it took {:?} past those who say nothing", asked.elapsed());
+    assert!(requested_at.elapsed() < AT_ONCE, "it took {:?} past those who say nothing", requested_at.elapsed());
     // The first is closed because there are too many, the last because of its timeout.
     let mut last = silent.pop().expect("some");
     let mut nothing = [0; 1];

@@ -97,7 +97,7 @@ async fn confirm_linearizable_read(ops: &Ops) -> Result<(), OpsError> {
     let leader_lost = async {
         loop {
             rt::sleep(LEADER_CHECK_INTERVAL).await;
-            if ops.replica().leader_in_touch().is_none() {
+            if ops.replica().live_leader().is_none() {
                 return;
             }
         }

@@ -29,7 +29,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         proposals_waiting: ops.proposals_waiting() as u64,
         wal_corrupt_entries: ops.replica().unreadable_entries() as u64
             + match &state {
-                NodeState::LogCorrupt { corrupt_entries: holes } => holes.len() as u64,
+                NodeState::LogCorrupt { corrupt_entries: corrupt } => corrupt.len() as u64,
                 _ => 0,
             },
         members: members.members.len() as u64,

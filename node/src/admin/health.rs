@@ -69,7 +69,7 @@ async fn unhealthy_reason(ops: &Ops, query: &Query) -> Option<String> {
     if query.serializable {
         return Check::SerializableRead.run(ops).await.err().map(|error| format!("RANGE ERROR:{error}"));
     }
-    if ops.replica().leader_in_touch().is_none() {
+    if ops.replica().live_leader().is_none() {
         return Some(NO_LEADER.to_owned());
     }
     Check::LinearizableRead.run(ops).await.err().map(|error| format!("RANGE ERROR:{error}"))

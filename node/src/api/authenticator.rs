@@ -227,8 +227,8 @@ impl Authenticator {
     /// Issues a token for a password. Takes equally long for unknown users, to hide which users exist.
     pub async fn authenticate(&self, name: &str, password: String, deadline: Deadline) -> Result<String, Status> {
         // Sees password changes made through other members.
-        let patience = Deadline::after(deadline.remaining() / 2);
-        if self.inner.ops.read_barrier(patience).await.is_err() && !self.is_root_without_leader(name)? {
+        let barrier_deadline = Deadline::after(deadline.remaining() / 2);
+        if self.inner.ops.read_barrier(barrier_deadline).await.is_err() && !self.is_root_without_leader(name)? {
             self.inner.ops.read_barrier(deadline).await?;
         }
         let engine = self.inner.ops.store().engine();

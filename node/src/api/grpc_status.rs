@@ -71,7 +71,7 @@ texts! {
     too_many_learners = FailedPrecondition, "etcdserver: too many learner members in cluster";
     not_leader = FailedPrecondition, "etcdserver: not leader";
     bad_transferee = FailedPrecondition, "etcdserver: bad leader transferee";
-    refused_by_learner = FailedPrecondition, "etcdserver: rpc not supported for learner";
+    rejected_by_learner = FailedPrecondition, "etcdserver: rpc not supported for learner";
     unknown_method = Unknown, "etcdserver: unknown method";
     fenced = FailedPrecondition, "holdfast: fencing token rejected";
     feature_level_unsupported = FailedPrecondition, "holdfast: feature level not supported by all members";

@@ -60,11 +60,7 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         | NodeState::PausedForSpace
         | NodeState::Full => false,
     };
-    if is_whole && ops.replica().leader_in_touch().is_some() {
-        ServingStatus::Serving
-    } else {
-        ServingStatus::NotServing
-    }
+    if is_whole && ops.replica().live_leader().is_some() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn health_response(status: ServingStatus) -> HealthCheckResponse {
@@ -91,18 +87,18 @@ impl Health for HealthService {
         let ops = self.context.ops().clone();
         let mut stopping = self.stopping.clone();
         let answers = async_stream::stream! {
-            let mut standing = ops.replica().watch_status();
-            let mut said = None;
+            let mut raft_status = ops.replica().watch_status();
+            let mut reported = None;
             let failed = loop {
                 // As the protocol requires, an unknown service does not end the stream.
                 let now = if is_known { serving_status(&ops) } else { ServingStatus::ServiceUnknown };
-                if said.replace(now) != Some(now) {
+                if reported.replace(now) != Some(now) {
                     yield Ok(health_response(now));
                 }
                 tokio::select! {
                     biased;
                     () = shutdown::wait_until_true(&mut stopping) => break grpc_status::stopped(),
-                    changed = ops.replica().changed(&mut standing) => {
+                    changed = ops.replica().changed(&mut raft_status) => {
                         if changed.is_err() {
                             break grpc_status::stopped();
                         }

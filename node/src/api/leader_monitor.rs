@@ -65,7 +65,7 @@ async fn run(ops: Ops, is_learner_now: Arc<AtomicBool>, has_leader: rt::watch::S
     let mut leaderless_since = None;
     loop {
         is_learner_now.store(is_learner(&ops), Ordering::Relaxed);
-        let is_led = if ops.replica().leader_in_touch().is_some() {
+        let is_led = if ops.replica().live_leader().is_some() {
             leaderless_since = None;
             true
         } else {

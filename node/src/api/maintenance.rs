@@ -106,8 +106,8 @@ impl MaintenanceService {
             errors.push(format!("holdfast: {}", OpsError::Removed));
         }
         let state = ops.node_state();
-        if let NodeState::LogCorrupt { corrupt_entries: holes } = &state {
-            errors.push(format!("holdfast: log-corrupt: {} entries", holes.len()));
+        if let NodeState::LogCorrupt { corrupt_entries: corrupt } = &state {
+            errors.push(format!("holdfast: log-corrupt: {} entries", corrupt.len()));
         }
         if state == NodeState::StateCorrupt {
             errors.push("holdfast: state-corrupt: this member repairs itself from another one".to_owned());

@@ -389,13 +389,13 @@ impl RpcMethod {
             return Err(grpc_status::as_not_proposed(grpc_status::removed()));
         }
         if at_learner == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {
-            return Err(grpc_status::refused_by_learner());
+            return Err(grpc_status::rejected_by_learner());
         }
         Ok(())
     }
 
     fn require_leader_now(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        if requires_leader(metadata) && self.context.inner.ops.replica().leader_in_touch().is_none() {
+        if requires_leader(metadata) && self.context.inner.ops.replica().live_leader().is_none() {
             return Err(grpc_status::no_leader());
         }
         Ok(())

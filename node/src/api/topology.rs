@@ -30,7 +30,7 @@ impl TopologyService {
     /// most.
     async fn answer(&self, call: CallContext) -> Result<TopologyResponse, Status> {
         let ops = self.context.ops();
-        if ops.replica().leader_in_touch().is_some() && !matches!(call.caller, Caller::User(_)) {
+        if ops.replica().live_leader().is_some() && !matches!(call.caller, Caller::User(_)) {
             self.context.authenticator().authorize(&call.caller, &[RequiredAccess::User], call.deadline).await?;
         }
         let found = ops.topology(call.deadline).await;

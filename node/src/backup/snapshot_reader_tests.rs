@@ -182,8 +182,8 @@ fn truncated_or_modified_snapshot_is_rejected_with_the_reason() {
         assert!(matches!(rejected(&changed, DigestCheck::Required), SnapshotError::WrongDigest { .. }), "byte {at}");
     }
     for other in [vec![], vec![0; 512 + 32], b"#!/bin/sh\n".repeat(512)] {
-        let said = rejected(&other, DigestCheck::Skipped).to_string();
-        assert!(said.contains("not an etcd database"), "{said}");
+        let message = rejected(&other, DigestCheck::Skipped).to_string();
+        assert!(message.contains("not an etcd database"), "{message}");
     }
 }
 

@@ -28,7 +28,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
     let mut worst = Integrity::Whole;
     let mut printed = EXIT_OK;
     let verified = verify(path("path").unwrap_or(Path::new("")), path("wal-dir"), |finding| {
-        worst = worst.max(finding.verdict);
+        worst = worst.max(finding.integrity);
         printed = printed.max(print::output(&line(&finding)));
     });
     if let Err(error) = verified {
@@ -44,10 +44,10 @@ pub fn run(matches: &ArgMatches) -> u8 {
 }
 
 fn line(finding: &Finding) -> String {
-    let verdict = match finding.verdict {
+    let integrity = match finding.integrity {
         Integrity::Whole => "ok",
         Integrity::Repairable => "DAMAGED",
         Integrity::Lost => "LOST",
     };
-    format!("{verdict:<8} {:<19} {}", finding.part, finding.detail).trim_end().to_owned()
+    format!("{integrity:<8} {:<19} {}", finding.part, finding.detail).trim_end().to_owned()
 }

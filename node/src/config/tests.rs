@@ -150,10 +150,10 @@ fn invalid_value_error_names_its_source() {
         error_text,
         "invalid --election-timeout (from ETCD_ELECTION_TIMEOUT): \"soon\"; expected a whole number from 1 to 50000"
     );
-    let said = resolved(&[], &[], Some("max-txn-ops: 0\n")).unwrap_err().to_string();
+    let message = resolved(&[], &[], Some("max-txn-ops: 0\n")).unwrap_err().to_string();
     assert!(
-        said.starts_with("invalid --max-txn-ops (from /etc/holdfast.yml): \"0\"; expected a whole number"),
-        "{said}"
+        message.starts_with("invalid --max-txn-ops (from /etc/holdfast.yml): \"0\"; expected a whole number"),
+        "{message}"
     );
 }
 

@@ -150,8 +150,8 @@ mod tests {
 
     fn halt() -> (Halt, oneshot::Receiver<String>) {
         let (sender, reason) = oneshot::channel();
-        let say = Mutex::new(Some(sender));
-        let action = move |reason: &str| say.lock().take().unwrap().send(reason.to_owned()).unwrap();
+        let halt_sender = Mutex::new(Some(sender));
+        let action = move |reason: &str| halt_sender.lock().take().unwrap().send(reason.to_owned()).unwrap();
         (Halt::new(action), reason)
     }
 

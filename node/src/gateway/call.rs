@@ -173,7 +173,7 @@ fn lines(
     permit: StreamPermit,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     async_stream::stream! {
-        let _place = permit;
+        let _permit = permit;
         let mut next = Ok(first);
         loop {
             let line = match next {

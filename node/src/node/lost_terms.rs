@@ -32,26 +32,26 @@ pub async fn fetch(
 ) -> Option<BTreeMap<u64, u64>> {
     let identity = &resolved.identity;
     let peers = PeerPool::new(identity.cluster, identity.member, tls.clone(), Arc::clone(acknowledged));
-    let asking = async {
+    let pending_call = async {
         loop {
             for (url, answer) in bootstrap::query_peers(settings, tls, HelloRequest::default()).await {
                 if answer.cluster_id != identity.cluster.0 || answer.member_id == 0 {
                     continue;
                 }
                 peers.set_address(answer.member_id, &[url]);
-                if let Some(terms) = ask(&peers, answer.member_id, &lost, next).await {
+                if let Some(terms) = query(&peers, answer.member_id, &lost, next).await {
                     return terms;
                 }
             }
             rt::sleep(RETRY_INTERVAL).await;
         }
     };
-    let terms = rt::timeout(TIMEOUT, Box::pin(asking)).await.ok()?;
+    let terms = rt::timeout(TIMEOUT, Box::pin(pending_call)).await.ok()?;
     tracing::warn!(first = lost.start, last = lost.end - 1, "terms of lost log entries fetched");
     Some(lost.zip(terms).collect())
 }
 
-async fn ask(peers: &PeerPool, member: u64, lost: &Range<u64>, next: LogId) -> Option<Vec<u64>> {
+async fn query(peers: &PeerPool, member: u64, lost: &Range<u64>, next: LogId) -> Option<Vec<u64>> {
     let request = FetchTermsRequest {
         envelope: Some(peers.envelope(member)),
         first: lost.start,

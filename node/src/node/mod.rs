@@ -209,8 +209,8 @@ impl Node {
     pub async fn stop(&self) {
         self.ops.halt().announce_shutdown();
         self.ops.replica().disable_elections();
-        let handing_over = self.ops.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
-        if let Some(Err(error)) = in_time("leadership transfer", RAFT_STOP_TIMEOUT, handing_over).await {
+        let transfer = self.ops.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
+        if let Some(Err(error)) = in_time("leadership transfer", RAFT_STOP_TIMEOUT, transfer).await {
             tracing::warn!(%error, "leadership transfer failed");
         }
         // Ends open streams first, because the servers would wait for them.

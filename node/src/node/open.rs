@@ -230,8 +230,8 @@ pub struct OpenedData {
 /// This member no longer needs the first, but a follower may, and the leader could not send them. So the log is purged
 /// up to the newest of them, and such a follower gets a snapshot.
 fn split_corrupt_entries(corrupt_entries: &[CorruptEntry], applied: Option<LogId>) -> (Vec<LogId>, Vec<LogId>) {
-    let holes = corrupt_entries.iter().copied().map(CorruptEntry::log_id);
-    holes.partition(|corrupt_entry| applied.is_some_and(|applied| corrupt_entry.index <= applied.index))
+    let log_ids = corrupt_entries.iter().copied().map(CorruptEntry::log_id);
+    log_ids.partition(|corrupt_entry| applied.is_some_and(|applied| corrupt_entry.index <= applied.index))
 }
 
 fn log_corrupt_entries(covered: &[LogId], corrupt_entries: &[LogId]) {

@@ -61,8 +61,8 @@ pub async fn confirm_with_peers(
     let querying = async {
         loop {
             let has_enough = went_back.is_none() && has_required_answers(&answers, voters);
-            let patience = if has_enough { LATE_ANSWER_TIMEOUT } else { TIMEOUT };
-            let Ok(Some(answer)) = rt::timeout(patience, queries.next()).await else { break };
+            let time_limit = if has_enough { LATE_ANSWER_TIMEOUT } else { TIMEOUT };
+            let Ok(Some(answer)) = rt::timeout(time_limit, queries.next()).await else { break };
             if answer.cluster_id != resolved.identity.cluster.0 || answer.member_id == resolved.identity.member.0 {
                 continue;
             }

@@ -29,21 +29,21 @@ pub enum Integrity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub part: &'static str,
-    pub verdict: Integrity,
+    pub integrity: Integrity,
     pub detail: String,
 }
 
 impl Finding {
     fn whole(part: &'static str, detail: impl Into<String>) -> Self {
-        Self { part, verdict: Integrity::Whole, detail: detail.into() }
+        Self { part, integrity: Integrity::Whole, detail: detail.into() }
     }
 
     fn repairable(part: &'static str, detail: impl Into<String>) -> Self {
-        Self { part, verdict: Integrity::Repairable, detail: detail.into() }
+        Self { part, integrity: Integrity::Repairable, detail: detail.into() }
     }
 
     fn lost(part: &'static str, error: &dyn std::fmt::Display) -> Self {
-        Self { part, verdict: Integrity::Lost, detail: error.to_string() }
+        Self { part, integrity: Integrity::Lost, detail: error.to_string() }
     }
 }
 

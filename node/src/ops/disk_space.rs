@@ -312,9 +312,9 @@ impl Reclaimed {
         gc_revision > self.upto && self.failed_at.is_none_or(|at| now - at >= RECLAIM_RETRY_INTERVAL)
     }
 
-    fn note(&mut self, swept: Revision, is_done: bool, now: rt::Instant) {
+    fn note(&mut self, gc_upto: Revision, is_done: bool, now: rt::Instant) {
         if is_done {
-            self.upto = swept;
+            self.upto = gc_upto;
         }
         self.failed_at = (!is_done).then_some(now);
     }
@@ -323,23 +323,23 @@ impl Reclaimed {
 /// Releases the space freed by compaction. Once per compaction and after its GC, because it rewrites the whole state.
 async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
     let engine = ops.store().engine();
-    let swept = mvcc::gc_revision(engine.view().as_ref()).unwrap_or(reclaimed.upto);
+    let gc_upto = mvcc::gc_revision(engine.view().as_ref()).unwrap_or(reclaimed.upto);
     // The old files are deleted last.
     let has_space = ops.usage().is_ok_and(|usage| {
         let free = ops.inner.disk.free_bytes(&ops.inner.data_dir).unwrap_or(0);
         free >= usage.live_bytes.saturating_add(FREE_BYTES_MIN)
     });
-    if !reclaimed.is_due(swept, rt::now()) || !has_space {
+    if !reclaimed.is_due(gc_upto, rt::now()) || !has_space {
         return;
     }
-    tracing::info!(revision = %swept, "defragmentation started");
+    tracing::info!(revision = %gc_upto, "defragmentation started");
     let done =
         rt::spawn_blocking(move || engine.defragment().map_err(std::io::Error::other)).await.and_then(|done| done);
     if let Err(error) = &done {
         let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
         tracing::warn!(%error, retry_s, doc = "docs/OPERATIONS.md#disk-full", "defragmentation failed");
     }
-    reclaimed.note(swept, done.is_ok(), rt::now());
+    reclaimed.note(gc_upto, done.is_ok(), rt::now());
 }
 
 #[cfg(test)]
@@ -349,14 +349,14 @@ mod tests {
 
     #[test]
     fn files_that_could_not_be_rewritten_are_tried_again_after_a_pause() {
-        let (begun, swept) = (rt::now(), Revision(7));
+        let (begun, gc_upto) = (rt::now(), Revision(7));
         let mut reclaimed = Reclaimed::default();
-        assert!(reclaimed.is_due(swept, begun));
-        reclaimed.note(swept, false, begun);
-        assert!(!reclaimed.is_due(swept, begun + RECLAIM_RETRY_INTERVAL / 2));
-        assert!(reclaimed.is_due(swept, begun + RECLAIM_RETRY_INTERVAL));
-        reclaimed.note(swept, true, begun + RECLAIM_RETRY_INTERVAL);
-        assert!(!reclaimed.is_due(swept, begun + 3 * RECLAIM_RETRY_INTERVAL));
+        assert!(reclaimed.is_due(gc_upto, begun));
+        reclaimed.note(gc_upto, false, begun);
+        assert!(!reclaimed.is_due(gc_upto, begun + RECLAIM_RETRY_INTERVAL / 2));
+        assert!(reclaimed.is_due(gc_upto, begun + RECLAIM_RETRY_INTERVAL));
+        reclaimed.note(gc_upto, true, begun + RECLAIM_RETRY_INTERVAL);
+        assert!(!reclaimed.is_due(gc_upto, begun + 3 * RECLAIM_RETRY_INTERVAL));
         assert!(reclaimed.is_due(Revision(8), begun + 3 * RECLAIM_RETRY_INTERVAL), "another compaction");
     }
 

@@ -53,7 +53,7 @@ impl Ops {
     /// rejected at once, so that clients use another member.
     pub(super) fn is_cut_off_from_leader(&self) -> bool {
         let is_unreachable = |leader: MemberId| self.peers().unreachable().contains(&leader.0);
-        self.replica().leader_in_touch().is_some_and(|leader| leader != self.member_id() && is_unreachable(leader))
+        self.replica().live_leader().is_some_and(|leader| leader != self.member_id() && is_unreachable(leader))
     }
 
     /// Resolves when another leader is known.

@@ -69,13 +69,13 @@ impl Ops {
 
 /// Logs once that this member cannot connect to its leader, with the reason. `known` is the leader last logged.
 async fn log_unreachable_leader(ops: &Ops, known: &mut Option<MemberId>) {
-    let leader = ops.replica().leader_in_touch().filter(|_| ops.is_cut_off_from_leader());
+    let leader = ops.replica().live_leader().filter(|_| ops.is_cut_off_from_leader());
     if leader == *known {
         return;
     }
     let before = std::mem::replace(known, leader);
     let Some(leader) = leader else {
-        if let Some(peer_id) = before.filter(|before| ops.replica().leader_in_touch() == Some(*before)) {
+        if let Some(peer_id) = before.filter(|before| ops.replica().live_leader() == Some(*before)) {
             tracing::info!(%peer_id, "leader reachable, requests accepted");
         }
         return;

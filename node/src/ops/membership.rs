@@ -186,7 +186,7 @@ pub async fn run_status_log(ops: Ops) {
             ops.peers().set_addresses(members.addresses());
         }
         ops.peers().set_names(members.names());
-        let is_in_touch = ops.replica().leader_in_touch().is_some();
+        let is_in_touch = ops.replica().live_leader().is_some();
         if let Some(event) = leader_log.update(ops.replica().elected_leader(), is_in_touch, rt::now(), leader_timeout) {
             log_leader_event(&ops, event);
         }

@@ -418,7 +418,7 @@ impl Ops {
     /// Names the missing leader as the reason for a timeout.
     fn explain_timeout(&self, error: OpsError) -> OpsError {
         match error {
-            OpsError::DeadlineExceeded if self.replica().leader_in_touch().is_none() => OpsError::NoLeader,
+            OpsError::DeadlineExceeded if self.replica().live_leader().is_none() => OpsError::NoLeader,
             other => other,
         }
     }

@@ -271,7 +271,7 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
             if !error.is_outcome_unknown() {
                 return Err(error);
             }
-            let still_leads = || ops.replica().leadership().term == term && ops.replica().leader_in_touch().is_some();
+            let still_leads = || ops.replica().leadership().term == term && ops.replica().live_leader().is_some();
             let leader_timeout = ops.timing().election_max() * 2;
             return answer_of(part.fate_after_failure(leader_timeout, still_leads, deadline.remaining()).await);
         }

@@ -68,7 +68,7 @@ impl Ops {
 pub async fn run(ops: Ops) {
     loop {
         rt::sleep(CHECK_INTERVAL).await;
-        if ops.replica().leader_in_touch().is_some() {
+        if ops.replica().live_leader().is_some() {
             continue;
         }
         let answers = ops.query_members().await;

@@ -79,7 +79,7 @@ impl Ops {
     /// Whether this member leads and `asker` was removed. The log may have uncommitted changes, and the state may lack
     /// the last ones, so both must lack the member.
     fn has_removed(&self, member: MemberId) -> bool {
-        let leads = self.replica().is_leader() && self.replica().leader_in_touch() == Some(self.member_id());
+        let leads = self.replica().is_leader() && self.replica().live_leader() == Some(self.member_id());
         let has_member = |members: &MemberList| members.get(member).is_some();
         leads && !has_member(&self.members()) && self.applied_members().is_ok_and(|agreed| !has_member(&agreed))
     }
@@ -111,7 +111,7 @@ impl Ops {
         let members = self.members();
         let deadline = deadline.min(Deadline::after(ANSWER_TIMEOUT));
         let answers = join_all(members.members.iter().map(|view| self.query_status(view.id, deadline))).await;
-        let leader = self.replica().leader_in_touch().or_else(|| leader_of(&answers));
+        let leader = self.replica().live_leader().or_else(|| leader_of(&answers));
         let leader_last = members
             .members
             .iter()
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn warning_about_zones_says_what_helps() {
+    fn warning_about_zones_names_the_remedy() {
         let warnings = |zones: &[&str]| {
             let voters = zones.iter().zip(1..).map(|(zone, id)| voter(id, zone, &["http://here"]));
             zone_warnings(&MemberList { members: voters.collect(), is_joint: false })

@@ -219,7 +219,7 @@ impl Acknowledged {
     /// Merges the leader's records.
     pub fn merge(&self, member_id: MemberId, from_leader: &[peer::Acknowledged]) {
         let mut members = self.members.lock();
-        for record in from_leader.iter().filter(|told| told.member != member_id.0) {
+        for record in from_leader.iter().filter(|reported| reported.member != member_id.0) {
             let position = position_from_wire(record);
             let has_space = members.len() < MEMBERS_MAX;
             match members.get_mut(&record.member) {

@@ -64,7 +64,7 @@ impl EntryInquiry<'_> {
         if !voters.iter().any(|group| group.contains(&own_id)) {
             return None;
         }
-        let answers = self.ask_all(&voters, entry, None).await;
+        let answers = self.query_all(&voters, entry, None).await;
         if !is_uncommitted(&voters, &answers.copies) {
             return Some(self.describe(entry, &voters, &answers));
         }
@@ -74,7 +74,7 @@ impl EntryInquiry<'_> {
         if self.has_leader() || !promise(self.raft, vote).await.ok()? {
             return None;
         }
-        let answers = self.ask_all(&voters, entry, Some(vote.term)).await;
+        let answers = self.query_all(&voters, entry, Some(vote.term)).await;
         if is_uncommitted(&voters, &answers.copies) {
             // Fails if the node is stopping.
             let _stopping = self.flusher.upgrade()?.send(WalTask::DropUncommitted(entry, vote)).await;
@@ -93,12 +93,13 @@ impl EntryInquiry<'_> {
     }
 
     /// `term` is absent in the first round.
-    async fn ask_all(&self, voters: &[BTreeSet<u64>], entry: LogId, term: Option<u64>) -> Answers {
+    async fn query_all(&self, voters: &[BTreeSet<u64>], entry: LogId, term: Option<u64>) -> Answers {
         let others: BTreeSet<u64> =
             voters.iter().flatten().copied().filter(|member| *member != self.peers.member_id().0).collect();
-        let asked = others.into_iter().map(|member| async move { (member, self.ask(member, entry, term).await) });
+        let queries =
+            others.into_iter().map(|member| async move { (member, self.query_member(member, entry, term).await) });
         let mut answers = Answers::default();
-        for (member, answer) in join_all(asked).await {
+        for (member, answer) in join_all(queries).await {
             let Ok(answer) = answer else { continue };
             answers.term_max = answers.term_max.max(answer.term);
             answers.copies.extend(copy_from_wire(answer.copy()).map(|copy| (member, copy)));
@@ -106,15 +107,20 @@ impl EntryInquiry<'_> {
         answers
     }
 
-    async fn ask(&self, member: u64, entry: LogId, term: Option<u64>) -> Result<peer::FindEntryResponse, Status> {
+    async fn query_member(
+        &self,
+        member: u64,
+        entry: LogId,
+        term: Option<u64>,
+    ) -> Result<peer::FindEntryResponse, Status> {
         let mut client = self.peers.raft(member, Purpose::Vote)?;
         let request = peer::FindEntryRequest {
             envelope: Some(self.peers.envelope(member)),
             entry: Some(peer::LogId { term: entry.term, index: entry.index }),
             term,
         };
-        let asking = rt::timeout(ANSWER_TIMEOUT, Box::pin(client.find_entry(request)));
-        let answer = asking.await.map_err(|_elapsed| Status::deadline_exceeded("no answer about a log entry"))?;
+        let query = rt::timeout(ANSWER_TIMEOUT, Box::pin(client.find_entry(request)));
+        let answer = query.await.map_err(|_elapsed| Status::deadline_exceeded("no answer about a log entry"))?;
         Ok(answer?.into_inner())
     }
 

@@ -62,7 +62,7 @@ impl Replica {
 
     /// The leader, if this member heard from it recently, or, on the leader itself, if a quorum did answer. Otherwise
     /// there may be another one by now.
-    pub fn leader_in_touch(&self) -> Option<MemberId> {
+    pub fn live_leader(&self) -> Option<MemberId> {
         self.live_leader_of(&self.raft.metrics().borrow_watched())
     }
 

@@ -515,9 +515,9 @@ mod tests {
         drop(written(&disk));
         corrupt(&disk, 3);
         let log = open(&disk);
-        let hole = LogId { term: 2, index: 3 };
+        let corrupt_id = LogId { term: 2, index: 3 };
         assert_eq!(log.corrupt_entries(), [crate::wal::CorruptEntry { term: 2, index: 3 }]);
-        let mut store = store_over(log, Some(hole));
+        let mut store = store_over(log, Some(corrupt_id));
         Rt::run(async move {
             assert_eq!(summary(&store.try_get_log_entries(0..6).await.unwrap()), WITH_BLANK);
             assert_eq!(summary(&store.try_get_log_entries(3..=3).await.unwrap()), [(3, true)]);
@@ -687,9 +687,10 @@ mod tests {
     fn vote_behind_entries_without_space_is_saved_once_a_checkpoint_lets_the_log_go() {
         let log = full_log();
         Rt::run(async move {
-            let told = fallback_at(LogId { term: 1, index: 20 });
+            let fallback = fallback_at(LogId { term: 1, index: 20 });
             let mut store =
-                LogStore::start(Arc::clone(&log), CorruptEntries::default(), told.clone(), halt(), metrics()).unwrap();
+                LogStore::start(Arc::clone(&log), CorruptEntries::default(), fallback.clone(), halt(), metrics())
+                    .unwrap();
             store.append([next_entry()], IOFlushed::noop()).await.unwrap();
             let vote = OpenraftVote::new(2, 2);
             let mut saving = std::pin::pin!(store.save_vote(&vote));
@@ -698,7 +699,7 @@ mod tests {
             rt::timeout(Duration::from_secs(10), saving).await.expect("there is space").unwrap();
             // Followers that need a later entry still get it.
             assert_eq!((log.last_synced(), log.purged().map(|at| at.index)), (log.last(), Some(7)));
-            assert!(told.is_next(Some(6)) && !told.is_next(Some(7)), "others get a snapshot");
+            assert!(fallback.is_next(Some(6)) && !fallback.is_next(Some(7)), "others get a snapshot");
         });
     }
 
@@ -707,9 +708,9 @@ mod tests {
         let log = full_log();
         log.set_covered(LogId { term: 1, index: 20 });
         Rt::run(async move {
-            let told = fallback_at(LogId { term: 1, index: 20 });
+            let fallback = fallback_at(LogId { term: 1, index: 20 });
             let (mut store, work) =
-                LogStore::new(Arc::clone(&log), CorruptEntries::default(), told.clone(), halt(), metrics());
+                LogStore::new(Arc::clone(&log), CorruptEntries::default(), fallback.clone(), halt(), metrics());
             store.append([next_entry()], IOFlushed::noop()).await.unwrap();
             let upto = convert::raft_log_id(LogId { term: 1, index: 7 });
             let mut core = store.clone();
@@ -720,12 +721,12 @@ mod tests {
             while log.last_synced() != log.last() {
                 rt::sleep(Duration::from_millis(5)).await;
             }
-            assert!(log.purged().map(|at| at.index) == Some(7) && !told.is_next(Some(7)));
+            assert!(log.purged().map(|at| at.index) == Some(7) && !fallback.is_next(Some(7)));
         });
     }
 
     #[test]
-    fn nobody_waits_for_a_flusher_that_is_gone() {
+    fn no_caller_waits_for_a_stopped_flusher() {
         let (store, work) =
             LogStore::new(open(&FaultyDisk::new(1)), CorruptEntries::default(), nothing_applied(), halt(), metrics());
         drop(work);

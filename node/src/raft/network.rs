@@ -315,10 +315,10 @@ fn with_answer_timeouts(
         loop {
             // Every response restarts the timeout. When it elapses, requests that were open at its start have waited
             // for all of it; later ones are left to the next timeout.
-            let (is_asked, deadline) = (!flow.is_all_answered(), flow.answer_timeout());
+            let (has_unanswered, deadline) = (!flow.is_all_answered(), flow.answer_timeout());
             match rt::timeout(deadline, answers.next()).await {
                 // No response is expected while there is no request.
-                Err(_elapsed) if !is_asked => {}
+                Err(_elapsed) if !has_unanswered => {}
                 Err(_elapsed) => {
                     flow.timed_out();
                     let silent = format!("append timeout: member {target:x}, {deadline:?}");

@@ -132,7 +132,7 @@ impl RaftApi for RaftService {
         let (peers, metrics) = (self.peers.clone(), self.metrics.clone());
         let data_dir_id = self.data_dir_id();
         let (rejection_sender, rejection) = tokio::sync::oneshot::channel();
-        let mut refused = Some(rejection_sender);
+        let mut rejected = Some(rejection_sender);
         // An invalid message ends the stream with an error, after the responses to earlier ones.
         let messages = request.into_inner().take_until(self.intake.clone().closed()).map(move |message| {
             let message = message?;
@@ -157,9 +157,9 @@ impl RaftApi for RaftService {
             let request = match message {
                 Ok(request) => Some(request),
                 Err(status) => {
-                    if let Some(refused) = refused.take() {
+                    if let Some(rejected) = rejected.take() {
                         // Fails if the stream was dropped.
-                        let _dropped = refused.send(status);
+                        let _dropped = rejected.send(status);
                     }
                     None
                 }

@@ -41,7 +41,7 @@ impl StateMachineAdapter {
     }
 
     /// Halts the node on any state error: a replica must not skip entries.
-    fn or_halt<T>(&self, what: &str, result: io::Result<T>) -> io::Result<T> {
+    fn halt_on_error<T>(&self, what: &str, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
             self.applier.halt.trigger(&format!("{what}: {error}"));
         }
@@ -56,7 +56,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachineAdapter {
         let started = rt::now();
         let built = self.checkpoints.make().await;
         self.metrics.checkpoint.observe(rt::elapsed_since(started).as_secs_f64());
-        self.or_halt("checkpoint failed", built)
+        self.halt_on_error("checkpoint failed", built)
     }
 }
 
@@ -77,7 +77,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     {
         let mut end = 0;
         while let Some(entry) = entries.next().await {
-            let (entry, responder) = self.or_halt("committed entry unreadable", entry)?;
+            let (entry, responder) = self.halt_on_error("committed entry unreadable", entry)?;
             end = entry.log_id.index + 1;
             if let Some(responder) = responder {
                 responder.send(());
@@ -107,12 +107,15 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             return Ok(());
         }
         tracing::info!(index, dir = %snapshot.dir.display(), "snapshot install started");
-        self.or_halt("snapshot install failed", self.checkpoints.install(snapshot, Arc::clone(&self.applier)).await)?;
+        self.halt_on_error(
+            "snapshot install failed",
+            self.checkpoints.install(snapshot, Arc::clone(&self.applier)).await,
+        )?;
         // Entries after the snapshot may be waiting behind a corrupt one that it covers.
         self.committed.recheck();
         // openraft purges the log up to here, so this member needs its own snapshot to send.
         let checkpoint = self.checkpoints.make().await;
-        self.or_halt("checkpoint failed", checkpoint).map(drop)
+        self.halt_on_error("checkpoint failed", checkpoint).map(drop)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

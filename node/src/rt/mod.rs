@@ -24,14 +24,14 @@ mod test_rng;
 #[cfg(not(madsim))]
 mod real;
 #[cfg(not(madsim))]
-use real as world;
+use real as backend;
 
 #[cfg(madsim)]
 mod sim;
 #[cfg(madsim)]
 mod sim_watch;
 #[cfg(madsim)]
-use sim as world;
+use sim as backend;
 
 /// Faults in a node's environment.
 #[cfg(madsim)]
@@ -40,6 +40,10 @@ pub mod nemesis {
     pub use super::sim::{bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled};
 }
 
+pub use backend::{
+    Elapsed, HAS_THREADS, Instant, JoinHandle, Rt, Sleep, Timeout, block_in_place, lower_thread_priority, sleep,
+    sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
+};
 pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
 pub use net::{
     BoundListener, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit,
@@ -48,10 +52,6 @@ pub use net::{
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use test_rng::TestRng;
-pub use world::{
-    Elapsed, HAS_THREADS, Instant, JoinHandle, Rt, Sleep, Timeout, block_in_place, lower_thread_priority, sleep,
-    sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
-};
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 

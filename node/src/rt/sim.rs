@@ -182,10 +182,10 @@ impl openraft_rt::Instant for Instant {
 
 /// Ends livelocks, which would otherwise run forever.
 fn check_livelock(second: u64) {
-    CLOCK_READS.with(|looks| {
-        let (of, count) = looks.get();
+    CLOCK_READS.with(|clock_reads| {
+        let (of, count) = clock_reads.get();
         let count = if of == second { count + 1 } else { 1 };
-        looks.set((second, count));
+        clock_reads.set((second, count));
         assert!(
             count < CLOCK_READS_PER_SECOND_MAX,
             "livelock: time stands still, {count} looks at the clock in second {second}"

@@ -81,8 +81,8 @@ pub enum WalError {
     #[error("wal buffer full: {bytes} bytes, maximum {max}; retry")]
     PendingFull { bytes: usize, max: usize },
 
-    #[error("truncation rejected: after {asked}, {reason}")]
-    CannotTruncate { asked: LogId, reason: String },
+    #[error("truncation rejected: after {requested}, {reason}")]
+    CannotTruncate { requested: LogId, reason: String },
 
     #[error("vote term decreased: {offered:?} after {saved:?}")]
     VoteDecreased { saved: Vote, offered: Vote },

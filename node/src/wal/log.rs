@@ -144,9 +144,9 @@ impl WalState {
         let after = self.segments.partition_point(|segment| segment.base <= index);
         let segment = after.checked_sub(1).and_then(|position| self.segments.get_mut(position));
         if let Some(segment) = segment
-            && let Some(place) = segment.entries.get_mut((index - segment.base) as usize)
+            && let Some(location) = segment.entries.get_mut((index - segment.base) as usize)
         {
-            *place = record;
+            *location = record;
         }
     }
 

@@ -57,12 +57,13 @@ impl Wal {
                     },
                 }
             }
-            let Some((place, hole)) = corrupt else { return Ok(entries) };
-            if !self.mark_corrupt(&place.record, hole, truncations) {
+            let Some((entry_location, unreadable)) = corrupt else { return Ok(entries) };
+            if !self.mark_corrupt(&entry_location.record, unreadable, truncations) {
                 continue;
             }
-            let log_id = place.record.head.log_id;
-            let (file, offset) = (place.segment.path.clone(), place.segment.data_at(place.offset));
+            let log_id = entry_location.record.head.log_id;
+            let (file, offset) =
+                (entry_location.segment.path.clone(), entry_location.segment.data_at(entry_location.offset));
             tracing::warn!(
                 %log_id,
                 file = %file.display(),

@@ -421,7 +421,7 @@ fn check_truncation(shared: &WalState, last: LogId) -> Result<(), WalError> {
         Some(here) => format!("found {here}"),
         None => "before log start".to_owned(),
     };
-    Err(WalError::CannotTruncate { asked: last, reason })
+    Err(WalError::CannotTruncate { requested: last, reason })
 }
 
 /// The truncated segment.

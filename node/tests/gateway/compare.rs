@@ -3,8 +3,8 @@
 /// Replaces IDs, terms and ports by letters.
 pub fn normal(text: &str) -> String {
     let mut text = text.to_owned();
-    for (name, stands_for) in [("cluster_id", "C"), ("member_id", "M"), ("raft_term", "T")] {
-        text = replace_digits(&text, &format!("\"{name}\":\""), stands_for);
+    for (name, placeholder) in [("cluster_id", "C"), ("member_id", "M"), ("raft_term", "T")] {
+        text = replace_digits(&text, &format!("\"{name}\":\""), placeholder);
     }
     text = replace_digits(&text, "http://127.0.0.1:", "P");
     // IDs chosen by a server are long; those chosen by clients in these tests are short.

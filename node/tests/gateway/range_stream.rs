@@ -95,7 +95,7 @@ async fn a_range_in_pieces_is_the_same_range() {
         range_end: to.to_owned().into(),
         ..RangeRequest::default()
     };
-    let mut asked = vec![
+    let mut requests = vec![
         span("k07", ""),
         span("k08", ""),
         span("k10", "k20"),
@@ -106,13 +106,13 @@ async fn a_range_in_pieces_is_the_same_range() {
     ];
     for limit in [0, 1, 7, 38, 39, 40] {
         for revision in [0, 30, newest - 1, newest] {
-            asked.push(RangeRequest { limit, revision, ..all() });
-            asked.push(RangeRequest { limit, revision, keys_only: true, serializable: true, ..all() });
-            asked.push(RangeRequest { limit, revision, count_only: true, ..all() });
+            requests.push(RangeRequest { limit, revision, ..all() });
+            requests.push(RangeRequest { limit, revision, keys_only: true, serializable: true, ..all() });
+            requests.push(RangeRequest { limit, revision, count_only: true, ..all() });
         }
     }
     let mut cut = 0;
-    for request in asked {
+    for request in requests {
         // RangeStream ignores a sort target without an order, but Range sorts by it, so the comparison uses the default
         // target.
         let plain = RangeRequest { sort_target: SortTarget::Key as i32, ..request.clone() };
@@ -173,7 +173,7 @@ async fn range_stream_rejects_same_requests_as_etcd() {
     };
     let no_sorting = "RangeStream does not support custom sort orders";
     let no_filters = "RangeStream does not support revision filters";
-    let refused = [
+    let rejected = [
         (sorted(SortOrder::Descend, SortTarget::Key), Code::Unimplemented, no_sorting),
         (sorted(SortOrder::Ascend, SortTarget::Mod), Code::Unimplemented, no_sorting),
         (RangeRequest { min_mod_revision: 1, ..all() }, Code::Unimplemented, no_filters),
@@ -188,7 +188,7 @@ async fn range_stream_rejects_same_requests_as_etcd() {
             "etcdserver: mvcc: required revision is a future revision",
         ),
     ];
-    for (request, code, text) in refused {
+    for (request, code, text) in rejected {
         let (pieces, ended) = pieces(&mut kv, request).await;
         let ended = ended.unwrap();
         assert_eq!((pieces.len(), ended.code(), ended.message()), (0, code, text));

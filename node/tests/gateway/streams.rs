@@ -43,16 +43,16 @@ async fn a_client_that_hangs_up_ends_its_watch() {
 async fn a_client_may_go_on_talking() {
     let server = server::start().await;
     server.web.post("/v3/lease/grant", r#"{"ID":7,"TTL":600}"#).await;
-    let (say, lines) = server.web.converse("/v3/lease/keepalive");
-    say.send(r#"{"ID":7}"#.to_owned()).await.unwrap();
+    let (sender, lines) = server.web.converse("/v3/lease/keepalive");
+    sender.send(r#"{"ID":7}"#.to_owned()).await.unwrap();
     let mut lines = lines.await;
     assert!(lines.next().await.unwrap().ends_with(r#""ID":"7","TTL":"600"}}"#));
     // A JSON value may arrive in several chunks.
     for piece in [r#" {"I"#, r#"D":"8""#, "}"] {
-        say.send(piece.to_owned()).await.unwrap();
+        sender.send(piece.to_owned()).await.unwrap();
     }
     assert!(lines.next().await.unwrap().ends_with(r#""ID":"8"}}"#));
-    drop(say);
+    drop(sender);
     assert_eq!(lines.next().await, None);
     server.node.stop().await;
 }

@@ -65,11 +65,11 @@ impl Web {
 
     /// Like [`open`](Self::open), but the client keeps sending its body.
     pub fn converse(&self, path: &str) -> (mpsc::Sender<String>, impl Future<Output = Lines> + use<'_>) {
-        let (say, said) = mpsc::channel::<String>(8);
-        let said = tokio_stream::wrappers::ReceiverStream::new(said);
-        let body = StreamBody::new(said.map(|text| Ok(Frame::data(Bytes::from(text)))));
+        let (halt_sender, received) = mpsc::channel::<String>(8);
+        let received = tokio_stream::wrappers::ReceiverStream::new(received);
+        let body = StreamBody::new(received.map(|text| Ok(Frame::data(Bytes::from(text)))));
         let path = path.to_owned();
-        (say, async move { self.open_with(&path, BodyExt::boxed(body)).await })
+        (halt_sender, async move { self.open_with(&path, BodyExt::boxed(body)).await })
     }
 
     async fn open_with(&self, path: &str, body: Body) -> Lines {

@@ -110,7 +110,7 @@ pub fn check(source: &Source) -> Vec<Finding> {
     for named in named_paths(source) {
         for rule in &RULES {
             let banned = rule.paths.iter().any(|path| named.starts_with(path));
-            if banned && !rule.allowed.iter().any(|place| is_inside(inside, place)) {
+            if banned && !rule.allowed.iter().any(|allowed_path| is_inside(inside, allowed_path)) {
                 let what = format!("`{}` is named outside {}", named.text(), rule.allowed.join(", "));
                 findings.push(Finding::new(&source.path, named.line, what, rule.why));
             }
@@ -120,8 +120,8 @@ pub fn check(source: &Source) -> Vec<Finding> {
 }
 
 /// Whether a path is a given file or below a given folder (`raft/`).
-pub fn is_inside(path: &str, place: &str) -> bool {
-    path == place || place.ends_with('/') && path.starts_with(place)
+pub fn is_inside(path: &str, allowed_path: &str) -> bool {
+    path == allowed_path || allowed_path.ends_with('/') && path.starts_with(allowed_path)
 }
 
 mod tests {

@@ -90,11 +90,11 @@ fn features(source: &Source) -> Vec<Finding> {
     if source.in_node().is_none() || source.path == KINDS[0].catalogue {
         return Vec::new();
     }
-    let asked = source
+    let requested = source
         .tokens
         .windows(3)
         .filter(|three| three[0].text == "feature" && three[1].text == "=" && three[2].text == LITERAL);
-    asked.map(|three| Finding::new(&source.path, three[0].line, "uses a build feature", FEATURE_WHY)).collect()
+    requested.map(|three| Finding::new(&source.path, three[0].line, "uses a build feature", FEATURE_WHY)).collect()
 }
 
 /// Finds default features: they would be part of releases.
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_build_feature_is_found() {
-        let asked = "#[cfg(feature = \"fast\")]\nmutant_active!(A); mutant_active!(B); sometimes!(P);";
-        assert_eq!(found(asked), ["node/src/wal/log.rs:1 uses a build feature"]);
+        let requested = "#[cfg(feature = \"fast\")]\nmutant_active!(A); mutant_active!(B); sometimes!(P);";
+        assert_eq!(found(requested), ["node/src/wal/log.rs:1 uses a build feature"]);
     }
 }

@@ -11,7 +11,7 @@ const WHY: &str = "the simulator must test the released code, so other files mus
 
 pub fn check(source: &Source) -> Vec<Finding> {
     let Some(inside) = source.in_node() else { return Vec::new() };
-    if ALLOWED.iter().any(|place| is_inside(inside, place)) {
+    if ALLOWED.iter().any(|allowed_path| is_inside(inside, allowed_path)) {
         return Vec::new();
     }
     let tokens = source.shipped_tokens();

@@ -34,7 +34,9 @@ const PLAIN: [(&str, usize, &str); 12] = [
 const RUNTIME: [&str; 2] = ["rt/", "raft/runtime.rs"];
 
 pub fn check(source: &Source) -> Vec<Finding> {
-    let Some(inside) = source.in_node().filter(|inside| !RUNTIME.iter().any(|place| inside.starts_with(place))) else {
+    let Some(inside) =
+        source.in_node().filter(|inside| !RUNTIME.iter().any(|allowed_path| inside.starts_with(allowed_path)))
+    else {
         return Vec::new();
     };
     let allowed = PLAIN.iter().find(|(file, ..)| *file == inside).map_or(0, |(_, count, _)| *count);

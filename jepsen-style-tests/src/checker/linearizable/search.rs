@@ -118,8 +118,8 @@ impl<'a, M: Model> Search<'a, M> {
     /// Takes all steps without a choice. `None` at the end of the history.
     fn advance(&mut self, mut now: Configuration) -> Option<Configuration> {
         while now.at < self.timeline.returns.len() {
-            for place in 0..self.timeline.returns[now.at].open.len() {
-                let open = self.timeline.returns[now.at].open[place];
+            for position in 0..self.timeline.returns[now.at].open.len() {
+                let open = self.timeline.returns[now.at].open[position];
                 if self.observes(open) && !self.is_in_order(&now, open) && self.step(now.state, open).is_some() {
                     self.put_in_order(&mut now, open);
                 }
@@ -138,8 +138,8 @@ impl<'a, M: Model> Search<'a, M> {
     fn branch(&mut self, now: &Configuration) {
         let mut seen = Vec::new();
         let first = self.todo.len();
-        for place in 0..self.timeline.returns[now.at].open.len() {
-            let open = self.timeline.returns[now.at].open[place];
+        for position in 0..self.timeline.returns[now.at].open.len() {
+            let open = self.timeline.returns[now.at].open[position];
             let action = self.timeline.open[open].action;
             // Of equal operations only the first to return is tried.
             if self.is_in_order(now, open) || self.observes(open) || seen.contains(&action) {

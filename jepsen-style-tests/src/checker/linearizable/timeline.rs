@@ -49,8 +49,8 @@ impl<A: Clone + Eq + std::hash::Hash> OperationTimeline<A> {
             let deadline = operation.deadline();
             let at = timeline.open.len();
             events.insert(operation.called, (at, false));
-            if let Some(place) = deadline {
-                events.insert(place, (at, true));
+            if let Some(position) = deadline {
+                events.insert(position, (at, true));
             }
             timeline.open.push(OpenOperation { index, action, bit: 0, deadline });
         }

@@ -67,14 +67,16 @@ pub fn real_time<A>(transactions: &[Operation<A>]) -> Vec<Edge> {
     let mut events: BTreeMap<usize, (usize, bool)> = BTreeMap::new();
     for (at, one) in transactions.iter().enumerate().filter(|(_, one)| one.completion != Completion::Failed) {
         events.insert(one.called, (at, false));
-        if let Some(place) = one.deadline() {
-            events.insert(place, (at, true));
+        if let Some(position) = one.deadline() {
+            events.insert(position, (at, true));
         }
     }
     let (mut ended, mut edges): (Vec<usize>, Vec<Edge>) = (Vec::new(), Vec::new());
     for &(to, returns) in events.values() {
         if returns {
-            ended.retain(|&before| transactions[before].returned.is_none_or(|place| place > transactions[to].called));
+            ended.retain(|&before| {
+                transactions[before].returned.is_none_or(|position| position > transactions[to].called)
+            });
             ended.push(to);
         } else {
             let edge =

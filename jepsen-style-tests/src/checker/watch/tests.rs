@@ -78,17 +78,17 @@ fn missing_events_are_reported() {
 
 #[test]
 fn wrong_event_content_is_reported() {
-    let said = |change: &dyn Fn(&mut SeenEvent)| {
+    let message = |change: &dyn Fn(&mut SeenEvent)| {
         let mut wrong = event(3, "a");
         change(&mut wrong);
         let others = Message::Events(vec![wrong, event(3, "b")]);
         found(session(3, vec![others]))
     };
-    assert_eq!(said(&|event| event.before = None), [(Property::CorrectPrevKv, 3)]);
-    assert_eq!(said(&|event| event.before = Some(state(9, 1, 2, 2))), [(Property::CorrectPrevKv, 3)]);
-    assert_eq!(said(&|event| event.state = Some(state(2, 1, 3, 3))), [(Property::CorrectCreateRevision, 3)]);
-    assert_eq!(said(&|event| event.state = Some(state(9, 2, 2, 3))), [(Property::MatchesHistory, 3)]);
-    assert_eq!(said(&|event| event.state = None), [(Property::MatchesHistory, 3)]);
+    assert_eq!(message(&|event| event.before = None), [(Property::CorrectPrevKv, 3)]);
+    assert_eq!(message(&|event| event.before = Some(state(9, 1, 2, 2))), [(Property::CorrectPrevKv, 3)]);
+    assert_eq!(message(&|event| event.state = Some(state(2, 1, 3, 3))), [(Property::CorrectCreateRevision, 3)]);
+    assert_eq!(message(&|event| event.state = Some(state(9, 2, 2, 3))), [(Property::MatchesHistory, 3)]);
+    assert_eq!(message(&|event| event.state = None), [(Property::MatchesHistory, 3)]);
     let unasked = Session { prev_kv: PrevKvOption::NotRequested, ..session(4, vec![events(&[(4, "a")])]) };
     assert_eq!(found(unasked), [(Property::CorrectPrevKv, 4)]);
     let filtered = Session { filter: Filter::NoDeletes, ..session(4, vec![events(&[(4, "a")])]) };

@@ -42,7 +42,7 @@ impl Generator {
     pub fn with_auth(seed: u64) -> Self {
         let mut generator = Self::new(seed);
         generator.auth = Some(DiffPlan { is_enabled: false, roots_password: PASSWORDS[0] });
-        let mut asked = vec![
+        let mut requests = vec![
             user_add(ROOT, PASSWORDS[0]),
             Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: ROOT.into(), role: ROOT.into() }),
             Request::UserAdd(pb::AuthUserAddRequest {
@@ -52,20 +52,21 @@ impl Generator {
             }),
         ];
         for (user, role) in [("ann", "r1"), ("bob", "r2")] {
-            asked.push(user_add(user, PASSWORDS[0]));
-            asked.push(Request::RoleAdd(pb::AuthRoleAddRequest { name: role.into() }));
-            asked.push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() }));
+            requests.push(user_add(user, PASSWORDS[0]));
+            requests.push(Request::RoleAdd(pb::AuthRoleAddRequest { name: role.into() }));
+            requests
+                .push(Request::UserGrantRole(pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() }));
             for _ in 0..3 {
-                asked.push(generator.grant_permission(role));
+                requests.push(generator.grant_permission(role));
             }
         }
-        asked.push(Request::AuthEnable(pb::AuthEnableRequest {}));
-        asked.extend([ROOT, "ann", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
-        let asked = asked
+        requests.push(Request::AuthEnable(pb::AuthEnableRequest {}));
+        requests.extend([ROOT, "ann", "bob"].map(|user| authenticate(user, PASSWORDS[0])));
+        let requests = requests
             .into_iter()
             .map(|request| Planned { who: CallerIdentity::Anonymous, step: DiffStep::Request(request) });
         let witness = generator.next.split_off(0);
-        generator.next.extend(asked.chain(witness));
+        generator.next.extend(requests.chain(witness));
         generator
     }
 

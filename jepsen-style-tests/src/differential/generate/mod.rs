@@ -135,8 +135,8 @@ impl Generator {
 
     fn record_alarms(&mut self, request: &pb::AlarmRequest, reply: &pb::AlarmResponse) {
         // Only a request for all alarms shows that none is active.
-        let asks_for_all = *request == pb::AlarmRequest::default();
-        self.alarmed = !reply.alarms.is_empty() || (self.alarmed && !asks_for_all);
+        let lists_all = *request == pb::AlarmRequest::default();
+        self.alarmed = !reply.alarms.is_empty() || (self.alarmed && !lists_all);
     }
 
     /// Mostly one that exists.

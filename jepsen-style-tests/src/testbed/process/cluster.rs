@@ -123,8 +123,8 @@ impl ProcessCluster {
     async fn has_port_conflict(&mut self) -> bool {
         let begun = std::time::Instant::now();
         while begun.elapsed() < WAIT_TIMEOUT {
-            if let Some(said) = self.nodes.iter_mut().find_map(|node| node.ended().map(|_| node.log_since_start())) {
-                return PORT_TAKEN.iter().any(|words| said.contains(words));
+            if let Some(logged) = self.nodes.iter_mut().find_map(|node| node.ended().map(|_| node.log_since_start())) {
+                return PORT_TAKEN.iter().any(|words| logged.contains(words));
             }
             let listens = |node: &NodeProcess| std::net::TcpStream::connect(node.addresses.client).is_ok();
             if self.nodes.iter().all(listens) {
@@ -299,8 +299,8 @@ impl ProcessCluster {
         let what = format!("end of {}", self.name(index));
         let status = {
             let node = parking_lot::Mutex::new(&mut self.nodes[index]);
-            let ask = || async { node.lock().ended().ok_or_else(|| "it runs".to_owned()) };
-            until(WAIT_TIMEOUT, &what, ask).await
+            let query = || async { node.lock().ended().ok_or_else(|| "it runs".to_owned()) };
+            until(WAIT_TIMEOUT, &what, query).await
         };
         self.kill9(index);
         status
@@ -320,11 +320,11 @@ impl ProcessCluster {
     /// may be missing from `log_text` for a moment.
     pub async fn wait_for_log(&self, index: NodeIndex, words: &str) {
         let what = format!("{words:?} in the log of {}", self.name(index));
-        let ask = || async {
-            let said = self.log_text(index);
-            if said.contains(words) { Ok(()) } else { Err("it is not there".to_owned()) }
+        let query = || async {
+            let logged = self.log_text(index);
+            if logged.contains(words) { Ok(()) } else { Err("it is not there".to_owned()) }
         };
-        until(WAIT_TIMEOUT, &what, ask).await;
+        until(WAIT_TIMEOUT, &what, query).await;
     }
 
     /// For the next start.

@@ -79,14 +79,14 @@ fn flip_logged_value(node: NodeIndex, wal: &Path, value: &[u8]) -> CorruptLog {
 /// meta pages have checksums, so etcd returns the corrupt values to clients.
 pub(super) fn flip_values(db: &Path, prefix: &[u8]) -> io::Result<usize> {
     let mut bytes = std::fs::read(db)?;
-    let places: Vec<usize> =
+    let positions: Vec<usize> =
         (0..bytes.len()).filter_map(|at| value_end(&bytes[at..], prefix).map(|end| at + end)).collect();
-    for last in &places {
+    for last in &positions {
         // Changes a number by one.
         bytes[*last] ^= 1;
     }
     std::fs::write(db, &bytes)?;
-    Ok(places.len())
+    Ok(positions.len())
 }
 
 /// Offset of the last byte of the value, if an `mvccpb.KeyValue` begins here: key (field 1), create revision,

@@ -76,10 +76,10 @@ impl SmallDisk {
             .stderr(Stdio::piped())
             .spawn();
         let mut holder = holder.map_err(|error| format!("unshare: {error}"))?;
-        let mut said = String::new();
+        let mut printed = String::new();
         let mut answers = BufReader::new(holder.stdout.take().expect("it is piped"));
-        answers.read_line(&mut said).expect("a line or its end");
-        if said.trim() != "mounted" {
+        answers.read_line(&mut printed).expect("a line or its end");
+        if printed.trim() != "mounted" {
             let ended = holder.wait_with_output().expect("it ends without its pipe");
             return Err(format!("mount -o loop: {}", String::from_utf8_lossy(&ended.stderr).trim()));
         }
@@ -108,8 +108,8 @@ impl SmallDisk {
         let args = ["-l", &most, &path.display().to_string()].map(str::to_owned);
         let _taken = run(Path::new("fallocate"), &args, "", LIMIT);
         let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).expect("a file");
-        while let Some(room) = self.free_bytes().checked_sub(left + 1) {
-            let piece = vec![0x5a; usize::try_from(room + 1).unwrap_or(usize::MAX).min(BLOCK)];
+        while let Some(free_space) = self.free_bytes().checked_sub(left + 1) {
+            let piece = vec![0x5a; usize::try_from(free_space + 1).unwrap_or(usize::MAX).min(BLOCK)];
             // The file system reserves some space.
             if file.write_all(&piece).is_err() {
                 break;
@@ -150,13 +150,13 @@ impl SmallDisk {
 
     fn order(&mut self, word: &'static str) -> Result<(), DiskError> {
         let mut answer = String::new();
-        let mut ask = || {
+        let mut query = || {
             let input = self.holder.stdin.as_mut()?;
             writeln!(input, "{word}").and_then(|()| input.flush()).ok()?;
             self.answers.read_line(&mut answer).ok()
         };
-        let asked = ask();
-        if asked.is_some() && answer.trim() == "done" { Ok(()) } else { Err(DiskError { word }) }
+        let response = query();
+        if response.is_some() && answer.trim() == "done" { Ok(()) } else { Err(DiskError { word }) }
     }
 }
 
@@ -191,11 +191,11 @@ mod tests {
 
         disk.freeze().expect("ext4 can");
         let path = disk.root().join("waiting");
-        let (told, hears) = std::sync::mpsc::channel();
+        let (sender, hears) = std::sync::mpsc::channel();
         let writer = std::thread::spawn(move || {
             let written = std::fs::write(path, "at last");
             // The receiver may have given up.
-            let _told = told.send(());
+            let _sent = sender.send(());
             written
         });
         hears.recv_timeout(Duration::from_millis(300)).expect_err("a frozen disk takes nothing");

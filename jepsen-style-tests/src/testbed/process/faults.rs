@@ -9,7 +9,7 @@ use super::cluster_spec::Server;
 use super::corruption;
 use super::links::{End, Rule};
 use super::node_disk::{DiskCondition, NodeDisk};
-use crate::nemesis::{ActiveFaults, CorruptionTarget as Where, Fault, ServerSettings, Stop};
+use crate::nemesis::{ActiveFaults, CorruptionTarget, Fault, ServerSettings, Stop};
 use crate::testbed::{FaultResult, NodeIndex};
 
 /// After this time the node is killed: it may wait for nodes that cannot be reached.
@@ -55,7 +55,7 @@ pub(super) struct FaultableCluster {
 impl Drop for FaultableCluster {
     fn drop(&mut self) {
         // A process blocked on a frozen disk cannot be killed.
-        for disk in self.slots.iter_mut().filter_map(|place| place.disk.as_mut()) {
+        for disk in self.slots.iter_mut().filter_map(|slot| slot.disk.as_mut()) {
             // Otherwise the child process that holds the mount does it at its end.
             let _thawed = disk.unblock();
         }
@@ -63,11 +63,11 @@ impl Drop for FaultableCluster {
 }
 
 impl FaultableCluster {
-    pub(super) fn new(cluster: ProcessCluster, places: Vec<NodeSlot>) -> Self {
+    pub(super) fn new(cluster: ProcessCluster, node_slots: Vec<NodeSlot>) -> Self {
         Self {
             cluster,
             active_faults: ActiveFaults::default(),
-            slots: places,
+            slots: node_slots,
             joined: Vec::new(),
             may_be_alarmed: false,
             stopped: Vec::new(),
@@ -97,7 +97,9 @@ impl FaultableCluster {
                 Ok(()) => return FaultResult::Injected,
                 Err(_) => false,
             },
-            Fault::Corruption { node, place: Where::State } if self.cluster.server() == Server::Etcd => {
+            Fault::Corruption { node, corruption_target: CorruptionTarget::State }
+                if self.cluster.server() == Server::Etcd =>
+            {
                 self.stop(*node, Stop::Graceful).await;
                 let db = self.cluster.data_dir(*node).join("member/snap/db");
                 match corruption::flip_values(&db, CORRUPTED_KEY_PREFIX) {
@@ -211,12 +213,12 @@ impl FaultableCluster {
 
     /// A disk hangs only while its node runs; otherwise removing its data would block too.
     fn wanted_disk_state(&self, node: NodeIndex, runs: bool) -> DiskCondition {
-        let stands = |wanted: &dyn Fn(&Fault) -> bool| self.active_faults.faults().iter().any(wanted);
+        let is_active = |wanted: &dyn Fn(&Fault) -> bool| self.active_faults.faults().iter().any(wanted);
         DiskCondition {
-            hangs: runs && stands(&|fault| matches!(fault, Fault::HungDisk { node: hit } if *hit == node)),
+            hangs: runs && is_active(&|fault| matches!(fault, Fault::HungDisk { node: hit } if *hit == node)),
             slow: self.active_faults.slow_disk(node).filter(|_| runs),
-            is_full: stands(&|fault| matches!(fault, Fault::FullDisk { node: hit } if *hit == node)),
-            fails: stands(&|fault| matches!(fault, Fault::FailWrites { node: hit } if *hit == node)),
+            is_full: is_active(&|fault| matches!(fault, Fault::FullDisk { node: hit } if *hit == node)),
+            fails: is_active(&|fault| matches!(fault, Fault::FailWrites { node: hit } if *hit == node)),
         }
     }
 
@@ -287,7 +289,7 @@ impl FaultableCluster {
     }
 
     async fn join_new_node(&mut self, fault: &Fault, zone: &str, role: JoinAs) -> bool {
-        let free = self.slots.iter().position(|place| !place.is_member && place.zone == zone && place.disk.is_none());
+        let free = self.slots.iter().position(|slot| !slot.is_member && slot.zone == zone && slot.disk.is_none());
         let node = free.unwrap_or_else(|| {
             self.slots.push(NodeSlot { zone: zone.to_owned(), is_member: false, disk: None, run: 0 });
             self.cluster.add_machine(zone)

@@ -93,7 +93,7 @@ impl ProcessCluster {
         })
         .await;
         // The other nodes learn of it with the next heartbeat.
-        let _settled = tokio::time::timeout(Duration::from_secs(5), self.wait_leader(None)).await;
+        let _elected = tokio::time::timeout(Duration::from_secs(5), self.wait_leader(None)).await;
     }
 }
 
@@ -147,7 +147,7 @@ impl ProcessCluster {
             wiped.map_err(|error| ChangeError::Rejected(format!("data removal failed: {error}")))?;
         }
         loop {
-            let refused = match self.watcher(REQUEST_TIMEOUT).member_add([url.clone()], role).await {
+            let rejected = match self.watcher(REQUEST_TIMEOUT).member_add([url.clone()], role).await {
                 Ok(_) => String::new(),
                 Err(error) => error.to_string(),
             };
@@ -157,7 +157,7 @@ impl ProcessCluster {
                 return Ok(());
             }
             if begun.elapsed() > limit {
-                return Err(ChangeError::Rejected(refused));
+                return Err(ChangeError::Rejected(rejected));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

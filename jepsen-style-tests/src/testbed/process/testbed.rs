@@ -100,11 +100,11 @@ impl ProcessTestbed {
 }
 
 fn cluster_info(state: &FaultableCluster) -> ClusterInfo {
-    let places = state.slots.iter().enumerate();
+    let node_slots = state.slots.iter().enumerate();
     ClusterInfo {
-        zones: state.slots.iter().map(|place| place.zone.clone()).collect(),
+        zones: state.slots.iter().map(|slot| slot.zone.clone()).collect(),
         endpoints: state.cluster.endpoints(),
-        members: places.filter(|(_, place)| place.is_member).map(|(node, _)| node).collect(),
+        members: node_slots.filter(|(_, slot)| slot.is_member).map(|(node, _)| node).collect(),
     }
 }
 

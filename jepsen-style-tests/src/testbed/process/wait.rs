@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Calls `ask` until it returns `Ok`.
+/// Calls `query` until it returns `Ok`.
 ///
 /// # Panics
 /// After `limit`, with `what` and the last error.
-pub async fn until<T, F, Fut>(limit: Duration, what: &str, mut ask: F) -> T
+pub async fn until<T, F, Fut>(limit: Duration, what: &str, mut query: F) -> T
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, String>>,
@@ -20,7 +20,7 @@ where
     let mut reason = "never checked".to_owned();
     while begun.elapsed() < limit {
         // A paused process accepts connections without responding.
-        match tokio::time::timeout(limit.saturating_sub(begun.elapsed()), ask()).await {
+        match tokio::time::timeout(limit.saturating_sub(begun.elapsed()), query()).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(why)) => reason = why,
             Err(_) => reason = format!("check timed out; before: {reason}"),

@@ -127,14 +127,14 @@ fn check_key(history: &KeyHistory, stored: Option<&KeyValue>) -> Result<Unknown,
         return last.map_or(Ok(Unknown::NotExecuted), |last| Err(format!("key lost: {key}; acknowledged: {last:?}")));
     };
     let (number, version) = (number_of(stored), usize::try_from(stored.version).unwrap_or(0));
-    let told = format!("{key} holds {number} (version {version}, revision {})", stored.mod_revision);
+    let reported = format!("{key} holds {number} (version {version}, revision {})", stored.mod_revision);
     let is_unknown = history.unknown == Some(number);
     let expected = history.acked.len() + usize::from(is_unknown);
     match history.acked.last() {
-        _ if version != expected => Err(format!("{told}; expected version {expected}")),
+        _ if version != expected => Err(format!("{reported}; expected version {expected}")),
         _ if is_unknown => Ok(Unknown::Executed),
         Some(last) if (last.number, last.revision) == (number, stored.mod_revision) => Ok(Unknown::NotExecuted),
-        last => Err(format!("{told}; last acknowledged: {last:?}")),
+        last => Err(format!("{reported}; last acknowledged: {last:?}")),
     }
 }
 

@@ -77,8 +77,8 @@ pub async fn lost_initial_member(trace: Trace) {
     let found = cluster.wait_leader(None).await;
     assert_eq!(found, leader, "only the old leader has everything");
     madsim::time::sleep(A_WHILE).await;
-    let refused = cluster.take_halted(lost).expect("it is refused");
-    assert!(refused.contains("has already been bootstrapped"), "{refused}");
+    let rejected = cluster.take_halted(lost).expect("it is refused");
+    assert!(rejected.contains("has already been bootstrapped"), "{rejected}");
     for (key, value) in &acked {
         let read = super::scenarios::read(&cluster, behind, key.clone()).await;
         assert_eq!(read, Some(Some(value.clone())), "acknowledged write lost: {key:?}");

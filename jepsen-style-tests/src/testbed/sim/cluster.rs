@@ -326,10 +326,10 @@ impl SimCluster {
 
     fn each_link(&self, index: NodeIndex, act: impl Fn(&NetSim, madsim::task::NodeId, madsim::task::NodeId)) {
         let net = NetSim::current();
-        let me = self.machine_id(index);
-        for other in (0..self.len()).map(|other| self.machine_id(other)).filter(|id| *id != me) {
-            act(&net, me, other);
-            act(&net, other, me);
+        let own_machine = self.machine_id(index);
+        for other in (0..self.len()).map(|other| self.machine_id(other)).filter(|id| *id != own_machine) {
+            act(&net, own_machine, other);
+            act(&net, other, own_machine);
         }
     }
 

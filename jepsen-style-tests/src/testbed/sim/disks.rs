@@ -38,9 +38,9 @@ pub async fn hung_disk(trace: Trace) {
     };
     let writes = async {
         for number in 30..60 {
-            let asked = madsim::time::Instant::now();
+            let requested_at = madsim::time::Instant::now();
             put_without(&cluster, hung, number..number + 1, &mut acked).await;
-            assert!(asked.elapsed() < OUTAGE_MAX, "a write took {:?}", asked.elapsed());
+            assert!(requested_at.elapsed() < OUTAGE_MAX, "a write took {:?}", requested_at.elapsed());
             madsim::time::sleep(Duration::from_millis(20)).await;
         }
     };

@@ -19,8 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether the node is a voter or learner, as requested. A learner from an earlier, abandoned request is
 /// promoted.
-pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, place: NodeIndex, is_learner: bool) -> bool {
-    let url = SimCluster::peer_url(place);
+pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: NodeIndex, is_learner: bool) -> bool {
+    let url = SimCluster::peer_url(node_index);
     for attempt in 0..ATTEMPTS {
         let by = through[attempt % through.len()];
         if let Some(members) = list(cluster, by).await {
@@ -42,9 +42,9 @@ pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, place: NodeIndex
 }
 
 /// Returns whether the node is no member in the end.
-pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, place: NodeIndex) -> bool {
-    let others: Vec<NodeIndex> = through.into_iter().filter(|node| *node != place).collect();
-    let url = SimCluster::peer_url(place);
+pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: NodeIndex) -> bool {
+    let others: Vec<NodeIndex> = through.into_iter().filter(|node| *node != node_index).collect();
+    let url = SimCluster::peer_url(node_index);
     for attempt in 0..ATTEMPTS {
         let by = others[attempt % others.len()];
         if let Some(members) = list(cluster, by).await {
@@ -62,8 +62,8 @@ pub async fn member_indexes(cluster: &SimCluster, through: &[NodeIndex]) -> Opti
     for by in through {
         if let Some(members) = list(cluster, *by).await {
             // An abandoned request may have added the next node.
-            let places = (0..=cluster.len()).filter(|place| is_among(&members, &SimCluster::peer_url(*place)));
-            return Some(places.collect());
+            let nodes = (0..=cluster.len()).filter(|node_index| is_among(&members, &SimCluster::peer_url(*node_index)));
+            return Some(nodes.collect());
         }
     }
     None
@@ -89,6 +89,6 @@ where
     T: Send + 'static,
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
 {
-    let asking = cluster.client().spawn(async move { rt::timeout(CALL_TIMEOUT, call(SimCluster::admin(by))).await });
-    Some(asking.await.ok()?.ok()?.ok()?.into_inner())
+    let query = cluster.client().spawn(async move { rt::timeout(CALL_TIMEOUT, call(SimCluster::admin(by))).await });
+    Some(query.await.ok()?.ok()?.ok()?.into_inner())
 }

@@ -66,8 +66,11 @@ where
     Fut: Future<Output = ()> + 'static,
 {
     let ScenarioRun { trace, panic, .. } = try_run(seed, limit, ActiveMutant::default(), scenario);
-    if let Some(said) = panic {
-        panic!("seed {seed} failed: {said}\nthe end of its trace:\n{}\nreplay: make sim SEED={seed}", trace.tail(60));
+    if let Some(message) = panic {
+        panic!(
+            "seed {seed} failed: {message}\nthe end of its trace:\n{}\nreplay: make sim SEED={seed}",
+            trace.tail(60)
+        );
     }
     trace
 }
@@ -105,8 +108,8 @@ where
     });
     let joined = thread.expect("a thread for the seed").join();
     let panic = joined.err().map(|panic| match panic.downcast::<String>() {
-        Ok(said) => *said,
-        Err(panic) => panic.downcast_ref::<&str>().map(|said| (*said).to_owned()).unwrap_or_default(),
+        Ok(message) => *message,
+        Err(panic) => panic.downcast_ref::<&str>().map(|message| (*message).to_owned()).unwrap_or_default(),
     });
     let RunStats { probes, simulated, cpu, bug_reached } = gathered.lock().clone();
     ScenarioRun { trace, panic, probes, simulated, cpu, mutant_reached: bug_reached }
@@ -196,6 +199,6 @@ pub fn campaign(plan: &FaultPlan, kind: WorkloadKind, plant: ActiveMutant) -> Ca
     let mut troubles: Vec<Violation> =
         safety_checker.lock().violations().iter().map(|what| Violation::of("raft-safety", what)).collect();
     troubles.extend(report.iter().flat_map(|report| report.violations.clone()));
-    troubles.extend(attempt.panic.iter().map(|said| Violation::of("panic", said)));
+    troubles.extend(attempt.panic.iter().map(|message| Violation::of("panic", message)));
     CampaignResult { report, violations: troubles, run: attempt, nodes: plan.cluster.zones.len() }
 }

@@ -106,15 +106,15 @@ impl DiskFaults {
 impl SimTestbed {
     /// `safety_checker` gets the safety events of all nodes.
     pub fn start(plan: &FaultPlan, trace: Trace, safety_checker: Arc<Mutex<RaftSafetyChecker>>) -> Arc<Self> {
-        let (say, observer, shape) = (trace.clone(), Arc::clone(&safety_checker), &plan.cluster);
-        let (tell_cut, cuts) = mpsc::unbounded();
+        let (event_trace, observer, shape) = (trace.clone(), Arc::clone(&safety_checker), &plan.cluster);
+        let (truncation_sender, cuts) = mpsc::unbounded();
         safety_events::set_listener(Some(Box::new(move |member, event| {
             if matches!(event, SafetyEvent::TruncationSynced { .. }) {
                 // The receiver may be gone.
-                let _nobody_looks = tell_cut.unbounded_send(member);
+                let _receiver_gone = truncation_sender.unbounded_send(member);
             }
             if let Err(violation) = observer.lock().observe(member, event) {
-                say.log(format!("VIOLATION {violation}"));
+                event_trace.log(format!("VIOLATION {violation}"));
             }
         })));
         let cluster = SimCluster::start(&ClusterOptions::from(shape), trace.clone());
@@ -237,13 +237,13 @@ impl SimTestbed {
                 net.unclog_link(clients, id);
             }
         }
-        let weather = LinkFaults {
+        let link_faults = LinkFaults {
             loss_per_mille: links.loss_per_mille,
             delay: links.delay,
             duplicate_per_mille: links.duplicate_per_mille,
             reorder: links.reorder,
         };
-        rt::nemesis::set_link_faults(weather, ids.into_iter().collect());
+        rt::nemesis::set_link_faults(link_faults, ids.into_iter().collect());
     }
 
     fn status_sample(&self, node: NodeIndex, run: u32) -> Option<StatusSample> {
@@ -288,7 +288,7 @@ impl SimTestbed {
                 self.stop(*node, &mut self.state.lock(), |cluster, node| cluster.kill(node));
                 self.inject_now(fault)
             }
-            Fault::Corruption { node, place } => self.corrupt(fault, *node, *place).await,
+            Fault::Corruption { node, corruption_target } => self.corrupt(fault, *node, *corruption_target).await,
             _ => self.inject_now(fault),
         }
     }
@@ -394,9 +394,9 @@ impl Testbed for SimTestbed {
                 state.active_faults.end_all();
                 state.truncation_crash = TruncationCrash::Never;
                 // Nodes that are not members stay down.
-                for place in 0..state.machines.len() {
-                    if !state.members.contains(&place) && !state.learners.contains(&place) {
-                        self.begin(&Fault::Kill { nodes: vec![place] }, state);
+                for corruption_target in 0..state.machines.len() {
+                    if !state.members.contains(&corruption_target) && !state.learners.contains(&corruption_target) {
+                        self.begin(&Fault::Kill { nodes: vec![corruption_target] }, state);
                     }
                 }
                 self.apply_faults(state);

@@ -28,7 +28,7 @@ const NEW: FeatureLevel = FeatureLevel(OLD.0 + 1);
 const NEW_FORMAT: &str = "new-format/";
 /// Maximum for a call, and for a member of the old version to stop.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// From this key on, members are only upgraded.
 const ROLLBACKS_UNTIL: usize = 60;
@@ -104,14 +104,14 @@ fn check_old_members(cluster: &SimCluster, versions: &BTreeMap<NodeIndex, Featur
     }
 }
 
-async fn wait_for_refusal(cluster: &SimCluster, node: NodeIndex) {
+async fn wait_for_rejection(cluster: &SimCluster, node: NodeIndex) {
     let waiting = async {
         while !cluster.is_stopped(node) {
             check_old_members(cluster, &BTreeMap::from([(node, OLD)]));
             madsim::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let in_time = madsim::time::timeout(REFUSAL_TIMEOUT, waiting).await;
+    let in_time = madsim::time::timeout(REJECTION_TIMEOUT, waiting).await;
     assert!(in_time.is_ok(), "n{} runs on without the cluster's feature level", node + 1);
     check_old_members(cluster, &BTreeMap::from([(node, OLD)]));
 }
@@ -141,7 +141,7 @@ pub async fn rolling_upgrade(trace: Trace) {
     }
     // One may have been rolled back at the moment when the others were ready.
     for (node, _) in versions.into_iter().filter(|(_, level)| *level == OLD) {
-        wait_for_refusal(&cluster, node).await;
+        wait_for_rejection(&cluster, node).await;
         change_version(&cluster, &trace, node, NEW).await;
     }
     put_in_new_format(&cluster, number).await;
@@ -156,11 +156,11 @@ pub async fn rolling_upgrade(trace: Trace) {
     if is_alone {
         cluster.reconnect(node);
     }
-    wait_for_refusal(&cluster, node).await;
+    wait_for_rejection(&cluster, node).await;
     change_version(&cluster, &trace, node, NEW).await;
 
     let fourth = add_voter(&mut cluster, &trace).await;
-    wait_for_refusal(&cluster, fourth).await;
+    wait_for_rejection(&cluster, fourth).await;
     put_without(&cluster, fourth, number + 10..number + 20, &mut acked).await;
     change_version(&cluster, &trace, fourth, NEW).await;
     check_everything(&cluster, &trace, &acked).await;

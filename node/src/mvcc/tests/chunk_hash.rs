@@ -83,7 +83,7 @@ fn equal_histories_have_equal_hashes_whenever_they_are_hashed() {
 }
 
 #[test]
-fn members_that_cannot_compute_the_hash_say_why() {
+fn members_that_cannot_compute_the_hash_report_why() {
     let engine = member(10);
     let ahead = hash(&*engine, (0, 20), &all_keys(), 0).unwrap_err();
     assert!(matches!(ahead, ReadError::FutureRevision { .. }), "{ahead}");

@@ -68,9 +68,9 @@ pub fn check_known(settings: &Settings, identity: &NodeIdentity) -> Result<(), B
 
 /// The initial members, if this node is one of them.
 pub fn first_members(settings: &Settings, identity: &NodeIdentity) -> Option<BTreeMap<u64, Member>> {
-    let founded = initial_cluster(settings);
-    (settings.initial_cluster_state == ClusterState::New && founded.cluster == identity.cluster)
-        .then_some(founded.members)
+    let initial = initial_cluster(settings);
+    (settings.initial_cluster_state == ClusterState::New && initial.cluster == identity.cluster)
+        .then_some(initial.members)
 }
 
 /// A new cluster, as computed by each initial member.
@@ -121,9 +121,9 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
             let cluster = ClusterId(first.cluster_id);
             let known = answers.iter().flat_map(|hello| &hello.members);
             let this_member = known.rev().find(|member| member.peer_urls.iter().any(|url| mine.contains(url)));
-            if let Some(me) = this_member {
-                let member = MemberId(me.id);
-                if !me.client_urls.is_empty() {
+            if let Some(own_entry) = this_member {
+                let member = MemberId(own_entry.id);
+                if !own_entry.client_urls.is_empty() {
                     return Err(BootstrapError::AlreadyBootstrapped { name: settings.name.clone(), member }.into());
                 }
                 return Ok(NodeIdentity { cluster, member, name: settings.name.clone() });

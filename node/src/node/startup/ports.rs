@@ -92,7 +92,7 @@ async fn wait_until_open(
 
 fn wait_limit(request: &HttpRequest) -> Duration {
     let client_timeout = request.headers().get("grpc-timeout").and_then(|value| api::parse_timeout(value.as_bytes()));
-    client_timeout.map_or(STARTUP_WAIT_MAX, |asked| (asked / STARTUP_WAIT_DIVISOR).min(STARTUP_WAIT_MAX))
+    client_timeout.map_or(STARTUP_WAIT_MAX, |requested| (requested / STARTUP_WAIT_DIVISOR).min(STARTUP_WAIT_MAX))
 }
 
 /// Resolves when the node is open, or to `None` if startup failed.

@@ -43,7 +43,7 @@ pub fn compare(
         }
     }
     let majority = groups.iter().find(|(_, members)| is_quorum(members, voter_sets)).map(|(hash, _)| *hash);
-    let verdict = |answer: &ChunkAnswer| match answer {
+    let member_result = |answer: &ChunkAnswer| match answer {
         ChunkAnswer::Hash(hash) => match majority {
             Some(majority) if majority == hash.sha256 => (MemberResult::Equal, String::new()),
             Some(_) => (MemberResult::Different, String::new()),
@@ -54,7 +54,7 @@ pub fn compare(
         ChunkAnswer::Damaged(detail) => (MemberResult::Unreadable, detail.clone()),
         ChunkAnswer::Unavailable(reason) => (MemberResult::NotCompared, reason.clone()),
     };
-    answers.iter().map(|(member, answer)| (*member, verdict(answer))).collect()
+    answers.iter().map(|(member, answer)| (*member, member_result(answer))).collect()
 }
 
 pub fn has_difference(members: &[AuditedMember]) -> bool {
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     /// `a`, `b`: hashes; `!`: damaged; `-`: not reached. Members 1, 2, ...; the first `voters` of them vote.
-    fn verdicts(answers: &str, voters: u64) -> String {
+    fn member_results(answers: &str, voters: u64) -> String {
         let answer = |what: char| match what {
             '!' => ChunkAnswer::Damaged("a bad block".to_owned()),
             '-' => ChunkAnswer::Unavailable("unreachable".to_owned()),
@@ -107,7 +107,7 @@ mod tests {
         };
         let answers = answers.chars().zip(1..).map(|(what, id)| (MemberId(id), answer(what))).collect();
         let sets = [(1..=voters).map(MemberId).collect()];
-        let letter = |(verdict, _): &(MemberResult, String)| match verdict {
+        let letter = |(member_result, _): &(MemberResult, String)| match member_result {
             MemberResult::Unknown => '?',
             MemberResult::Equal => '=',
             MemberResult::NotCompared => '-',
@@ -146,7 +146,7 @@ mod tests {
             ("a--a", 3, "----"),
         ];
         for (answers, voters, expected) in cases {
-            assert_eq!(verdicts(answers, voters), expected, "{answers} of {voters} voters");
+            assert_eq!(member_results(answers, voters), expected, "{answers} of {voters} voters");
         }
     }
 
@@ -163,9 +163,9 @@ mod tests {
 
     #[test]
     fn only_members_without_any_difference_may_repair_others() {
-        let member = |id, verdict| AuditedMember { id, result: verdict as i32, ..AuditedMember::default() };
-        let range = |verdicts: [MemberResult; 3]| AuditedRange {
-            members: (1..).zip(verdicts).map(|(id, verdict)| member(id, verdict)).collect(),
+        let member = |id, member_result| AuditedMember { id, result: member_result as i32, ..AuditedMember::default() };
+        let range = |member_results: [MemberResult; 3]| AuditedRange {
+            members: (1..).zip(member_results).map(|(id, member_result)| member(id, member_result)).collect(),
             rows: 5,
             ..AuditedRange::default()
         };

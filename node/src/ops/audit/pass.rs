@@ -48,7 +48,7 @@ impl AuditPass {
             answers.values().find_map(|answer| if let ChunkAnswer::Hash(hash) = answer { Some(hash) } else { None });
         // Without any hash, the rest cannot be divided into ranges.
         let end = hash.map_or_else(|| chunk.end.clone(), |hash| hash.end.clone());
-        let verdicts = compare(&answers, &self.ops.replica().voter_sets());
+        let member_results = compare(&answers, &self.ops.replica().voter_sets());
         let name = |id| members.get(id).map_or_else(String::new, |found| found.member.name.clone());
         let range = AuditedRange {
             start: Chunk::key_at(&chunk.start)?,
@@ -57,12 +57,12 @@ impl AuditPass {
             compact_revision: at.compacted.0,
             rows: hash.map_or(0, |hash| hash.rows),
             bytes: hash.map_or(0, |hash| hash.bytes),
-            members: verdicts
+            members: member_results
                 .into_iter()
-                .map(|(id, (verdict, detail))| AuditedMember {
+                .map(|(id, (member_result, detail))| AuditedMember {
                     id: id.0,
                     name: name(id),
-                    result: verdict as i32,
+                    result: member_result as i32,
                     detail,
                 })
                 .collect(),
@@ -132,7 +132,7 @@ impl AuditPass {
         while end.is_none()
             && let Some(member) = left.pop_front()
         {
-            let answer = self.ask(member, request.clone()).await;
+            let answer = self.request_hash(member, request.clone()).await;
             if let ChunkAnswer::Hash(hash) = &answer {
                 end = Some(hash.end.clone());
             }
@@ -142,12 +142,13 @@ impl AuditPass {
         let exact = Chunk { start: request.chunk.start.clone(), end };
         let exact = ChunkRequest { chunk: exact, bytes_max: 0, ..request.clone() };
         let exact = &exact;
-        let others = left.into_iter().map(|member| async move { (member, self.ask(member, exact.clone()).await) });
+        let others =
+            left.into_iter().map(|member| async move { (member, self.request_hash(member, exact.clone()).await) });
         answers.extend(join_all(others).await);
         answers
     }
 
-    async fn ask(&self, member: MemberId, request: ChunkRequest) -> ChunkAnswer {
+    async fn request_hash(&self, member: MemberId, request: ChunkRequest) -> ChunkAnswer {
         if let Some(reason) = self.absent.get(&member) {
             return ChunkAnswer::Unavailable(reason.clone());
         }
@@ -184,8 +185,8 @@ fn unix_s() -> i64 {
 }
 
 fn report_difference(range: &AuditedRange) {
-    let names = |verdict| {
-        let found = range.members.iter().filter(|member| member.result() == verdict);
+    let names = |member_result| {
+        let found = range.members.iter().filter(|member| member.result() == member_result);
         found.map(|member| member.name.as_str()).collect::<Vec<_>>().join(",")
     };
     let (different, disputed) = (

@@ -229,7 +229,7 @@ pub async fn run(ops: Ops) {
         let (now, up) = (rt::now(), ops.replica().started());
         let voters: Vec<SpaceVoter> =
             members.voters().map(|voter| heard.voter(voter.id, up.contains(&voter.id), now)).collect();
-        let told = may_pause.replace(can_pause(&voters));
+        let reported = may_pause.replace(can_pause(&voters));
         let write_stop = are_writes_stopped(&voters).then(|| heard.full_disks(&members));
         ops.inner.space.set_write_stop(write_stop.clone());
         if write_stop.is_some() {
@@ -237,7 +237,7 @@ pub async fn run(ops: Ops) {
             polls_with_space = 0;
             continue;
         }
-        if told != may_pause {
+        if reported != may_pause {
             // The next poll tells the voters. Before that, those that pause would not store the alarm.
             continue;
         }

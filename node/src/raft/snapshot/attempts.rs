@@ -63,22 +63,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn peers_are_asked_until_one_succeeds() {
+    async fn peers_are_tried_until_one_succeeds() {
         let peers = PeerPool::in_memory();
-        let ask = async |able: u64| {
-            let asked = RefCell::new(Vec::new());
+        let query = async |able: u64| {
+            let queried = RefCell::new(Vec::new());
             let repaired = try_each_peer(&peers, peers.others(), |member| {
-                asked.borrow_mut().push(member);
+                queried.borrow_mut().push(member);
                 std::future::ready(if member == able { Ok(member) } else { Err(FetchError::Timeout("offer")) })
             });
-            (repaired.await, asked.take())
+            (repaired.await, queried.take())
         };
-        assert_eq!(ask(2).await, (Err("no other member answers".to_owned()), vec![]));
+        assert_eq!(query(2).await, (Err("no other member answers".to_owned()), vec![]));
         let address = || vec!["http://127.0.0.1:1".to_owned()];
         peers.set_addresses((1..=4).map(|member| (member, address())).collect());
         peers.set_names(BTreeMap::from([(2, "n2".to_owned())]));
-        assert_eq!(ask(3).await, (Ok(3), vec![2, 3]));
+        assert_eq!(query(3).await, (Ok(3), vec![2, 3]));
         let errors = "n2: peer timeout: offer; 3: peer timeout: offer; 4: peer timeout: offer";
-        assert_eq!(ask(5).await, (Err(errors.to_owned()), vec![2, 3, 4]));
+        assert_eq!(query(5).await, (Err(errors.to_owned()), vec![2, 3, 4]));
     }
 }

@@ -34,11 +34,11 @@ mod tests;
 mod threads;
 
 #[cfg(madsim)]
-use inline as world;
+use inline as backend;
 #[cfg(not(madsim))]
-use threads as world;
+use threads as backend;
 
-pub use world::{HeldBytes, conversions, passwords, reads};
+pub use backend::{HeldBytes, conversions, passwords, reads};
 
 /// Rows between two pauses.
 const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };

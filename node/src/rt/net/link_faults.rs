@@ -50,20 +50,20 @@ thread_local! {
 
 /// Applies to messages between `nodes`.
 pub fn set_link_faults(faults: LinkFaults, nodes: BTreeSet<NodeId>) {
-    LINK_FAULTS.with(|place| *place.borrow_mut() = (faults, nodes));
+    LINK_FAULTS.with(|slot| *slot.borrow_mut() = (faults, nodes));
 }
 
 /// For calls by the current task's node.
 pub(super) fn for_request() -> Option<LinkFaults> {
-    LINK_FAULTS.with(|place| {
-        let (faults, nodes) = &*place.borrow();
+    LINK_FAULTS.with(|slot| {
+        let (faults, nodes) = &*slot.borrow();
         (*faults != LinkFaults::default() && nodes.contains(&madsim::plugin::node())).then_some(*faults)
     })
 }
 
 /// For responses to such calls.
 pub(super) fn for_response() -> Option<LinkFaults> {
-    LINK_FAULTS.with(|place| Some(place.borrow().0))
+    LINK_FAULTS.with(|slot| Some(slot.borrow().0))
 }
 
 fn happens(per_mille: u16) -> bool {

@@ -243,11 +243,11 @@ impl WalOpener<'_> {
             debug_assert_eq!(action, SegmentAction::RejectMissing);
             return Err(WalOpenError::SegmentMissing { path: Segment::path_in(self.dir, newest) });
         }
-        for (place, first) in inside.iter().enumerate() {
+        for (location, first) in inside.iter().enumerate() {
             self.add_missing_segments(&mut survey, *first);
-            let next = inside.get(place + 1).copied();
-            let place = if next.is_some() { SegmentPosition::Inside } else { SegmentPosition::Newest };
-            let (input, found) = self.segment(*first, next.unwrap_or(u64::MAX), place, meta)?;
+            let next = inside.get(location + 1).copied();
+            let location = if next.is_some() { SegmentPosition::Inside } else { SegmentPosition::Newest };
+            let (input, found) = self.segment(*first, next.unwrap_or(u64::MAX), location, meta)?;
             evidence.term_max = evidence.term_max.max(input.scan.term_max);
             let created = found.segment.header.meta_version;
             evidence.version_max = evidence.version_max.max(input.scan.meta_version_max).max(created);

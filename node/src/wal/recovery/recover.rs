@@ -173,8 +173,8 @@ impl LogRecovery<'_> {
         let before = self.log_id_before(lost.first).map(|log_id| log_id.term);
         let after = follower.map(|record| record.head.log_id.term);
         let indexes = lost.first..lost.first + lost.count;
-        let told = || indexes.clone().map(|index| self.known_terms.get(&index).copied()).collect();
-        let Some(terms) = follower.and_then(|follower| lost_terms(before, &indexes, follower)).or_else(told) else {
+        let reported = || indexes.clone().map(|index| self.known_terms.get(&index).copied()).collect();
+        let Some(terms) = follower.and_then(|follower| lost_terms(before, &indexes, follower)).or_else(reported) else {
             let side = |term: Option<u64>| term.map_or("nothing".to_owned(), |term| format!("term {term}"));
             return Err(WalOpenError::Unrecoverable {
                 path: lost.path,

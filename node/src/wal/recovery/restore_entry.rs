@@ -24,14 +24,14 @@ impl Wal {
             let segment = shared.segment_of(offered.index).map(|index| std::sync::Arc::clone(&index.segment));
             segment.zip(record.zip(target))
         };
-        let Some((segment, (record, place))) = found else { return Err(RestoreEntryError::NotCorrupt { offered }) };
+        let Some((segment, (record, location))) = found else { return Err(RestoreEntryError::NotCorrupt { offered }) };
         let Some((bytes, refilled)) = rebuild(&record, entry) else {
             return Err(RestoreEntryError::Mismatch { offered });
         };
 
         let refilled = self.run_write(|| {
             let failed = WalError::io(&segment.path, "entry restore");
-            let offset = match (place, record.offset) {
+            let offset = match (location, record.offset) {
                 (RepairTarget::InPlace, Some(offset)) => offset,
                 (RepairTarget::InPlace | RepairTarget::RepairArea, _) => {
                     let data_start = segment.data_at(0);

@@ -121,7 +121,7 @@ fn every_damage_to_four_entries_is_recovered_as_modelled() {
                     assert_eq!(found, expected, "terms {terms:?}, {writing:?}, {corruption:?}, {damage:?}");
                     kinds[match &found {
                         None => 0,
-                        Some((4, holes)) if holes.is_empty() => 1,
+                        Some((4, corrupt_ids)) if corrupt_ids.is_empty() => 1,
                         Some(_) => 2,
                     }] += 1;
                 }

@@ -271,11 +271,11 @@ fn transcript(script: &str) -> String {
         };
         writeln!(out, "{line}").unwrap();
         let (output, prefix) = match runner.run_command(command) {
-            Ok(said) => (said, ""),
+            Ok(printed) => (printed, ""),
             Err(error) => (error, "error: "),
         };
-        for said in output.lines() {
-            writeln!(out, "{prefix}{said}").unwrap();
+        for printed in output.lines() {
+            writeln!(out, "{prefix}{printed}").unwrap();
         }
     }
     out

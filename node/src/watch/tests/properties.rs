@@ -391,7 +391,7 @@ impl Run {
                 assert_eq!(watcher.received, self.wanted(watcher, revision), "progress {revision} overtook an event");
             }
             // Another request may have followed the answered one.
-            if requested_progress.is_some_and(|asked| revision >= asked) {
+            if requested_progress.is_some_and(|requested| revision >= requested) {
                 self.clients[at].requested_progress = None;
             }
             self.seen.add("progress answers", 1);

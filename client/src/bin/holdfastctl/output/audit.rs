@@ -13,8 +13,8 @@ pub(crate) struct AuditOutcome {
     pub(crate) ranges: Vec<AuditedRange>,
 }
 
-fn verdict_text(verdict: MemberResult) -> &'static str {
-    match verdict {
+fn result_text(member_result: MemberResult) -> &'static str {
+    match member_result {
         MemberResult::Unknown => "unknown",
         MemberResult::Equal => "equal",
         MemberResult::NotCompared => "not compared",
@@ -27,15 +27,15 @@ fn verdict_text(verdict: MemberResult) -> &'static str {
 /// The members that are not equal.
 fn range_text(range: &AuditedRange) -> String {
     let others = range.members.iter().filter(|member| member.result() != MemberResult::Equal);
-    let others: Vec<_> = others.map(|one| format!("{} {}", one.name, verdict_text(one.result()))).collect();
+    let others: Vec<_> = others.map(|one| format!("{} {}", one.name, result_text(one.result()))).collect();
     if others.is_empty() { "equal".to_owned() } else { others.join(", ") }
 }
 
 impl Tabular for AuditOutcome {
     fn table(&self, bytes: ByteStyle) -> Option<Vec<Table>> {
         let members = self.result.members.iter().map(|member| {
-            let (id, verdict) = (format!("{:x}", member.id), verdict_text(member.result()).to_owned());
-            vec![member.name.clone(), id, verdict, member.detail.clone()]
+            let (id, member_result) = (format!("{:x}", member.id), result_text(member.result()).to_owned());
+            vec![member.name.clone(), id, member_result, member.detail.clone()]
         });
         let members = Table::new(&["NAME", "ID", "DATA", "DETAIL"], members);
         if self.ranges.is_empty() {

@@ -283,11 +283,11 @@ fn feature_level(topology: &TopologyResponse) -> String {
 impl Simple for TopologyResponse {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
         let mut out = format!("{}\n", self.summary);
-        let asked = self.header.as_ref().map_or(0, |header| header.member_id);
+        let queried = self.header.as_ref().map_or(0, |header| header.member_id);
         if self.availability() != Availability::Available
-            && let Some(member) = self.members.iter().find(|member| member.id == asked)
+            && let Some(member) = self.members.iter().find(|member| member.id == queried)
         {
-            let _ = write!(out, "Seen from {} ({asked:x})", member.name);
+            let _ = write!(out, "Seen from {} ({queried:x})", member.name);
             let has_unreachable = !self.members.iter().all(super::is_reachable);
             out.push_str(if has_unreachable { ": unreachable members are down, or cut off.\n" } else { ".\n" });
         }

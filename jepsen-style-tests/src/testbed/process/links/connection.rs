@@ -41,7 +41,7 @@ pub(super) async fn serve(dialler: TcpStream, target: SocketAddr, mut ends: Ends
     };
     let mut dialler = dialler;
     // Disables Nagle's algorithm; fails only on broken sockets.
-    let _told = (dialler.set_nodelay(true), node.set_nodelay(true));
+    let _sent = (dialler.set_nodelay(true), node.set_nodelay(true));
     let ended = {
         let (dialler_reads, dialler_writes) = dialler.split();
         let (node_reads, node_writes) = node.split();

@@ -67,10 +67,10 @@ mod tests {
         let at = listener.local_addr().expect("an address");
         let socket = std::net::TcpStream::connect(at).expect("a listener");
         let from = socket.local_addr().expect("an address");
-        let me = BTreeMap::from([(3, std::process::id())]);
-        assert_eq!(find_dialler(from, at, &me), Some(End::Node(3)));
+        let own_pid = BTreeMap::from([(3, std::process::id())]);
+        assert_eq!(find_dialler(from, at, &own_pid), Some(End::Node(3)));
         assert_eq!(find_dialler(from, at, &BTreeMap::new()), Some(End::Clients));
         drop(socket);
-        assert_eq!(find_dialler(from, at, &me), None);
+        assert_eq!(find_dialler(from, at, &own_pid), None);
     }
 }

@@ -111,8 +111,8 @@ async fn connection_source(port: Port, from: SocketAddr, at: SocketAddr, links: 
         Port::Client => Some(End::Clients),
         Port::Peer => {
             let pids = links.pids.lock().clone();
-            let asked = tokio::task::spawn_blocking(move || dialler::find_dialler(from, at, &pids)).await;
-            asked.ok().flatten()
+            let response = tokio::task::spawn_blocking(move || dialler::find_dialler(from, at, &pids)).await;
+            response.ok().flatten()
         }
     }
 }

@@ -9,20 +9,20 @@ use crate::testbed::{FaultResult, NodeIndex, Testbed as _};
 
 impl SimTestbed {
     pub(super) async fn add_member(&self, fault: &Fault, zone: &str) -> FaultResult {
-        let place = self.cluster.len();
+        let node_index = self.cluster.len();
         let learner = matches!(fault, Fault::LearnerAdd { .. });
-        if place >= NODES_MAX || !members::add(&self.cluster, self.member_indexes(), place, learner).await {
+        if node_index >= NODES_MAX || !members::add(&self.cluster, self.member_indexes(), node_index, learner).await {
             return FaultResult::Unsupported;
         }
         let state = &mut *self.state.lock();
-        assert_eq!(self.cluster.join(zone), place, "one change of members at a time");
+        assert_eq!(self.cluster.join(zone), node_index, "one change of members at a time");
         state.machines.push(Machine::new(zone));
         if learner {
-            state.learners.insert(place)
+            state.learners.insert(node_index)
         } else {
-            state.members.insert(place)
+            state.members.insert(node_index)
         };
-        state.joined.push((fault.clone(), place));
+        state.joined.push((fault.clone(), node_index));
         state.active_faults.begin(fault);
         self.apply_faults(state);
         FaultResult::Injected
@@ -30,17 +30,17 @@ impl SimTestbed {
 
     /// If the removal fails, the node stays.
     pub(super) async fn remove_joined(&self, fault: &Fault) {
-        let place = {
+        let node_index = {
             let state = &mut *self.state.lock();
             let Some(at) = state.joined.iter().position(|(joined, _)| joined == fault) else { return };
             state.joined.remove(at).1
         };
-        if members::remove(&self.cluster, self.member_indexes(), place).await {
+        if members::remove(&self.cluster, self.member_indexes(), node_index).await {
             let state = &mut *self.state.lock();
-            state.members.remove(&place);
-            state.learners.remove(&place);
-            self.stop(place, state, |cluster, node| cluster.kill(node));
-            state.active_faults.begin(&Fault::Kill { nodes: vec![place] });
+            state.members.remove(&node_index);
+            state.learners.remove(&node_index);
+            self.stop(node_index, state, |cluster, node| cluster.kill(node));
+            state.active_faults.begin(&Fault::Kill { nodes: vec![node_index] });
         }
     }
 
@@ -61,7 +61,7 @@ impl SimTestbed {
 
     /// Restarts the node with a flipped bit in its log or state. Only one node at a time, and only if every member
     /// votes, so that the others have an intact copy.
-    pub(super) async fn corrupt(&self, fault: &Fault, node: NodeIndex, place: CorruptionTarget) -> FaultResult {
+    pub(super) async fn corrupt(&self, fault: &Fault, node: NodeIndex, target: CorruptionTarget) -> FaultResult {
         if !self.is_membership_stable().await {
             return FaultResult::Unsupported;
         }
@@ -70,7 +70,7 @@ impl SimTestbed {
         let server = self.cluster.server(node).filter(|_| may_corrupt);
         let Some(member) = server.map(|server| server.ops().member_id()) else { return FaultResult::Unsupported };
         self.stop(node, state, |cluster, node| cluster.kill(node));
-        let flipped = corruption::flip_bit(&self.cluster.disk(node), place);
+        let flipped = corruption::flip_bit(&self.cluster.disk(node), target);
         if let Some(what) = &flipped {
             self.trace.log(format!("n{}: {what} flips", node + 1));
             self.safety_checker.lock().expect_corruption(member);
@@ -99,32 +99,36 @@ impl SimTestbed {
         if !self.are_members_repaired() {
             return false;
         }
-        let (wanted, learners, founders) = {
+        let (wanted, learners, initial_members) = {
             let state = self.state.lock();
             (state.members.clone(), state.learners.clone(), state.initial_nodes)
         };
         let known: Vec<NodeIndex> = wanted.iter().copied().collect();
         let Some(listed) = members::member_indexes(&self.cluster, &known).await else { return false };
-        let extras: Vec<NodeIndex> =
-            listed.iter().copied().filter(|place| !wanted.contains(place) && !learners.contains(place)).collect();
+        let extras: Vec<NodeIndex> = listed
+            .iter()
+            .copied()
+            .filter(|node_index| !wanted.contains(node_index) && !learners.contains(node_index))
+            .collect();
         for extra in &extras {
             members::remove(&self.cluster, known.clone(), *extra).await;
         }
         let missing: Vec<NodeIndex> =
-            wanted.union(&learners).copied().filter(|place| !listed.contains(place)).collect();
-        for place in &missing {
+            wanted.union(&learners).copied().filter(|node_index| !listed.contains(node_index)).collect();
+        for node_index in &missing {
             let state = &mut *self.state.lock();
-            self.stop(*place, state, |cluster, node| cluster.kill(node));
-            state.members.remove(place);
-            state.learners.remove(place);
-            state.active_faults.begin(&Fault::Kill { nodes: vec![*place] });
+            self.stop(*node_index, state, |cluster, node| cluster.kill(node));
+            state.members.remove(node_index);
+            state.learners.remove(node_index);
+            state.active_faults.begin(&Fault::Kill { nodes: vec![*node_index] });
         }
-        let gone: Vec<NodeIndex> = (0..founders).filter(|place| !self.state.lock().members.contains(place)).collect();
-        for place in &gone {
-            self.rejoin_member(*place).await;
+        let gone: Vec<NodeIndex> =
+            (0..initial_members).filter(|node_index| !self.state.lock().members.contains(node_index)).collect();
+        for node_index in &gone {
+            self.rejoin_member(*node_index).await;
             let state = &mut *self.state.lock();
-            if state.members.contains(place) {
-                while state.active_faults.end(&Fault::Kill { nodes: vec![*place] }) {}
+            if state.members.contains(node_index) {
+                while state.active_faults.end(&Fault::Kill { nodes: vec![*node_index] }) {}
             }
             self.apply_faults(state);
         }
