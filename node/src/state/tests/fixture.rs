@@ -54,7 +54,7 @@ impl StateFixture {
                 String::new()
             }
             "get" | "history" | "hashkv" | "leases" | "keys_of" | "disk" | "stamped" => self.read(&words),
-            "sweep" => self.run_gc(words.plain_number(1)),
+            "gc" => self.run_gc(words.plain_number(1)),
             "damage" => self.corrupt(&words),
             "term" => {
                 self.term = words.plain_number(1).unwrap() as u64;
@@ -210,7 +210,11 @@ impl StateFixture {
                     rows(&*view, Column::History).into_iter().map(|(rev, _)| EventRevision::decode(&rev).unwrap());
                 let events: Vec<_> = events.map(|rev| rev.to_string()).collect();
                 let versions = rows(&*view, Column::Versions).len();
-                format!("events {}; {versions} versions; swept {}\n", events.join(" "), mvcc::gc_revision(&*view)?)
+                format!(
+                    "events {}; {versions} versions; gc revision {}\n",
+                    events.join(" "),
+                    mvcc::gc_revision(&*view)?
+                )
             }
             "stamped" => format!("{} ms\n", state::leader_unix_ms(&*view)?),
             other => panic!("{other}: nothing to read"),

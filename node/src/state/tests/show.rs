@@ -19,7 +19,7 @@ pub fn outcome(outcome: &Outcome) -> String {
     match outcome.result.as_ref().unwrap() {
         Answer::Rejection(rejected) => {
             let reason = rejection::Reason::try_from(rejected.reason).unwrap();
-            format!("refused {}: {}\n", reason.as_str_name(), rejected.detail)
+            format!("rejected {}: {}\n", reason.as_str_name(), rejected.detail)
         }
         Answer::Put(response) => put(response, ""),
         Answer::DeleteRange(response) => delete(response, ""),

@@ -136,7 +136,7 @@ impl ScriptRunner {
             write!(output, "\nrepaired: {repaired}").unwrap();
         }
         if !opened.corrupt_entries.is_empty() {
-            write!(output, "\nholes: {}", format_corrupt_entries(&opened.corrupt_entries)).unwrap();
+            write!(output, "\ncorrupt entries: {}", format_corrupt_entries(&opened.corrupt_entries)).unwrap();
         }
         write!(output, "\n{}", self.state()).unwrap();
         Ok(output)
