@@ -8,7 +8,7 @@ use holdfast_client::Options;
 use crate::cluster::{Cluster, installed};
 use crate::command::command;
 
-/// Commands run by both tools, in order, after `SETUP`. Only reads, because both use the same store.
+/// Commands run by both tools, in order. Only reads, because both use the same store.
 const READS: &[&str] = &[
     "get a",
     "get nothing",

@@ -17,7 +17,7 @@
 //! - The *outage* is the longest time without any acknowledged write in a round. It needs only one clock, and a single
 //!   early response followed by silence does not shorten it.
 //! - Every request counts in the round in which it was sent, with the outcome reported to its caller.
-//! - Members reach one another through the proxies of `world::process::Links`; clients connect directly.
+//! - Members reach one another through the proxies of `testbed/process/links`; clients connect directly.
 //! - A round begins when all members agree on the leader, and after a failure's rounds the replicas must be equal.
 
 mod args;

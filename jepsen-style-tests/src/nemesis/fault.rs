@@ -82,8 +82,7 @@ pub enum Fault {
     MoveLeader { to: NodeIndex },
     /// Graceful, one node after another. Complete on return.
     RollingRestart { settings: ServerSettings },
-    /// The node starts with corrupted data. End: if it could not repair itself, it is removed, and joins again with an
-    /// empty data directory.
+    /// The node starts with corrupted data. It must repair itself.
     Corruption { node: NodeIndex, corruption_target: CorruptionTarget },
 }
 

@@ -4,12 +4,12 @@
 //! any monotonic clock, the same in all calls.
 //!
 //! ```text
-//!               grant, promote                expired()             absorb(Revoked)
+//!               grant, promote             take_expired             apply_changes(Revoked)
 //!   (unknown) ----------------> due at ... ----------------> in flight ----------------> (unknown)
 //!                                 ^   |                        |
 //!                                 |___| renew                  |  |         ^
 //!                                 |____________________________|  |_________|
-//!                                       restore_in_flight         retry_in_flight, expired
+//!                                       restore_revoking          retry_revoking, take_expired
 //! ```
 //!
 //! A lease in flight cannot be renewed, because its deletion may be committed already. It becomes active again

@@ -1,7 +1,8 @@
 //! Runs leader-only operations from any member.
 //!
 //! ```text
-//!   at_leader: this member leads?  run it here
+//!   run_on_leader:
+//!              this member leads?  run it here
 //!              otherwise           call the leader --- answered ------------------> the response
 //!                    ^                   |------------ another leader is known ---> give up (or wait a moment)
 //!                    +-- not the leader, or none, before the deadline ------------+

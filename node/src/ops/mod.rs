@@ -6,7 +6,7 @@
 //!               Ops::read           many rows of the local state, on the threads for clients' reads
 //!               Ops::renew_leases   the leader's lease table, after confirming leadership
 //!               Ops::change_members the leader's joint consensus
-//!               Ops::wait_turn      this member's own state and watch hub
+//!               Ops::wait_for_lock  this member's own state and watch hub
 //! ```
 //!
 //! Every operation has a deadline, and errors show whether it may have been executed: [`OpsError::is_outcome_unknown`].

@@ -1,8 +1,8 @@
 //! Proposal pipeline: queue, batch, leader.
 //!
 //! ```text
-//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry, ENTRIES_MAX in flight
-//!                                                               otherwise  forward to it, FORWARDS_MAX in flight
+//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (IN_FLIGHT_ENTRIES_MAX)
+//!                                                               otherwise  forward to it (IN_FLIGHT_FORWARDS_MAX)
 //!   callers <------------------------- outcomes <-- this member's own apply
 //! ```
 //!

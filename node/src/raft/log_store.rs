@@ -69,7 +69,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Starts the flusher. `holes` are the log's corrupt entries; entries that cannot be read for a follower are added
+    /// Starts the flusher. `corrupt_entries` are those of the log; entries that cannot be read for a follower are added
     /// to `unreadable`.
     pub fn start(
         log: Arc<Wal>,
