@@ -13,7 +13,7 @@ readonly serve="$bin/holdfast" ctl="$bin/holdfastctl"
 readonly names=(n1 n2 n3) zones=(a b c)
 readonly keys_before=30 keys_after=30
 # Timeout for each step, in seconds.
-readonly patience_s=60
+readonly wait_max_s=60
 
 for program in "$serve" "$ctl"; do
     [ -x "$program" ] || { echo "$program is missing: run 'make demo', or set BIN to its directory." >&2; exit 1; }
@@ -107,10 +107,10 @@ readiness() { # <number>
 }
 
 wait_ready() { # <number>
-    local i=$1 until=$((SECONDS + patience_s))
+    local i=$1 until=$((SECONDS + wait_max_s))
     until [ "$(readiness "$i")" = 200 ]; do
         kill -0 "${pids[i]}" 2>/dev/null || fail "${names[i]} ended while starting"
-        [ "$SECONDS" -lt "$until" ] || fail "${names[i]} is not ready after $patience_s s"
+        [ "$SECONDS" -lt "$until" ] || fail "${names[i]} is not ready after $wait_max_s s"
         sleep 0.1
     done
 }
@@ -126,9 +126,9 @@ leader() {
 }
 
 wait_leader() {
-    local found until=$((SECONDS + patience_s))
+    local found until=$((SECONDS + wait_max_s))
     while found=$(leader); [ "$found" = none ]; do
-        [ "$SECONDS" -lt "$until" ] || fail "no node leads after $patience_s s"
+        [ "$SECONDS" -lt "$until" ] || fail "no node leads after $wait_max_s s"
         sleep 0.1
     done
     echo "$found"
@@ -163,12 +163,12 @@ hashes() {
 }
 
 wait_equal_hashes() {
-    local found different until=$((SECONDS + patience_s))
+    local found different until=$((SECONDS + wait_max_s))
     while true; do
         found=$(hashes)
         different=$(cut -d, -f2- <<<"$found" | sort -u | wc -l)
         [ "$different" = 1 ] && [[ $found != *"no answer"* ]] && break
-        [ "$SECONDS" -lt "$until" ] || { indent <<<"$found"; fail "the replicas differ after $patience_s s"; }
+        [ "$SECONDS" -lt "$until" ] || { indent <<<"$found"; fail "the replicas differ after $wait_max_s s"; }
         sleep 0.2
     done
     indent <<<"$found"
@@ -207,7 +207,7 @@ kill -9 "${pids[lead]}"
 attempts=0
 until attempts=$((attempts + 1)); "$ctl" --endpoints "$survivors" --command-timeout 500ms put demo/after-the-kill yes \
     >/dev/null 2>&1; do
-    [ $(($(now_ms) - died_ms)) -lt $((patience_s * 1000)) ] || fail "no write succeeded within $patience_s s"
+    [ $(($(now_ms) - died_ms)) -lt $((wait_max_s * 1000)) ] || fail "no write succeeded within $wait_max_s s"
     sleep 0.02
 done
 outage_ms=$(($(now_ms) - died_ms))

@@ -156,7 +156,7 @@ mod tests {
     async fn connect_fails_when_server_closes_without_response() {
         let (ours, theirs) = tokio::io::duplex(1024);
         drop(theirs);
-        PrefacedStream::new(ours).await.expect_err("nobody is there");
+        PrefacedStream::new(ours).await.expect_err("the server is gone");
     }
 
     #[tokio::test]

@@ -348,7 +348,7 @@ mod tests {
         let sticky = endpoints.pick(&Target::Any).address.clone();
         let leader = endpoints.all().into_iter().find(|slot| slot.address != sticky).expect("three");
         leader.record_response(Some(7));
-        assert_eq!(endpoints.pick(&Target::Leader).address, sticky, "nobody said that 7 leads");
+        assert_eq!(endpoints.pick(&Target::Leader).address, sticky, "no member reported that 7 leads");
         endpoints.set_leader(Some(7));
         assert_eq!(endpoints.pick(&Target::Leader).address, leader.address);
         assert_eq!(endpoints.pick(&Target::Any).address, sticky);

@@ -157,7 +157,7 @@ fn options() -> Options {
 #[tokio::test]
 async fn a_write_whose_connection_breaks_is_not_sent_again() {
     let (client, log) = ScriptedCluster::new().with("a", &[Reaction::Break, Reaction::Answer]).client(options());
-    let error = client.put("k", "v").await.expect_err("nobody knows what became of it");
+    let error = client.put("k", "v").await.expect_err("the outcome is unknown");
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
     assert_eq!(error.execution_status(), ExecutionStatus::Unknown);
     assert_eq!(*log.lock().expect("lock"), ["a"]);
@@ -205,7 +205,7 @@ async fn a_write_moves_on_from_a_member_without_a_leader() {
 #[tokio::test]
 async fn write_without_reachable_endpoint_is_not_executed() {
     let (client, log) = ScriptedCluster::new().unreachable("a").unreachable("b").client(options());
-    let error = client.put("k", "v").await.expect_err("nobody there");
+    let error = client.put("k", "v").await.expect_err("no endpoint is reachable");
     assert!(matches!(error, Error::Unavailable { .. }), "{error:?}");
     assert_eq!(error.execution_status(), ExecutionStatus::NotExecuted);
     assert!(log.lock().expect("lock").is_empty());
@@ -214,7 +214,7 @@ async fn write_without_reachable_endpoint_is_not_executed() {
 #[tokio::test]
 async fn unavailable_error_keeps_earlier_connect_failure() {
     let (client, _) = ScriptedCluster::new().reached("a", Reachability::RejectedThenSilent).client(options());
-    let error = client.put("k", "v").await.expect_err("nobody there");
+    let error = client.put("k", "v").await.expect_err("no endpoint is reachable");
     assert_eq!(error.execution_status(), ExecutionStatus::NotExecuted);
     assert!(error.to_string().contains("connection refused"), "{error}");
 }

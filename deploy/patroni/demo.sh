@@ -13,7 +13,7 @@ cd "$here/../.."
 
 bin=$(realpath "${BIN:-target/debug}")
 # Timeout for each step, in seconds.
-readonly patience_s=90
+readonly wait_max_s=90
 readonly pg_names=(alpha beta)
 
 skip() { echo "SKIPPED: $*"; exit 0; }
@@ -89,10 +89,10 @@ fail() {
 
 # until_true <description> <command>...
 until_true() {
-    local what=$1 end=$((SECONDS + patience_s))
+    local what=$1 end=$((SECONDS + wait_max_s))
     shift
     until "$@" >/dev/null 2>&1; do
-        [ "$SECONDS" -lt "$end" ] || fail "after $patience_s s there is still no $what"
+        [ "$SECONDS" -lt "$end" ] || fail "after $wait_max_s s there is still no $what"
         sleep 0.2
     done
 }

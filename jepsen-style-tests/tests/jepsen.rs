@@ -33,7 +33,7 @@ async fn a_bit_that_flips_on_the_disk_of_an_etcd_is_seen() {
     corruption.abort();
     println!("{report}");
     let wrong_reads = report.violations.iter().filter(|violation| violation.property == "linearizable").count();
-    assert!(wrong_reads > 0, "values were wrong, and nobody noticed: {report}\n{}", report.timeline.text());
+    assert!(wrong_reads > 0, "values were wrong, and no checker noticed: {report}\n{}", report.timeline.text());
 }
 
 /// Long enough for a fault of each class.

@@ -58,7 +58,7 @@ fn number(name: &str, default: u64) -> u64 {
 
 // ---- one mutant ----
 
-/// What the child process tells its parent, one line each.
+/// What the child process reports to its parent, one line each.
 #[derive(Debug, Serialize, Deserialize)]
 enum Report {
     Started {

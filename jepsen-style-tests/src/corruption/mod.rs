@@ -1,4 +1,4 @@
-//! Damages the files of real members, and judges whether the cluster repairs itself.
+//! Damages the files of real members, and checks whether the cluster repairs itself.
 //!
 //! ```text
 //!   args      command line

@@ -71,7 +71,7 @@ impl fmt::Display for Round {
     }
 }
 
-/// Why a cluster is not judged healthy.
+/// Why a cluster does not count as healthy.
 enum Problem {
     NotYet(String),
     Unsafe(Outcome),

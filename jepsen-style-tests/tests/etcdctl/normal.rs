@@ -286,7 +286,7 @@ fn protobuf(command: &str, bytes: &[u8]) -> String {
         "put" => decoded!(PutResponse),
         "del" => decoded!(DeleteRangeResponse),
         "txn" => decoded!(TxnResponse),
-        other => return format!("nobody knows the message of {other}: {} bytes", bytes.len()),
+        other => return format!("unknown message of {other}: {} bytes", bytes.len()),
     };
     decoded.unwrap_or_else(|error| format!("not the message of {command}: {error}"))
 }

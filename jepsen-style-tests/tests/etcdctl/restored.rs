@@ -177,7 +177,7 @@ pub async fn requires_authentication() {
     let cluster = restored(&file);
     let anonymous = cluster.client();
     until(LIMIT, "an answer of the restored cluster", || async {
-        let rejected = anonymous.get("key/1").await.expect_err("nobody may").to_string();
+        let rejected = anonymous.get("key/1").await.expect_err("anonymous access is denied").to_string();
         if rejected.contains("user name is empty") { Ok(()) } else { Err(rejected) }
     })
     .await;

@@ -187,7 +187,7 @@ fn collect(mut from: impl Read + Send + 'static) -> Collected {
     let reader = std::thread::spawn(move || {
         let mut piece = [0; 4096];
         while let Ok(read @ 1..) = from.read(&mut piece) {
-            into.lock().expect("nobody panics with it").extend_from_slice(&piece[..read]);
+            into.lock().expect("the lock is not poisoned").extend_from_slice(&piece[..read]);
         }
     });
     Collected { bytes, reader }

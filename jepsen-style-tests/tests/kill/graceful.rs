@@ -31,7 +31,7 @@ fn expect_transferred(what: &str, seen: &[WriteAvailability]) {
 fn report(what: &str, seen: &[WriteAvailability], findings: Findings) {
     let of = |part: fn(&WriteAvailability) -> Duration| seen.iter().map(part).collect::<Vec<_>>();
     println!("{what}: {} rounds; {findings}", seen.len());
-    println!("  no write acknowledged to anybody for: {}", spread(of(|seen| seen.longest_gap)));
+    println!("  no write acknowledged to any client for: {}", spread(of(|seen| seen.longest_gap)));
     println!("  the slowest write of each round:      {}", spread(of(|seen| seen.latency_max)));
     println!("  silences in ms: {:?}", of(|seen| seen.longest_gap).into_iter().map(ms).collect::<Vec<_>>());
 }

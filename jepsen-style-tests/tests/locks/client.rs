@@ -77,7 +77,7 @@ pub async fn locks_again_in_one_session() {
     let session = client.session(LONG_TTL_S).await.expect("a session");
     let mut tokens = Vec::new();
     for _ in 0..100 {
-        let lock = session.lock("jobs").await.expect("nobody else wants it");
+        let lock = session.lock("jobs").await.expect("no other client wants it");
         let held = client.get(lock.key()).await.expect("read").kvs.into_iter().next();
         assert_eq!(held.map(|kv| kv.create_revision), Some(lock.token()), "released by an earlier handle");
         tokens.push(lock.token());

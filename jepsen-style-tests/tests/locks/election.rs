@@ -75,13 +75,14 @@ pub async fn campaigns() {
     let rejected = one.election().proclaim(proclaim(&leader, "late")).await.expect_err("it leads no more");
     assert_eq!((rejected.code(), rejected.message()), (Code::Unknown, "election: not leader"));
     one.election().resign(ResignRequest { leader: Some(leader) }).await.expect("idempotent");
-    assert_eq!(created(&client, &next.key).await, next.rev, "a stale resignation took nobody's place");
+    assert_eq!(created(&client, &next.key).await, next.rev, "a stale resignation removed no key");
 }
 
 pub async fn rejected_requests() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     let (client, stubs) = (cluster.client(), Stubs::of(&cluster, 0).await);
-    let no_leader = stubs.election().leader(LeaderRequest { name: "chief".into() }).await.expect_err("nobody leads");
+    let no_leader =
+        stubs.election().leader(LeaderRequest { name: "chief".into() }).await.expect_err("there is no leader");
     assert_eq!((no_leader.code(), no_leader.message()), (Code::Unknown, "election: no leader"));
     let nameless = "\"leader\" field must be provided";
     let rejected = stubs.election().resign(ResignRequest { leader: None }).await.expect_err("no leader is named");

@@ -207,7 +207,7 @@ async fn audit(cluster: &ProcessCluster, token: &str) {
             "etcdserver: authentication failed, invalid user ID or password",
         ];
         match wanted.iter().find(|words| !lines.contains(**words)) {
-            Some(missing) => Err(format!("nobody said {missing}")),
+            Some(missing) => Err(format!("no member reported {missing}")),
             None => Ok(()),
         }
     })

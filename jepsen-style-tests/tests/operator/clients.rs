@@ -69,7 +69,7 @@ pub async fn unreadable_requests() {
                 .header("te", "trailers")
                 .body(tonic::body::Body::new(Full::new(Bytes::from_static(body))))
                 .expect("a request");
-            let answer = channel.ready().await.expect("connected").call(request).await.expect("the connection stands");
+            let answer = channel.ready().await.expect("connected").call(request).await.expect("the connection is open");
             http_body_util::BodyExt::collect(answer.into_body()).await.expect("an answer to its end");
         }
     }
@@ -92,7 +92,7 @@ async fn watch(channel: &Channel) -> Streaming<WatchResponse> {
 async fn goes_on(cluster: &ProcessCluster, mut watch: Streaming<WatchResponse>) {
     cluster.client().put("watched", "1").await.expect("a write");
     let next = tokio::time::timeout(WAIT_TIMEOUT, watch.message()).await.expect("an event in time");
-    assert_eq!(next.expect("the connection stands").expect("an event").events.len(), 1);
+    assert_eq!(next.expect("the connection is open").expect("an event").events.len(), 1);
 }
 
 /// After the pause, the server receives all requests and cancellations at once.

@@ -53,7 +53,7 @@ pub async fn writes_resume_without_loss() {
     cluster.wait_formed().await;
     let client = cluster.client();
     for number in 0..100 {
-        client.put(key(number), value(number)).await.expect("there is room");
+        client.put(key(number), value(number)).await.expect("there is free space");
     }
 
     disk.fill(SCARCE);

@@ -38,5 +38,5 @@ pub async fn left_alone_otherwise() {
     cluster.spawn(joiner);
     cluster.wait_for_log(joiner, "ready to serve client requests").await;
     tokio::time::sleep(LONG_ENOUGH).await;
-    assert!(is_learner(&cluster, id).await, "nobody asked for its promotion");
+    assert!(is_learner(&cluster, id).await, "its promotion was not requested");
 }

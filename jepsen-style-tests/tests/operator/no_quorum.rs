@@ -1,4 +1,4 @@
-//! Without a quorum, the probe, the log and the tools say what is missing.
+//! Without a quorum, the probe, the log and the tools report what is missing.
 
 use std::time::{Duration, Instant};
 

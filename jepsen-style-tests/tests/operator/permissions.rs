@@ -48,7 +48,7 @@ pub async fn unreadable_data_dir(mut cluster: ProcessCluster) {
         mode(&data_dir, if inside { 0o755 } else { 0o000 });
         mode(closed, 0o000);
         let Some(ran) = serve_without_privileges(cluster.folder(), &cluster.args(0)) else {
-            return println!("SKIPPED: root can read everything, and there is no setpriv to be somebody else");
+            return println!("SKIPPED: root can read everything, and there is no setpriv to change the user");
         };
         expect_words(&ran, &[&closed.display().to_string(), "ermission denied"]);
     }

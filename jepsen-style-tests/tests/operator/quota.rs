@@ -28,14 +28,14 @@ pub async fn ends_by_itself() {
     let cluster =
         ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--quota-backend-bytes", QUOTA_BYTES)).await;
     let client = cluster.client();
-    client.put("small", "x").await.expect("there is room at first");
+    client.put("small", "x").await.expect("there is free space at first");
     fill(&client).await;
     assert_eq!(client.get("small").await.expect("a read").count, 1, "reads go on");
     client.put("small", "y").await.expect_err("nothing may grow");
 
-    let deleted = client.delete("large/").prefix().await.expect("what makes room goes on");
+    let deleted = client.delete("large/").prefix().await.expect("what frees space goes on");
     let revision = deleted.header.expect("a header").revision;
-    client.compact(revision).await.expect("a compaction makes room");
+    client.compact(revision).await.expect("a compaction frees space");
     until(WAIT_TIMEOUT, "end of the alarm", || async {
         client.put("small", "z").await.map(drop).map_err(|error| error.to_string())
     })
@@ -60,7 +60,7 @@ pub async fn by_hand_stays() {
     let member_id = client.member_list().await.expect("members are listed").members[0].id;
     client.alarm_raise(member_id, AlarmType::Nospace).await.expect("an operator may raise it for a member");
     tokio::time::sleep(LONG_ENOUGH).await;
-    client.put("a", "1").await.expect_err("it does not end by itself, however much room there is");
+    client.put("a", "1").await.expect_err("it does not end by itself, however much free space there is");
     assert_eq!(client.alarms().await.expect("alarms are listed").alarms.len(), 2);
     client.alarm_disarm(member_id, AlarmType::Nospace).await.expect("it can be taken back");
     client.put("a", "1").await.expect_err("one of two is left");

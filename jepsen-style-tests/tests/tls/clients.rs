@@ -37,7 +37,7 @@ pub async fn only_good_ones() {
         cluster.wait_for_log(0, logged).await;
     }
     let held = cluster.client().get("key").await.expect("a read");
-    assert_eq!(held.kvs[0].value, "good", "nobody who was refused wrote");
+    assert_eq!(held.kvs[0].value, "good", "no rejected client wrote");
 }
 
 pub async fn revoked_while_running() {

@@ -66,7 +66,7 @@ pub async fn only_allowed_names() {
     let rejected = version(Some(&other)).await.expect_err("another name is refused");
     assert!(rejected.to_string().contains("alert"), "{rejected}");
     cluster.wait_for_log(0, "certificate name not allowed").await;
-    version(None).await.expect_err("without a certificate nobody is let in");
+    version(None).await.expect_err("without a certificate no client is accepted");
 }
 
 pub async fn self_signed() {

@@ -58,7 +58,7 @@ struct Claims {
     history: Option<String>,
 }
 
-/// What a token says about its user.
+/// A token's claims about its user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtIdentity {
     pub user: String,
@@ -109,7 +109,7 @@ impl Jwt {
         jsonwebtoken::encode(&Header::new(self.algorithm), &claims, self.signing_key.as_ref()?).ok()
     }
 
-    /// What the token says, if it is valid.
+    /// The token's claims, if it is valid.
     pub fn verify(&self, text: &str, now_unix_ms: u64) -> Option<JwtIdentity> {
         let mut validation = Validation::new(self.algorithm);
         // The library would use the system clock, which is not simulated.

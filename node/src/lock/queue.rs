@@ -17,7 +17,7 @@ pub struct QueuedKey {
     pub created: Revision,
 }
 
-/// Where a key stands in its queue.
+/// The position of a key in its queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuePosition {
     /// The state's revision.
@@ -40,7 +40,7 @@ pub fn holder(view: &dyn View, prefix: &[u8]) -> Result<Option<QueuedKey>, ReadE
     Ok(holder)
 }
 
-/// Where `waiter` stands among the keys with its `prefix`.
+/// The position of `waiter` among the keys with its `prefix`.
 pub fn position(view: &dyn View, prefix: &[u8], waiter: &QueuedKey) -> Result<QueuePosition, ReadError> {
     let mut position = QueuePosition { revision: mvcc::revision(view)?, exists: false, predecessor: None };
     let mut nearest = Revision(0);

@@ -1,4 +1,4 @@
-//! Requests to the JSON gateway. The calls behind them also count as gRPC calls.
+//! Metrics of requests to the JSON gateway. The calls behind them also count as gRPC calls.
 
 use prometheus::{IntCounterVec, Opts, Registry};
 

@@ -1,4 +1,4 @@
-//! Traffic between members.
+//! Metrics of the traffic between members.
 
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry, exponential_buckets,

@@ -1,4 +1,4 @@
-//! Asks other members for the terms of log entries of which this member has lost everything.
+//! Queries other members for the terms of log entries of which this member has lost everything.
 //!
 //! The entry after the lost ones is known. A member that has the same entry, by term and index, also has the same
 //! entries before it (Raft's log matching property), so its terms are those that were lost.

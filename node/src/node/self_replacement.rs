@@ -7,7 +7,7 @@
 //!                            --> the node starts again, and joins like any new member
 //! ```
 //!
-//! The leader refuses while the old member answers at its address: then this data directory is a copy of a running
+//! The leader rejects this while the old member answers at its address: then this data directory is a copy of a running
 //! member's.
 //!
 //! The others have a quorum and a leader, so this member's data is not needed. `REJOINED` makes later starts ignore

@@ -50,8 +50,8 @@ struct Answers {
 }
 
 impl EntryInquiry<'_> {
-    /// Asks about the first corrupt entry. If it can be dropped, the node starts again without it. Returns what the
-    /// cluster is waiting for otherwise, or `None` if there is a leader, or another attempt may be enough.
+    /// Queries voters about the first corrupt entry. If it can be dropped, the node starts again without it. Returns
+    /// what the cluster is waiting for otherwise, or `None` if there is a leader, or another attempt may be enough.
     pub async fn run(&self) -> Option<String> {
         let entry = self.applier.corrupt_entries.first()?;
         let is_committed = self.log.committed().is_some_and(|committed| committed.index >= entry.index);

@@ -76,7 +76,7 @@ fn from_wire(entry: peer::StoredEntry) -> Result<RawEntry, Status> {
     Ok(RawEntry { log_id, kind, payload: entry.payload })
 }
 
-/// An entry that cannot be restored stays on the list, and another member is asked.
+/// An entry that cannot be restored stays on the list, and another member is tried.
 fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &[RawEntry]) -> usize {
     let mut restored = 0;
     for entry in received {

@@ -1,7 +1,7 @@
 //! Flow control for replication, based on the measured rate of each follower's link.
 //!
 //! ```text
-//!   entries ---> [ room for WINDOW of the measured rate ] ---> one stream to the follower ---> answers, in order
+//!   entries ---> [ at most WINDOW of the measured rate ] ----> one stream to the follower ---> answers, in order
 //!                                                                 each within ANSWER_TIMEOUT, and twice the time
 //!                                                                 that the bytes before it take at that rate
 //! ```

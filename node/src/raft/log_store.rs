@@ -70,7 +70,7 @@ pub struct LogStore {
 
 impl LogStore {
     /// Starts the flusher. `corrupt_entries` are those of the log; entries that cannot be read for a follower are added
-    /// to `unreadable`.
+    /// to `snapshot_fallback`.
     pub fn start(
         log: Arc<Wal>,
         corrupt_entries: CorruptEntries,
@@ -597,7 +597,7 @@ mod tests {
             let mut store =
                 LogStore::start(open(&disk), corrupt_entries.clone(), nothing_applied(), halt(), metrics()).unwrap();
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 2, index: 4 }))).await.unwrap();
-            assert!(!corrupt_entries.is_empty(), "the hole is still in the log");
+            assert!(!corrupt_entries.is_empty(), "the corrupt entry is still in the log");
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 1, index: 1 }))).await.unwrap();
             assert!(corrupt_entries.is_empty());
         });

@@ -304,7 +304,7 @@ pub fn peer_client(channel: rt::Channel) -> PeerClient<rt::Channel> {
 
 impl fmt::Debug for PeerPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peers").field("me", &self.inner.member_id).finish_non_exhaustive()
+        f.debug_struct("PeerPool").field("member_id", &self.inner.member_id).finish_non_exhaustive()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Correct responses, and an incorrect one for each rule.
+//! Tests of the transaction model: correct responses, and an incorrect one for each rule.
 
 use super::*;
 use crate::checker::linearizable::{CheckResult, check};

@@ -117,7 +117,7 @@ async fn wait_for_rejection(cluster: &SimCluster, node: NodeIndex) {
 }
 
 /// Members are upgraded and rolled back in any order while an operator tries to finish. Once the upgrade is finished, a
-/// member of the old version is refused, whether it was there before or joins. The others go on.
+/// member of the old version is rejected, whether it was there before or joins. The others go on.
 pub async fn rolling_upgrade(trace: Trace) {
     let mut cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     let mut acked = Acked::new();

@@ -1,4 +1,4 @@
-//! Members are equal or not, whatever they have compacted, deleted or written since.
+//! Tests of chunk hashes: they compare members regardless of later compactions, deletions and writes.
 
 use std::sync::Arc;
 

@@ -55,7 +55,7 @@ impl StartupPorts {
         }
     }
 
-    /// What requests are told until the node is open.
+    /// The response to requests until the node is open.
     pub fn status(&self) -> &StartupStatus {
         &self.status
     }

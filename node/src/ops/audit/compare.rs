@@ -31,7 +31,7 @@ pub enum ChunkAnswer {
     Unavailable(String),
 }
 
-/// One verdict for each member. `voter_sets` are Raft's: a quorum is a majority of each.
+/// One result for each member. `voter_sets` are Raft's: a quorum is a majority of each.
 pub fn compare(
     answers: &BTreeMap<MemberId, ChunkAnswer>,
     voter_sets: &[BTreeSet<MemberId>],
@@ -73,7 +73,7 @@ pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
     result.bytes += range.bytes;
     for found in &range.members {
         match result.members.iter_mut().find(|member| member.id == found.id) {
-            // Verdicts are numbered by severity.
+            // Results are numbered by severity.
             Some(member) if member.result < found.result => *member = found.clone(),
             Some(_) => {}
             None => result.members.push(found.clone()),

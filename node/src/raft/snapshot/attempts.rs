@@ -1,4 +1,4 @@
-//! Asks one peer after the other for a snapshot, again and again, for `raft/state_repair.rs` and
+//! Tries one peer after the other for a snapshot, again and again, for `raft/state_repair.rs` and
 //! `node/state_recovery.rs`.
 
 use std::future::Future;
@@ -8,7 +8,7 @@ use super::super::peers::PeerPool;
 use super::FetchError;
 use crate::rt;
 
-/// Delay before the peers are asked again. Doubles up to `RETRY_INTERVAL_MAX`, because they read all their data.
+/// Delay before the peers are tried again. Doubles up to `RETRY_INTERVAL_MAX`, because they read all their data.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
 

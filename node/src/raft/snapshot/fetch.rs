@@ -61,7 +61,7 @@ pub async fn fetch(
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let (requests, queued) = tokio::sync::mpsc::channel(2);
     let wanted = Wanted { envelope: Some(peers.envelope(member)), index };
-    // The channel has room for both requests.
+    // The channel has capacity for both requests.
     let _sent = requests.try_send(peer::SnapshotRequest { step: Some(Step::Wanted(wanted)) });
     let queued = futures::stream::unfold(queued, |mut queued| async { Some((queued.recv().await?, queued)) });
     let opened = within(ANSWER_TIMEOUT, "snapshot offer", client.fetch_snapshot(queued)).await??;

@@ -172,7 +172,7 @@ async fn send_many_calls(authority: &str) {
         client.send().await;
         let mut answered = 0;
         while answered < AT_ONCE {
-            let (kind, flags, stream, payload) = client.receive().await.expect("the connection stands");
+            let (kind, flags, stream, payload) = client.receive().await.expect("the connection is open");
             let payload = payload.escape_ascii().to_string();
             assert!(kind != GO_AWAY && kind != RST_STREAM, "{authority:?}, call {begin}+: frame {kind}: {payload}");
             if kind == DATA {
@@ -235,7 +235,7 @@ async fn unread_stream_leaves_window_for_others() {
     client.out.extend(frame(DATA, END_STREAM, 3, &data));
     client.send().await;
     loop {
-        let (kind, flags, stream, payload) = client.receive().await.expect("the connection stands");
+        let (kind, flags, stream, payload) = client.receive().await.expect("the connection is open");
         assert!(kind != GO_AWAY && kind != RST_STREAM, "frame {kind}: {}", payload.escape_ascii());
         if (kind, stream) == (DATA, 3) && flags & END_STREAM != 0 {
             break;

@@ -66,7 +66,7 @@ impl Pair {
         let entry = [CommittedEntry { log_id, payload: CommittedPayload::Commands(batch) }];
         let effects = StateMachine::default().apply(&*self.engine.view(), &entry).unwrap();
         let same = StateMachine::default().apply(&*self.engine_without_gc.view(), &entry).unwrap();
-        assert_eq!(effects, same, "{shown}\nsweeping made a difference");
+        assert_eq!(effects, same, "{shown}\nGC made a difference");
         let unawaited = StateMachine::default().apply_answering(&*self.engine.view(), &entry, &|_| false).unwrap();
         assert_eq!(Effects { outcomes: effects.outcomes.clone(), ..unawaited }, effects, "{shown}\nnobody waited");
 
@@ -143,7 +143,7 @@ impl Pair {
         for event in &chunk.events {
             let prev_kv = mvcc::prev_kv(&*view, &bounds, event).unwrap();
             let same = mvcc::prev_kv(&*self.engine_without_gc.view(), &bounds, event).unwrap();
-            assert_eq!(prev_kv, same, "{shown}: sweeping made a difference to {event:?}");
+            assert_eq!(prev_kv, same, "{shown}: GC made a difference to {event:?}");
             // If a revision changes a key twice, both events have the previous value from before it.
             let is_known = event.prev.is_some() && event.rev.main.0 > self.model.oldest();
             let before = is_known.then(|| self.model.live(&event.key, b"", event.rev.main.0 - 1).pop()).flatten();
@@ -171,14 +171,20 @@ impl Pair {
     fn compare_hashes(&mut self) {
         let (oldest, newest) = (self.model.oldest(), self.model.revision);
         let at = Revision(oldest + self.rng.below((newest - oldest + 1) as u64) as i64);
-        let (view, unswept) = (self.engine.view(), self.engine_without_gc.view());
+        let (view, view_without_gc) = (self.engine.view(), self.engine_without_gc.view());
         let mut pass = HashPass::begin(&*view, at).unwrap();
         let hash = loop {
             if let HashStep::Done(hash) = pass.step(&*view, 1 + self.rng.below(5) as usize).unwrap() {
                 break hash;
             }
         };
-        assert_eq!(mvcc::hash_kv(&*unswept, at).unwrap(), hash, "seed {} after command {}", self.seed, self.index);
+        assert_eq!(
+            mvcc::hash_kv(&*view_without_gc, at).unwrap(),
+            hash,
+            "seed {} after command {}",
+            self.seed,
+            self.index
+        );
     }
 
     fn run_some_gc(&mut self) {

@@ -20,7 +20,7 @@ fn random_transactions_are_rejected_exactly_for_duplicate_keys() {
         assert_eq!(found == Err(InvalidRequest::DuplicateKey), expected, "seed {seed}: {txn:?}");
         rejected += u64::from(expected);
     }
-    assert!((TXNS / 10..TXNS * 9 / 10).contains(&rejected), "{rejected} refused of {TXNS}");
+    assert!((TXNS / 10..TXNS * 9 / 10).contains(&rejected), "{rejected} rejected of {TXNS}");
 }
 
 type Deleted = Vec<(Bytes, Bytes)>;

@@ -129,7 +129,7 @@ fn every_damage_to_four_entries_is_recovered_as_modelled() {
         }
     }
     assert_eq!(kinds.iter().sum::<i32>(), 10_000);
-    assert!(kinds.iter().all(|count| *count > 100), "refused, whole, partly: {kinds:?}");
+    assert!(kinds.iter().all(|count| *count > 100), "rejected, whole, partly: {kinds:?}");
 }
 
 /// A longer log, and its expected entries.
@@ -243,5 +243,5 @@ fn missing_or_truncated_files_never_lose_entries_silently() {
             }
         }
     }
-    assert!(recovered > 200 && rejected > 20, "{recovered} recovered, {rejected} refused");
+    assert!(recovered > 200 && rejected > 20, "{recovered} recovered, {rejected} rejected");
 }

@@ -18,7 +18,7 @@
 //! counts
 //! ```
 
-#![allow(clippy::disallowed_methods, reason = "the stories are files")]
+#![allow(clippy::disallowed_methods, reason = "the scenarios are files")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -59,7 +59,7 @@ fn scenarios() {
     let root = std::env::var("HOLDFAST_SCRIPTS")
         .unwrap_or_else(|_| concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts").to_owned());
     let mut paths: Vec<PathBuf> = std::fs::read_dir(PathBuf::from(root).join("watch"))
-        .expect("the stories are in node/tests/scripts/watch")
+        .expect("the scenarios are in node/tests/scripts/watch")
         .map(|entry| entry.unwrap().path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .collect();

@@ -52,11 +52,11 @@ func startCluster(t testing.TB, size int, secure *security, flags ...string) *cl
 		flags = append(flags, secure.flags...)
 	}
 	folder := t.TempDir()
-	var peers, founders []string
+	var peers, initialMembers []string
 	ports := freePorts(t, 2*size)
 	for i := range size {
 		peers = append(peers, fmt.Sprintf("http://127.0.0.1:%d", ports[size+i]))
-		founders = append(founders, fmt.Sprintf("m%d=%s", i, peers[i]))
+		initialMembers = append(initialMembers, fmt.Sprintf("m%d=%s", i, peers[i]))
 	}
 	for i := range size {
 		client := fmt.Sprintf("%s://127.0.0.1:%d", c.scheme, ports[i])
@@ -65,7 +65,7 @@ func startCluster(t testing.TB, size int, secure *security, flags ...string) *cl
 			"--name", name, "--data-dir", filepath.Join(folder, name),
 			"--listen-client-urls", client, "--advertise-client-urls", client,
 			"--listen-peer-urls", peers[i], "--initial-advertise-peer-urls", peers[i],
-			"--initial-cluster", strings.Join(founders, ","), "--initial-cluster-token", t.Name(),
+			"--initial-cluster", strings.Join(initialMembers, ","), "--initial-cluster-token", t.Name(),
 			"--watch-progress-notify-interval", "1s",
 		}, flags...)
 		log := filepath.Join(folder, name+".log")
