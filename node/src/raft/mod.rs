@@ -177,7 +177,7 @@ pub enum ReadIndexError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     pub term: u64,
-    /// As [`Replica::leader_in_touch`].
+    /// As [`Replica::live_leader`].
     pub leader: Option<MemberId>,
     pub is_leader: bool,
     pub last_log_index: u64,
