@@ -14,12 +14,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::Response;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse, TxnResponse, response_op,
 };
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
 use parking_lot::Mutex;
 use prost::Message;
@@ -226,9 +225,9 @@ impl EncodedResponse {
 }
 
 /// Replaces the empty body of a response that has an [`EncodedResponse`] in its extensions.
-pub fn with_encoded_body(mut response: Response) -> Response {
+pub fn with_encoded_body(mut response: Response<tonic::body::Body>) -> Response<tonic::body::Body> {
     match response.extensions_mut().remove::<EncodedResponse>() {
-        Some(encoded) => response.map(|_empty| encoded.into_body()),
+        Some(encoded) => response.map(|_empty| tonic::body::Body::new(encoded.into_body())),
         None => response,
     }
 }
@@ -309,7 +308,7 @@ mod tests {
     async fn body_of<A: Message + Default>(reply: Reply<A>) -> (Bytes, Option<HeaderMap>) {
         let bytes = reply.message_bytes();
         let response = reply.into_response(bytes);
-        let http = Response::new(Body::empty());
+        let http = Response::new(tonic::body::Body::empty());
         let (mut parts, empty) = http.into_parts();
         parts.extensions = response.into_parts().2;
         let sent = with_encoded_body(Response::from_parts(parts, empty)).into_body().collect().await.unwrap();

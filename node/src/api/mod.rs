@@ -49,7 +49,6 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::response::IntoResponse;
 use holdfast_proto::etcdserverpb::auth_server::AuthServer;
 use holdfast_proto::etcdserverpb::cluster_server::ClusterServer;
 use holdfast_proto::etcdserverpb::kv_server::KvServer;
@@ -68,6 +67,7 @@ use holdfast_proto::v3electionpb::election_server::ElectionServer;
 use holdfast_proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
 use tonic::service::Routes;
+use tower_service::Service as _;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
@@ -111,7 +111,7 @@ pub struct ApiOptions {
 }
 
 /// Services of the client port.
-pub fn client_services(ops: &Ops, options: &ApiOptions) -> Routes {
+pub fn client_services(ops: &Ops, options: &ApiOptions) -> rt::Handler {
     let leader_monitor = LeaderMonitor::start(ops.clone());
     let authenticator = Authenticator::new(ops.clone(), options.tokens.clone(), options.hash_cost);
     let (member, requests) = (ops.member_id().to_string(), options.metrics.grpc.clone());
@@ -146,8 +146,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> Routes {
                 .send_compressed(transport::COMPRESSION)
         };
     }
-    let routes = Routes::new(configured!(kv))
-        .add_service(configured!(guarded))
+    let routes = Routes::new(configured!(guarded))
         .add_service(configured!(watch))
         .add_service(configured!(lock))
         .add_service(configured!(election))
@@ -159,7 +158,16 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> Routes {
         .add_service(configured!(upgrade))
         .add_service(configured!(state_audit))
         .add_service(configured!(health));
-    transport::wrap(reflection::add(routes), &options.metrics.grpc)
+    transport::wrap(dispatch(configured!(kv), reflection::add(routes)), &options.metrics.grpc)
+}
+
+/// Passes the calls of KV, which are most calls, to their service without a router.
+fn dispatch(kv: KvServer<kv::KvService>, others: Routes) -> rt::Handler {
+    let others = with_unknown_methods(others);
+    rt::Handler::new(move |request| match request.uri().path().starts_with("/etcdserverpb.KV/") {
+        true => kv.clone().call(request),
+        false => others.handle(request),
+    })
 }
 
 /// Largest message that a client may send, in bytes.
@@ -168,27 +176,27 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 }
 
 /// Services of the peer port.
-pub fn peer_routes(ops: &Ops, raft: RaftService, http: axum::Router) -> Routes {
+pub fn peer_routes(ops: &Ops, raft: RaftService, http: axum::Router) -> rt::Handler {
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer = PeerServer::new(peer::PeerService::new(ops.clone()));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
-    with_http(Routes::new(raft).add_service(peer).add_service(auditor), http)
+    with_http(with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor)), http)
 }
 
 /// Serves gRPC and plain HTTP on one port.
-pub fn with_http(grpc: Routes, http: axum::Router) -> Routes {
-    Routes::from(grpc.prepare().into_axum_router().merge(http).fallback(not_found))
+pub fn with_http(grpc: rt::Handler, http: axum::Router) -> rt::Handler {
+    let http = rt::Handler::from(http.fallback(async || (http::StatusCode::NOT_FOUND, "404 page not found\n")));
+    rt::Handler::new(move |request| if rt::is_grpc(request.headers()) { &grpc } else { &http }.handle(request))
 }
 
-/// Not found, in the protocol of the request.
-async fn not_found(request: axum::extract::Request) -> axum::response::Response {
-    let content_type = request.headers().get(http::header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
-    if content_type.starts_with(b"application/grpc") {
-        return Status::unimplemented(format!("unknown method {}", request.uri().path())).into_http();
-    }
-    (http::StatusCode::NOT_FOUND, "404 page not found\n").into_response()
+/// Names the method in the error for a call that no service has.
+fn with_unknown_methods(services: Routes) -> rt::Handler {
+    let unknown = async |uri: http::Uri| -> axum::response::Response {
+        Status::unimplemented(format!("unknown method {}", uri.path())).into_http()
+    };
+    services.into_axum_router().fallback(unknown).into()
 }
 
 #[cfg(test)]

@@ -4,16 +4,15 @@
 //! - A response is compressed only if its request was.
 //! - Large responses are encoded outside the async threads (`large_response.rs`).
 
-use axum::extract::Request;
-use axum::response::Response;
-use http::HeaderValue;
+use futures::TryFutureExt as _;
+use http::{HeaderValue, Request, Response};
+use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
-use tonic::service::Routes;
 use tonic::{Code, Status};
-use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use super::large_response::with_encoded_body;
 use crate::metrics::GrpcMetrics;
+use crate::rt;
 
 /// The only compression that etcd supports.
 pub const COMPRESSION: CompressionEncoding = CompressionEncoding::Gzip;
@@ -31,21 +30,20 @@ const GZIP: &str = "gzip";
 const REQUEST_ENCODING: &str = "grpc-encoding";
 const RESPONSE_ENCODINGS: &str = "grpc-accept-encoding";
 
-pub fn wrap(routes: Routes, metrics: &GrpcMetrics) -> Routes {
+pub fn wrap(services: rt::Handler, metrics: &GrpcMetrics) -> rt::Handler {
     let unreadable = metrics.unreadable.clone();
-    let on_response = move |response: Response| {
+    let on_response = move |response: Response<Body>| {
         let Some(status) = response.extensions().get::<Status>().filter(|status| is_unreadable(status)) else {
             return with_encoded_body(response);
         };
         unreadable.inc();
         with_grpc_go_text(status.clone()).into_http()
     };
-    let router = routes.prepare().into_axum_router();
-    Routes::from(router.layer(MapRequestLayer::new(choose_compression)).layer(MapResponseLayer::new(on_response)))
+    rt::Handler::new(move |request| Box::pin(services.handle(choose_compression(request)).map_ok(on_response.clone())))
 }
 
 /// By default the library compresses whenever the client accepts it, which Go clients always do.
-fn choose_compression(mut request: Request) -> Request {
+fn choose_compression(mut request: Request<Body>) -> Request<Body> {
     let headers = request.headers_mut();
     if headers.get(REQUEST_ENCODING).is_some_and(|encoding| encoding == GZIP) {
         headers.insert(RESPONSE_ENCODINGS, HeaderValue::from_static(GZIP));

@@ -15,7 +15,6 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
-use tonic::service::Routes;
 use tonic::{Code, Request, Status};
 
 use super::error::HttpError;
@@ -60,7 +59,7 @@ impl StreamLimit {
 }
 
 pub async fn answer(
-    grpc: Routes,
+    grpc: rt::Handler,
     types: &MethodTypes,
     limits: BodyLimits,
     stream_limit: StreamLimit,
@@ -90,7 +89,7 @@ impl<T: Into<HttpError>> From<T> for CallError {
 }
 
 async fn call_grpc(
-    grpc: Routes,
+    grpc: rt::Handler,
     types: &MethodTypes,
     limits: BodyLimits,
     stream_limit: StreamLimit,

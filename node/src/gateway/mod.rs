@@ -33,7 +33,6 @@ use axum::routing::any;
 use holdfast_proto::CLIENT_DESCRIPTORS;
 use http::{Method, StatusCode};
 use prost_reflect::DescriptorPool;
-use tonic::service::Routes;
 use tonic::{Code, Status};
 
 pub use access::{AllowList, HttpAccess, with_access_rules};
@@ -64,14 +63,14 @@ async fn convert<T: Send + 'static>(
 
 #[derive(Clone)]
 struct Gateway {
-    grpc: Routes,
+    grpc: rt::Handler,
     methods: Arc<Methods>,
     body_limits: BodyLimits,
     stream_limit: StreamLimit,
     metrics: GatewayMetrics,
 }
 
-pub fn routes(grpc: &Routes, limits: &Limits, metrics: &Metrics) -> Router {
+pub fn routes(grpc: &rt::Handler, limits: &Limits, metrics: &Metrics) -> Router {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("the contract was compiled into this program");
     let gateway = Gateway {
         grpc: grpc.clone(),

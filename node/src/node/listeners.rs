@@ -124,18 +124,13 @@ impl ServerBuilder {
     }
 
     /// Serves the same routes on all `listeners`.
-    pub fn add_all(
-        &mut self,
-        listeners: Vec<rt::BoundListener>,
-        options: &rt::ServerOptions,
-        routes: &tonic::service::Routes,
-    ) {
+    pub fn add_all(&mut self, listeners: Vec<rt::BoundListener>, options: &rt::ServerOptions, routes: &rt::Handler) {
         for listener in listeners {
             self.add(listener, options.clone(), routes.clone());
         }
     }
 
-    fn add(&mut self, listener: rt::BoundListener, options: rt::ServerOptions, routes: tonic::service::Routes) {
+    fn add(&mut self, listener: rt::BoundListener, options: rt::ServerOptions, routes: rt::Handler) {
         let (stop, stopped) = oneshot::channel::<()>();
         self.stops.push(stop);
         let halt = self.halt.clone();

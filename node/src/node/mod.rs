@@ -172,7 +172,7 @@ impl Node {
         let json = gateway::routes(&grpc, ops.limits(), &metrics);
         let http = gateway::with_access_rules(admin.clone().merge(json), settings.access.clone());
         // The peer port first: elections need it.
-        router.open(api::peer_routes(&ops, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
+        router.replace(api::peer_routes(&ops, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
         if let Some(first_members) = resolved.first_members
             && !ops.replica().is_initialized().await?
         {

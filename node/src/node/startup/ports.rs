@@ -14,7 +14,6 @@ use holdfast_proto::health::health_server::{Health, HealthServer};
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use tower::ServiceExt as _;
 
 use super::router::{SwappableRouter, reject, reject_early_request, starting_status};
 use super::status::StartupStatus;
@@ -28,7 +27,7 @@ const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
 const STARTUP_WAIT_DIVISOR: u32 = 5;
 
 /// The routes of the open node; `None` before.
-type Opened = Option<axum::Router>;
+type Opened = Option<rt::Handler>;
 
 /// Routers of the client and metrics ports, served from the start. Connections made early remain valid.
 pub struct StartupPorts {
@@ -60,17 +59,16 @@ impl StartupPorts {
         &self.status
     }
 
-    pub fn client_routes(&self) -> Routes {
+    pub fn client_routes(&self) -> rt::Handler {
         self.clients.routes()
     }
 
-    pub fn metrics_routes(&self) -> Routes {
+    pub fn metrics_routes(&self) -> rt::Handler {
         self.metrics.routes()
     }
 
     /// Switches to the node's routes, also for waiting requests.
-    pub fn open(self, client: Routes, metrics: axum::Router) {
-        let client = client.prepare().into_axum_router();
+    pub fn open(self, client: rt::Handler, metrics: axum::Router) {
         self.clients.replace(client.clone());
         self.metrics.replace(metrics);
         // There may be no waiting request.
@@ -84,7 +82,7 @@ async fn wait_until_open(
 ) -> HttpResponse {
     rt::set_call_under_way(request.extensions());
     match rt::timeout(wait_limit(&request), open(opened)).await {
-        Ok(Some(routes)) => routes.oneshot(request).await.into_response(),
+        Ok(Some(routes)) => routes.handle(request.map(tonic::body::Body::new)).await.into_response(),
         // The node is not open in time, or failed to start.
         Ok(None) | Err(_) => reject(&request, &status),
     }
@@ -206,7 +204,7 @@ mod tests {
             rt::sleep(Duration::from_millis(5)).await;
         }
         let put = axum::routing::post(async |body: String| body + " was read");
-        startup_ports.open(Routes::from(axum::Router::new().route("/v3/kv/put", put)), axum::Router::new());
+        startup_ports.open(rt::Handler::from(axum::Router::new().route("/v3/kv/put", put)), axum::Router::new());
         let mut answer = vec![0; 1024];
         let length = early.read(&mut answer).await.unwrap();
         let answer = String::from_utf8_lossy(&answer[..length]);

@@ -10,7 +10,6 @@ use holdfast_proto::peer::peer_server::{Peer, PeerServer};
 use parking_lot::RwLock;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-use tower::ServiceExt as _;
 
 use super::status::StartupStatus;
 use crate::gateway;
@@ -25,7 +24,7 @@ const NO_CONNECTION: &str = "there is no connection available";
 /// A router whose routes can be replaced while it is served. Cheap to clone.
 #[derive(Clone)]
 pub struct SwappableRouter {
-    routes: Arc<RwLock<axum::Router>>,
+    routes: Arc<RwLock<rt::Handler>>,
 }
 
 impl SwappableRouter {
@@ -35,31 +34,18 @@ impl SwappableRouter {
     }
 
     pub fn with(routes: axum::Router) -> Self {
-        Self { routes: Arc::new(RwLock::new(routes)) }
+        Self { routes: Arc::new(RwLock::new(routes.into())) }
     }
 
     /// Serves these routes from now on.
-    pub fn open(&self, routes: Routes) {
-        self.replace(routes.prepare().into_axum_router());
+    pub fn replace(&self, routes: impl Into<rt::Handler>) {
+        *self.routes.write() = routes.into();
     }
 
-    pub fn replace(&self, routes: axum::Router) {
-        *self.routes.write() = routes;
-    }
-
-    /// The routes for the server. They always use the current router.
-    pub fn routes(&self) -> Routes {
-        let router = self.clone();
-        let answer = move |request: HttpRequest| {
-            let routes = router.routes.read().clone();
-            async move {
-                match routes.oneshot(request).await {
-                    Ok(response) => response,
-                    Err(never) => match never {},
-                }
-            }
-        };
-        Routes::from(axum::Router::new().fallback(answer))
+    /// The handler for the server. It always uses the current routes.
+    pub fn routes(&self) -> rt::Handler {
+        let routes = Arc::clone(&self.routes);
+        rt::Handler::new(move |request| routes.read().handle(request))
     }
 }
 
@@ -82,11 +68,9 @@ pub async fn reject_early_request(request: HttpRequest) -> HttpResponse {
 /// Rejects a request in the format of its protocol: gRPC, JSON or text.
 pub fn reject(request: &HttpRequest, status: &StartupStatus) -> HttpResponse {
     let unavailable = || Status::unavailable(status.message());
-    let has = |name: http::HeaderName, prefix: &str| {
-        request.headers().get(name).is_some_and(|value| value.as_bytes().starts_with(prefix.as_bytes()))
-    };
-    if has(http::header::CONTENT_TYPE, "application/grpc") {
-        let is_go = has(http::header::USER_AGENT, "grpc-go/");
+    if rt::is_grpc(request.headers()) {
+        let user_agent = request.headers().get(http::header::USER_AGENT);
+        let is_go = user_agent.is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-go/"));
         return if is_go { Status::unavailable(NO_CONNECTION) } else { unavailable() }.into_http();
     }
     if gateway::is_for(request.uri().path()) {
