@@ -7,6 +7,7 @@ mod auth;
 mod clients;
 mod corruption;
 mod data_dir;
+mod degraded;
 mod disk_full;
 mod engine_resume;
 mod foreign_cluster;

@@ -86,6 +86,7 @@ fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
         | NodeState::Removed
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
+        | NodeState::Lagging
         | NodeState::NoSpace
         | NodeState::LowSpace => Ok(()),
     }

@@ -23,7 +23,7 @@ use crate::rt;
 use crate::storage::View;
 
 /// Metadata keys that carry a token: gRPC's, then HTTP's.
-const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
+pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
 /// Simple tokens whose last use is tracked. Others expire a fixed time after issue.
 const USED_TOKENS_MAX: usize = 65_536;
 /// Expired tokens that one request removes.
@@ -88,14 +88,20 @@ impl UsedTokens {
         let last_use = self.by_nonce.get(&token.nonce).copied();
         let is_in_use = last_use.is_some_and(|last| now - last < ttl);
         let is_valid = is_in_use || now_unix_ms < token.issued_unix_ms.saturating_add(ttl_ms);
-        if let Some(last) = last_use {
-            self.remove(last, token.nonce);
-        }
-        if is_valid && self.by_nonce.len() < USED_TOKENS_MAX {
-            self.by_nonce.insert(token.nonce, now);
-            self.by_last_use.insert((now, token.nonce));
+        if is_valid {
+            self.record_use(token.nonce, now);
         }
         is_valid
+    }
+
+    fn record_use(&mut self, nonce: u64, now: rt::Instant) {
+        if let Some(last) = self.by_nonce.get(&nonce).copied() {
+            self.remove(last, nonce);
+        }
+        if self.by_nonce.len() < USED_TOKENS_MAX {
+            self.by_nonce.insert(nonce, now);
+            self.by_last_use.insert((now, nonce));
+        }
     }
 
     /// Removes a few, which is more than one call adds.
@@ -172,6 +178,18 @@ impl Authenticator {
     pub fn authorize_locally(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
         let engine = self.inner.ops.store().engine();
         authorize_in(engine.view().as_ref(), caller, needs)
+    }
+
+    /// Whether the local state accepts the token. This call counts as a use.
+    pub fn is_valid_token(&self, text: &str) -> bool {
+        matches!(self.check_token(text), Ok(TokenCheck::Valid(_)))
+    }
+
+    /// Extends the lifetime of a simple token that is valid on another member. All other checks still apply.
+    pub fn extend_token(&self, text: &str) {
+        if let Some(token) = self.state().ok().and_then(|state| SimpleToken::verify(text, &state.token_secret)) {
+            self.inner.used_tokens.lock().record_use(token.nonce, rt::now());
+        }
     }
 
     fn state(&self) -> Result<AuthState, Status> {

@@ -98,6 +98,8 @@ texts! {
     repairing = Unavailable, "holdfast: raft log corrupt on this member; use another";
     state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
     paused = Unavailable, "holdfast: disk almost full on this member; use another";
+    lagging = Unavailable, "holdfast: this member is lagging; retry";
+    upstream_lost = Unavailable, "holdfast: connection to the member that served this stream lost; retry";
     change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
     no_election_leader = Unknown, "election: no leader";
     not_election_leader = Unknown, "election: not leader";
@@ -212,6 +214,13 @@ fn from_damage(error: ReadError) -> Status {
 pub fn damage(status: &Status) -> Option<String> {
     let cause = std::error::Error::source(status)?.downcast_ref::<ReadError>()?;
     cause.is_corruption().then(|| cause.to_string())
+}
+
+/// Whether this member's own state or log caused the error, so that another member can answer. Proposals never fail
+/// like this.
+pub fn is_local_failure(status: &Status) -> bool {
+    status.code() == Code::Unavailable
+        && [state_corrupt, repairing, paused].iter().any(|text| status.message().starts_with(text().message()))
 }
 
 impl From<ReadTxnError> for Status {

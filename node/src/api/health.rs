@@ -56,6 +56,7 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         NodeState::Removed
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
+        | NodeState::Lagging
         | NodeState::DiskStalled
         | NodeState::PausedForSpace
         | NodeState::Full => false,

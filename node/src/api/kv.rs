@@ -1,5 +1,7 @@
 //! KV: range, put, delete, transactions and compaction.
 
+use std::sync::Arc;
+
 use futures::stream::BoxStream;
 use holdfast_proto::etcdserverpb::kv_server::Kv;
 use holdfast_proto::etcdserverpb::{
@@ -13,6 +15,7 @@ use tonic::{Request, Response, Status};
 use super::authenticator::authorize_in;
 use super::fencing::metadata;
 use super::large_response::Reply;
+use super::proxy::Proxy;
 use super::rpc::{CallContext, LearnerPolicy, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, range_stream, transport};
@@ -31,6 +34,7 @@ type Convert<A, T> = fn(A, &CountedView<'_>) -> Result<T, Status>;
 
 pub struct KvService {
     context: RpcContext,
+    proxy: Arc<Proxy>,
     stopping: TerminationSignal,
     range: RpcMethod,
     range_stream: RpcMethod,
@@ -41,9 +45,10 @@ pub struct KvService {
 }
 
 impl KvService {
-    pub fn new(context: &RpcContext, options: &ApiOptions) -> Self {
+    pub fn new(context: &RpcContext, proxy: &Arc<Proxy>, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
+            proxy: Arc::clone(proxy),
             stopping: TerminationSignal::new(context, options),
             range: context.rpc(Unary, SERVICE, "Range").require_role(RequiredRole::User),
             range_stream: context.rpc(ServerStream, SERVICE, "RangeStream").require_role(RequiredRole::User),
@@ -265,10 +270,16 @@ impl Kv for KvService {
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let client = self.proxy.client(request.metadata().as_ref(), request.extensions());
         let (call_record, request, call) =
             self.range_stream.open_response_stream(learner_policy(&request), request).await?;
         let (context, stopping) = (self.context.clone(), self.stopping.clone());
-        let reader = range_stream::RangeStreamReader { context, request, call, stopping };
+        let reader = range_stream::RangeStreamReader { context, request, call, stopping, client };
+        // Before the response begins, so that `proxy/` can still pass the whole call on.
+        if let Err(status) = reader.begin().await {
+            call_record.finish(Some(&status));
+            return Err(status);
+        }
         Ok(transport::uncompressed(Box::pin(range_stream::chunks(reader, self.range_stream.clone(), call_record))))
     }
 

@@ -261,12 +261,7 @@ impl Lease for LeaseService {
                 };
                 let renewed = match arrived {
                     None => break,
-                    Some(Ok(arrived)) => tokio::select! {
-                        biased;
-                        // It may wait for a leader.
-                        stopped = stopping.shutdown_requested() => Err(stopped),
-                        renewed = renewals.receive_during(renew(&context, &rpc, &arrived)) => renewed,
-                    },
+                    Some(Ok(arrived)) => stopping.or_stopped(renewals.receive_during(renew(&context, &rpc, &arrived))).await,
                     Some(Err(status)) => Err(status),
                 };
                 match renewed {

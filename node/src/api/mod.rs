@@ -16,6 +16,7 @@
 //!   them.
 //! - No view of the engine is held across an await. Reads of many rows run in a pool (`ops::Ops::read`), and their
 //!   responses are encoded there.
+//! - A member that is damaged or behind passes calls to a healthy one (`proxy/`).
 //! - Responses of streams are built when the client reads them, so slow clients use bounded memory.
 
 mod audit;
@@ -34,6 +35,7 @@ mod lease;
 mod maintenance;
 mod peer;
 mod propose;
+mod proxy;
 mod range_stream;
 mod recipes;
 mod reflection;
@@ -58,6 +60,7 @@ use holdfast_proto::etcdserverpb::watch_server::WatchServer;
 use holdfast_proto::health::health_server::HealthServer;
 use holdfast_proto::peer::auditor_server::AuditorServer;
 use holdfast_proto::peer::peer_server::PeerServer;
+use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::v1::audit_server::AuditServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
@@ -110,8 +113,16 @@ pub struct ApiOptions {
     pub stopping: rt::watch::Receiver<bool>,
 }
 
-/// Services of the client port.
-pub fn client_services(ops: &Ops, options: &ApiOptions) -> rt::Handler {
+/// The gRPC services for clients.
+pub struct ClientServices {
+    /// For the client port.
+    pub grpc: rt::Handler,
+    /// For calls that other members pass on.
+    proxied: rt::Handler,
+    context: RpcContext,
+}
+
+pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let leader_monitor = LeaderMonitor::start(ops.clone());
     let authenticator = Authenticator::new(ops.clone(), options.tokens.clone(), options.hash_cost);
     let (member, requests) = (ops.member_id().to_string(), options.metrics.grpc.clone());
@@ -120,9 +131,12 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> rt::Handler {
     let decode_max = ops.limits().request_bytes_max + REQUEST_OVERHEAD_BYTES;
     // No limit on responses: clients choose the size of a range.
     let encode_max = usize::MAX;
-    let kv = Arc::new(kv::KvService::new(&context, options));
+    let proxy = proxy::Proxy::new(&context, options);
+    let kv = Arc::new(kv::KvService::new(&context, &proxy, options));
     let guarded = GuardedKvServer::new(fencing::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
-    let watch = WatchServer::new(watch::WatchService::new(&context, options));
+    let watch = Arc::new(watch::WatchService::new(&context, &proxy, options));
+    let proxied_watch = ProxyServer::from_arc(Arc::clone(&watch)).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+    let watch = WatchServer::from_arc(watch);
     let lease = Arc::new(lease::LeaseService::new(&context, options));
     let recipes = recipes::LockRecipe::new(&context, &kv, &lease, options);
     let kv = KvServer::from_arc(kv);
@@ -158,7 +172,10 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> rt::Handler {
         .add_service(configured!(upgrade))
         .add_service(configured!(state_audit))
         .add_service(configured!(health));
-    transport::wrap(dispatch(configured!(kv), reflection::add(routes)), &options.metrics.grpc)
+    let kv = configured!(kv);
+    let handler = |others| transport::wrap(dispatch(kv.clone(), others), &options.metrics.grpc);
+    let proxied = handler(routes.clone().add_service(proxied_watch));
+    ClientServices { grpc: proxy.wrap(handler(reflection::add(routes))), proxied, context }
 }
 
 /// Passes the calls of KV, which are most calls, to their service without a router.
@@ -176,13 +193,15 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 }
 
 /// Services of the peer port.
-pub fn peer_routes(ops: &Ops, raft: RaftService, http: axum::Router) -> rt::Handler {
+pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Router) -> rt::Handler {
+    let ops = clients.context.ops();
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer = PeerServer::new(peer::PeerService::new(ops.clone()));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
-    with_http(with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor)), http)
+    let services = with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor));
+    with_http(proxy::accept_proxied(clients.context.clone(), clients.proxied.clone(), services), http)
 }
 
 /// Serves gRPC and plain HTTP on one port.

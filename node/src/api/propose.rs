@@ -39,6 +39,11 @@ impl RpcContext {
         *header = Some(self.ops().header_at(Revision(revision)));
     }
 
+    /// Records the damage of the state that an error shows. Returns whether there is some.
+    pub fn record_damage(&self, status: &Status) -> bool {
+        grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage(detail)).is_some()
+    }
+
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
         self.ops().read_barrier(call.deadline).await.map_err(|error| {

@@ -3,11 +3,13 @@
 //! Permissions, deadline and shutdown are checked for each chunk. No view is held in between.
 
 use futures::Stream;
+use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 use super::authenticator::authorize_in;
 use super::grpc_status;
+use super::proxy::ProxyClient;
 use super::rpc::{CallContext, CallRecord, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use crate::auth::{self, KeyRequest};
@@ -15,11 +17,14 @@ use crate::mvcc::RangeChunks;
 use crate::ops::read_kind;
 use crate::state::validate;
 
+type Chunks = Streaming<RangeStreamResponse>;
+
 pub struct RangeStreamReader {
     pub context: RpcContext,
     pub request: RangeRequest,
     pub call: CallContext,
     pub stopping: TerminationSignal,
+    pub client: Option<ProxyClient>,
 }
 
 /// The chunks. The last one has the header, the count and the `more` flag.
@@ -29,24 +34,19 @@ pub fn chunks(
     call_record: CallRecord,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
     async_stream::stream! {
-        let mut pieces = RangeChunks::new(reader.request.clone());
-        let mut begun = reader.begin().await;
+        let (mut position, mut upstream) = (RangeChunks::new(reader.request.clone()), None);
+        let mut stopping = reader.stopping.clone();
         loop {
-            let next = match begun {
-                Ok(()) => reader.next(pieces).await,
-                Err(status) => Err(status),
-            };
-            let (moved_on, piece) = match next {
-                Ok(read) => read,
+            let chunk = match stopping.or_stopped(reader.next(&mut position, &mut upstream)).await {
+                Ok(chunk) => chunk,
                 Err(status) => {
                     call_record.finish(Some(&status));
                     yield Err(status);
                     return;
                 }
             };
-            (pieces, begun) = (moved_on, Ok(()));
-            let is_last = piece.header.is_some();
-            let message = RangeStreamResponse { range_response: Some(piece) };
+            let is_last = chunk.header.is_some();
+            let message = RangeStreamResponse { range_response: Some(chunk) };
             rpc.record_response(&message);
             yield Ok(message);
             if is_last {
@@ -58,7 +58,8 @@ pub fn chunks(
 }
 
 impl RangeStreamReader {
-    async fn begin(&self) -> Result<(), Status> {
+    /// Validates the request, and waits until the state is new enough for it.
+    pub async fn begin(&self) -> Result<(), Status> {
         validate::range_stream(&self.request)?;
         self.context.ops().state_metrics().ranges.inc();
         if !self.request.serializable {
@@ -67,28 +68,58 @@ impl RangeStreamReader {
         Ok(())
     }
 
-    async fn next(&mut self, chunks: RangeChunks) -> Result<(RangeChunks, RangeResponse), Status> {
+    /// Reads from this member's state until that is damaged, and the rest from an upstream.
+    async fn next(
+        &mut self,
+        position: &mut RangeChunks,
+        upstream: &mut Option<Chunks>,
+    ) -> Result<RangeResponse, Status> {
         if self.call.long_deadline.is_expired() {
             return Err(grpc_status::timed_out());
         }
-        let (request, caller) = (self.request.clone(), self.call.caller.clone());
+        let upstream = match upstream {
+            Some(upstream) => upstream,
+            None => match self.read(position).await {
+                Err(status) if self.context.record_damage(&status) => {
+                    upstream.insert(self.open_upstream(position).await.ok_or(status)?)
+                }
+                read => return read,
+            },
+        };
+        let chunk = upstream.message().await?.and_then(|message| message.range_response);
+        let mut chunk = chunk.ok_or_else(grpc_status::upstream_lost)?;
+        position.complete(&mut chunk);
+        Ok(chunk)
+    }
+
+    async fn open_upstream(&self, position: &RangeChunks) -> Option<Chunks> {
+        let client = self.client.as_ref()?;
+        for upstream in self.context.ops().upstreams().await {
+            let mut kv = KvClient::new(client.channel(upstream)).max_decoding_message_size(usize::MAX);
+            if let Ok(chunks) = kv.range_stream(position.remainder()).await {
+                return Some(chunks.into_inner());
+            }
+        }
+        None
+    }
+
+    /// Leaves `position` unchanged on an error.
+    async fn read(&mut self, position: &mut RangeChunks) -> Result<RangeResponse, Status> {
+        let (request, caller, before) = (self.request.clone(), self.call.caller.clone(), position.clone());
         let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
         let read = self.context.ops().read(kind, self.call.long_deadline, move |view| {
             authorize_in(view, &caller, &auth::required_access(KeyRequest::Range(&request)))?;
-            let mut chunks = chunks.clone();
-            let chunk = chunks.next(view)?;
-            Ok::<_, Status>((chunks, chunk))
+            let mut after = before.clone();
+            let chunk = after.next(view)?;
+            Ok::<_, Status>((after, chunk))
         });
-        let (pieces, mut piece) = tokio::select! {
-            biased;
-            stopped = self.stopping.shutdown_requested() => return Err(stopped),
-            read = read => read?,
-        };
+        let (after, mut chunk) = read.await?;
+        *position = after;
         // Check the token only once, permissions for every chunk.
         self.call.caller = self.call.caller.at_any_revision();
-        if piece.header.is_some() {
-            self.context.complete_header(&mut piece.header);
+        if chunk.header.is_some() {
+            self.context.complete_header(&mut chunk.header);
         }
-        Ok((pieces, piece))
+        Ok(chunk)
     }
 }

@@ -21,7 +21,7 @@ use super::authenticator::{Authenticator, Credentials};
 use super::grpc_timeout::parse_timeout;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
-use super::{grpc_status, shutdown};
+use super::{grpc_status, proxy, shutdown};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, Metrics, ReplicationMetrics, RpcKind};
 use crate::ops::{Deadline, Ops};
@@ -38,7 +38,7 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Metadata key of clients that require a leader.
-const REQUIRE_LEADER: &str = "hasleader";
+pub const REQUIRE_LEADER: &str = "hasleader";
 
 /// Context shared by all services. Cheap to clone.
 #[derive(Clone)]
@@ -284,7 +284,7 @@ impl RpcMethod {
         about: String,
         request: Request<Q>,
     ) -> (CallRecord, Result<(Q, CallContext), Status>) {
-        let mut call_record = self.start(about, request.remote_addr());
+        let mut call_record = self.start(about, proxy::client_address(request.extensions()));
         let (metadata, extensions, request) = request.into_parts();
         let call = self.call(&metadata, request.encoded_len());
         self.metrics.messages_received.inc();
@@ -303,7 +303,7 @@ impl RpcMethod {
     /// the stream.
     pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
         let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());
-        let mut call_record = self.start(String::new(), request.remote_addr());
+        let mut call_record = self.start(String::new(), proxy::client_address(request.extensions()));
         let credentials = Credentials::from_request(metadata, extensions);
         shutdown::delay_if_removed(self.context.ops()).await;
         let admitted = self.check_learner_policy(self.learner_policy).and_then(|()| {
@@ -314,7 +314,10 @@ impl RpcMethod {
             Err(status) => Err(status),
         };
         match identified {
-            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, remote: request.remote_addr() })),
+            Ok(_) => Ok((
+                call_record,
+                StreamCaller { rpc: self.clone(), credentials, remote: proxy::client_address(request.extensions()) },
+            )),
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)

@@ -26,6 +26,15 @@ impl TerminationSignal {
         Self { stopping: options.stopping.clone(), removed: context.ops().watch_removed() }
     }
 
+    /// Runs `work`, unless calls must end first.
+    pub async fn or_stopped<T>(&mut self, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            stopped = self.shutdown_requested() => Err(stopped),
+            result = work => result,
+        }
+    }
+
     /// Resolves when calls must end, with the status to return. It makes clients use another member.
     pub async fn shutdown_requested(&mut self) -> Status {
         tokio::select! {

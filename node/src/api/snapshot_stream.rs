@@ -139,11 +139,7 @@ fn all_blobs(
     async_stream::stream! {
         let begun = rt::now();
         let mut stopping = source.stopping.clone();
-        let opened = tokio::select! {
-            biased;
-            stopped = stopping.shutdown_requested() => Err(stopped),
-            opened = SnapshotFileReader::open(&source) => opened,
-        };
+        let opened = stopping.or_stopped(SnapshotFileReader::open(&source)).await;
         let mut reader = match opened {
             Ok(reader) => reader,
             Err(status) => {
@@ -153,11 +149,7 @@ fn all_blobs(
             }
         };
         loop {
-            let piece = tokio::select! {
-                biased;
-                stopped = stopping.shutdown_requested() => Err(stopped),
-                piece = reader.next_chunk() => piece,
-            };
+            let piece = stopping.or_stopped(reader.next_chunk()).await;
             match piece {
                 Ok(Some(mut piece)) => {
                     while !piece.is_empty() {

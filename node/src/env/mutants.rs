@@ -105,6 +105,8 @@ mutants! {
         "a read that arrives during a read index request uses its result" "linearizability"
     ForwardedWriteRetried "forwarded-write-retried"
         "a write with an unknown outcome is sent to the leader again" "linearizability, durability"
+    ProxiedWriteRepeated "proxied-write-repeated"
+        "a write that may have been executed is passed to another member, like a read" "linearizability"
     AnswersSwapped "answers-swapped"
         "callers whose commands share an entry get each other's results" "linearizability"
     // ---- watch ----
@@ -114,6 +116,8 @@ mutants! {
         "a watcher whose history was compacted continues without an error" "watch"
     WatchGapAtSnapshot "watch-gap-at-snapshot"
         "a watcher misses the events of an installed snapshot" "watch"
+    WatchGapAtMove "watch-gap-at-move"
+        "a watcher that moves to another member continues at that member's newest revision" "watch"
     WatchProgressTooFar "watch-progress-too-far"
         "a progress notification has a revision whose events are still queued" "watch"
 }

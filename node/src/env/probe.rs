@@ -79,6 +79,7 @@ probes! {
     WriteNotCommitted "an entry of a later term showed that a write was not committed"
     OldLeaderCallAbandoned "a call to a deposed leader was given up"
     SlotReleased "a batch at a deposed leader gave its place up"
+    CallProxied "a client's call was passed to another member"
     // ---- leases ----
     LeaseExtended "leases got their full time from a new leader"
     LeaseExpired "a lease ran out"
@@ -91,6 +92,8 @@ probes! {
     WatcherCaughtUp "a watcher that read history came back to the present"
     WatcherCompacted "a watcher's next revision was compacted"
     WatcherSawSnapshot "a snapshot was installed under a watcher"
+    WatchProxied "a watch stream moved to another member"
+    WatchReturned "a watch stream came back from another member"
     // ---- the rest ----
     GcInSteps "GC of compacted versions took several steps"
     DiskFull "the cluster ran short of disk space"

@@ -8,13 +8,14 @@ use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 use super::{NodeLabels, register};
 
 /// The declared node states, as shown to operators.
-pub const STATE_NAMES: [&str; 9] = [
+pub const STATE_NAMES: [&str; 10] = [
     "ok",
     "log-corrupt",
     "state-corrupt",
     "disk-stalled",
     "paused(space)",
     "full(space)",
+    "lagging",
     "no-space",
     "short(space)",
     "removed",

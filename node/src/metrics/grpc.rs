@@ -61,6 +61,8 @@ pub struct GrpcMetrics {
     pub received_bytes: IntCounter,
     /// Requests that could not be decoded: they reached no service, or ended a stream.
     pub unreadable: IntCounter,
+    /// Calls and watch streams that another member took for this one.
+    pub proxied: IntCounter,
     pub audit_lines_lost: IntCounter,
 }
 
@@ -106,6 +108,7 @@ impl GrpcMetrics {
                 "holdfast_grpc_unreadable_requests_total",
                 "Requests with invalid gRPC framing, compression, encoding or size.",
             ),
+            proxied: counter("holdfast_grpc_proxied_total", "Calls and watch streams passed to another member."),
             audit_lines_lost: counter(
                 "holdfast_audit_lines_lost_total",
                 "Lines of the audit log that could not be written.",

@@ -46,6 +46,24 @@ impl RangeChunks {
         Self { request, next_key, pinned: None, count: 0 }
     }
 
+    /// A request for the keys that were not read yet, for any member. Pass its chunks to [`Self::complete`].
+    pub fn remainder(&self) -> RangeRequest {
+        let Some(pinned) = self.pinned else { return self.request.clone() };
+        // A chunk ends early only below the limit, so the rest is never 0, which would mean no limit.
+        let limit = if self.request.limit > 0 { self.request.limit - self.count } else { 0 };
+        // Linearizable, because the other member may not have the revision yet.
+        let (key, serializable) = (self.next_key.clone(), false);
+        RangeRequest { key, revision: pinned.at.0, limit, serializable, ..self.request.clone() }
+    }
+
+    /// Turns a chunk of the [`Self::remainder`] into one of the whole range.
+    pub fn complete(&self, chunk: &mut RangeResponse) {
+        if let (Some(header), Some(pinned)) = (&mut chunk.header, self.pinned) {
+            header.revision = pinned.newest.0;
+            chunk.count += self.count;
+        }
+    }
+
     /// Only the last chunk has a header, with the revision.
     pub fn next(&mut self, view: &dyn View) -> Result<RangeResponse, ReadError> {
         let bounds = RevisionBounds::load(view)?;

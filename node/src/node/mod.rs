@@ -167,18 +167,18 @@ impl Node {
             watch_progress_interval: settings.watch_progress_interval,
             stopping: stopping_seen,
         };
-        let grpc = api::client_services(&ops, &options);
+        let services = api::client_services(&ops, &options);
         let admin = admin::routes(&ops, &metrics);
-        let json = gateway::routes(&grpc, ops.limits(), &metrics);
+        let json = gateway::routes(&services.grpc, ops.limits(), &metrics);
         let http = gateway::with_access_rules(admin.clone().merge(json), settings.access.clone());
         // The peer port first: elections need it.
-        router.replace(api::peer_routes(&ops, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
+        router.replace(api::peer_routes(&services, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
         if let Some(first_members) = resolved.first_members
             && !ops.replica().is_initialized().await?
         {
             ops.replica().initialize(first_members).await?;
         }
-        startup.open(api::with_http(grpc, http), admin);
+        startup.open(api::with_http(services.grpc, http), admin);
         let (ready_sender, ready) = rt::watch::channel(false);
         io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
         let (clients, peers) = (clients.finish(), peer_port.finish());

@@ -68,7 +68,8 @@ impl Voter<'_> {
             MemberHealth::Reported(state) => state.as_str(),
             MemberHealth::Unreachable => "",
         };
-        let can_lead = LEADER_CAPABLE_STATES.contains(&state);
+        // A lagging member is no target of a transfer, but can be elected.
+        let can_lead = LEADER_CAPABLE_STATES.contains(&state) || state == NodeState::Lagging.name();
         let repairing = [NodeState::LogCorrupt { corrupt_entries: Vec::new() }, NodeState::StateCorrupt];
         let is_repairing = repairing.iter().any(|repairing| state == repairing.name());
         let needs_space = [NodeState::Full, NodeState::PausedForSpace].iter().any(|full| state == full.name());

@@ -169,7 +169,7 @@ impl Ops {
         self.transfer_to_best(&candidates).await
     }
 
-    fn other_voters(&self) -> Vec<MemberId> {
+    pub(super) fn other_voters(&self) -> Vec<MemberId> {
         self.members().voters().map(|voter| voter.id).filter(|id| *id != self.member_id()).collect()
     }
 

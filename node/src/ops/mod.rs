@@ -12,10 +12,12 @@
 //! Every operation has a deadline, and errors show whether it may have been executed: [`OpsError::is_outcome_unknown`].
 //! Also runs background tasks: lease expiry, GC, disk space monitoring.
 
+mod apply_lag;
 mod audit;
 mod availability;
 mod compaction;
 mod deadline;
+mod degraded_leader;
 mod disk_space;
 mod disk_stall;
 mod error;
@@ -35,8 +37,8 @@ mod read_index;
 mod reads;
 mod removal;
 mod state_check;
-mod state_damage;
 mod topology;
+mod upstreams;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -91,6 +93,8 @@ pub enum NodeState {
     PausedForSpace,
     /// The disk is full, and the log's reserve used up. Votes, but accepts no entries, even if the quorum needs it.
     Full,
+    /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
+    Lagging,
     /// The NOSPACE alarm is raised: the cluster rejects growing writes.
     NoSpace,
     /// Disk space is low. Does not lead if another member can.
@@ -107,6 +111,7 @@ impl NodeState {
             NodeState::DiskStalled => "disk-stalled",
             NodeState::PausedForSpace => "paused(space)",
             NodeState::Full => "full(space)",
+            NodeState::Lagging => "lagging",
             NodeState::NoSpace => "no-space",
             NodeState::LowSpace => "short(space)",
         }
@@ -202,6 +207,8 @@ struct Inner {
     lease_promotion: leases::LeasePromotion,
     removal: removal::Removal,
     audit: audit::AuditState,
+    apply_lag: apply_lag::ApplyLag,
+    upstreams: upstreams::Upstreams,
 }
 
 impl Ops {
@@ -241,6 +248,8 @@ impl Ops {
             lease_promotion: leases::LeasePromotion::default(),
             removal: removal::Removal::default(),
             audit: audit::AuditState::default(),
+            apply_lag: apply_lag::ApplyLag::default(),
+            upstreams: upstreams::Upstreams::new(),
         });
         let ops = Self { inner };
         let halt = ops.halt();
@@ -258,7 +267,9 @@ impl Ops {
         }
         halt.supervise("membership-changes", membership::run_membership_reconciler(ops.clone()));
         halt.supervise("disk-stalls", disk_stall::run(ops.clone()));
-        halt.supervise("state-damage", state_damage::run(ops.clone()));
+        halt.supervise("apply-lag", apply_lag::run(ops.clone()));
+        halt.supervise("upstreams", upstreams::run(ops.clone()));
+        halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));
         halt.supervise("state-check", state_check::run(ops.clone()));
         halt.supervise("audit", audit::run(ops.clone()));
         if rt::KEEPS_CONNECTIONS {
@@ -379,6 +390,9 @@ impl Ops {
         }
         if self.is_disk_stalled() {
             return NodeState::DiskStalled;
+        }
+        if self.inner.apply_lag.is_lagging() {
+            return NodeState::Lagging;
         }
         if self.has_space_alarm() {
             return NodeState::NoSpace;

@@ -268,13 +268,15 @@ fn member_warnings(rows: &[TopologyMember]) -> Vec<String> {
             MemberHealth::Unreachable => Some(format!("member unreachable: {member}")),
             // Listed only in its own topology, which has a separate warning.
             MemberHealth::Reported(state) if state == NodeState::Removed.name() => None,
-            MemberHealth::Reported(state) if state != NodeState::Ok.name() => {
+            MemberHealth::Reported(state) if state != NodeState::Ok.name() && state != NodeState::Lagging.name() => {
                 Some(format!("member unhealthy: {member}, {state}"))
             }
-            MemberHealth::Reported(_) if row.lag_entries > LAG_ENTRIES_MAX => Some(format!(
-                "member lagging: {member}, {} entries; until it catches up, losing another member may stop writes",
-                row.lag_entries
-            )),
+            MemberHealth::Reported(state) if state != NodeState::Ok.name() || row.lag_entries > LAG_ENTRIES_MAX => {
+                Some(format!(
+                    "member lagging: {member}, {} entries; until it catches up, losing another member may stop writes",
+                    row.lag_entries
+                ))
+            }
             MemberHealth::Reported(_) => None,
         }
     };

@@ -115,7 +115,8 @@ async fn run(shared: WeakPeers, probe: Probe) -> (Probe, ProbeResult) {
 impl PeerPool {
     /// One for each connection, and one for each URL at which a member is awaited.
     fn probes(&self) -> Vec<Probe> {
-        let connections = self.others().into_iter().flat_map(|member| Purpose::ALL.map(|purpose| (member, purpose)));
+        let connections =
+            self.others().into_iter().flat_map(|member| Purpose::KEPT_OPEN.map(|purpose| (member, purpose)));
         let in_use = connections.filter_map(|(member, purpose)| {
             Some(Probe { member, purpose, url: self.url_of(member, purpose)?, is_in_use: true })
         });
@@ -158,7 +159,7 @@ mod tests {
         let peers = PeerPool::in_memory();
         peers.set_addresses(BTreeMap::from([(1, vec!["http://127.0.0.1:1".to_owned()]), (2, vec![url])]));
         let keeper = rt::spawn(keep_connected(&peers));
-        while taken.load(Ordering::Relaxed) < Purpose::ALL.len() {
+        while taken.load(Ordering::Relaxed) < Purpose::KEPT_OPEN.len() {
             rt::sleep(Duration::from_millis(5)).await;
         }
         drop(peers);

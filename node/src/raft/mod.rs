@@ -74,7 +74,6 @@ pub use membership_reconciler::PendingMemberChange;
 pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
 pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
-pub use state_repair::wait_damaged;
 pub use types::{EncodedBatch, Member};
 
 use crate::apply::{Applier, CorruptEntries};
@@ -182,6 +181,8 @@ pub struct RaftStatus {
     pub is_leader: bool,
     pub last_log_index: u64,
     pub committed_index: u64,
+    /// As the leader last reported it. This member may lack the entries.
+    pub leader_committed_index: u64,
     pub applied_index: u64,
     pub snapshot_index: u64,
     pub purged_index: u64,
@@ -294,6 +295,7 @@ impl Replica {
             is_leader: metrics.state == ServerState::Leader,
             last_log_index: metrics.last_log_index.unwrap_or(0),
             committed_index: index_of(&metrics.local_committed),
+            leader_committed_index: index_of(&metrics.cluster_committed),
             applied_index: self.applied().index,
             snapshot_index: index_of(&metrics.snapshot),
             purged_index: index_of(&metrics.purged),

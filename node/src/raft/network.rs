@@ -176,7 +176,7 @@ impl PeerConnection {
         match self.purpose {
             Purpose::Append => self.reachability.answered(self.target, name),
             Purpose::Heartbeat => self.reachability.heartbeat_answered(self.target, name),
-            Purpose::Vote | Purpose::Snapshot | Purpose::Forwarding => {}
+            Purpose::Vote | Purpose::Snapshot | Purpose::Forwarding | Purpose::Proxy => {}
         }
     }
 

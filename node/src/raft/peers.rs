@@ -33,15 +33,18 @@ pub enum Purpose {
     Snapshot,
     /// Requests forwarded to the leader, and queries to any member.
     Forwarding,
+    /// Whole calls of clients. Opened on demand.
+    Proxy,
 }
 
 impl Purpose {
-    pub const ALL: [Self; 5] = [Self::Append, Self::Heartbeat, Self::Vote, Self::Snapshot, Self::Forwarding];
+    pub const KEPT_OPEN: [Self; 5] = [Self::Append, Self::Heartbeat, Self::Vote, Self::Snapshot, Self::Forwarding];
 
     pub fn traffic(self) -> rt::Traffic {
         match self {
             Self::Append | Self::Snapshot => rt::Traffic::Bulk,
             Self::Heartbeat | Self::Vote | Self::Forwarding => rt::Traffic::Prompt,
+            Self::Proxy => rt::Traffic::Proxied,
         }
     }
 }

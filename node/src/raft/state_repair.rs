@@ -70,7 +70,7 @@ enum RepairError {
 }
 
 /// Resolves when the current state is damaged. Reads of any thread find out, so this polls.
-pub async fn wait_damaged(store: &Store) {
+async fn wait_damaged(store: &Store) {
     while store.damage().is_none() {
         rt::sleep(POLL_INTERVAL).await;
     }

@@ -37,6 +37,11 @@ impl EventTypes {
         }
     }
 
+    pub fn to_filters(self) -> Vec<i32> {
+        let filters = [(EventKind::Put, FilterType::Noput), (EventKind::Delete, FilterType::Nodelete)];
+        filters.into_iter().filter(|(kind, _)| !self.include(*kind)).map(|(_, filter)| filter as i32).collect()
+    }
+
     pub fn include(self, kind: EventKind) -> bool {
         match self {
             EventTypes::All => true,

@@ -38,6 +38,7 @@ mod hub;
 mod index;
 mod indexed_history;
 mod interval;
+mod position;
 mod progress;
 mod response;
 mod shared_history;

@@ -29,22 +29,26 @@ impl WatchStream {
     /// `state` must be the current one: get it from the store for each call.
     ///
     /// Serves synced watchers, then a chunk of history, then progress notices. Separate budgets keep the first two from
-    /// blocking each other.
+    /// blocking each other. An error loses no event: [`position`](WatchStream::position) stays exact.
     pub fn next(&mut self, state: &dyn StateSource, now: Duration) -> Result<Step, WatchError> {
         // Up to this revision the queues are complete, and views opened from here on contain the replaced versions.
         let published = self.hub.published();
         let mut out = ResponseBuffer::default();
         out.set_budget(self.options.step_bytes_max);
-        self.serve_ready(published, state, now, &mut out)?;
-        out.set_budget(self.options.step_bytes_max);
-        let reading = self.catch_up(state, now, &mut out)?;
+        let reading = self.serve_ready(published, state, now, &mut out).and_then(|()| {
+            out.set_budget(self.options.step_bytes_max);
+            self.catch_up(state, now, &mut out)
+        });
         self.record_sent(out.newest());
         out.set_budget(self.options.step_bytes_max);
         let wake_at = self.report_progress(published, now, &mut out);
 
         let responses = out.into_responses();
-        Ok(match reading {
-            _ if !responses.is_empty() => Step::Responses(responses),
+        // Also after an error, because their watchers have advanced. A later step repeats the read that failed.
+        if !responses.is_empty() {
+            return Ok(Step::Responses(responses));
+        }
+        Ok(match reading? {
             CatchUpResult::More => Step::Reading,
             // Newer events in the queues will still cause a wakeup.
             CatchUpResult::Done | CatchUpResult::BehindHub => Step::Idle { wake_at },
@@ -80,12 +84,13 @@ impl WatchStream {
     ) -> Result<(), WatchError> {
         let watcher = self.watchers.get_mut(&id).expect("a queue has a watcher");
         let mut draft = ResponseBuilder::new(watcher.prev_kv);
-        let mut through = Revision(0);
+        let (mut first, mut through) = (None, Revision(0));
         while draft.bytes() < out.free_bytes() {
             match self.queues.pop(id, published) {
                 PopResult::Batch(batch) => {
+                    let first = *first.get_or_insert(batch.revision);
                     for event in batch.events.iter() {
-                        draft.add(event, view)?;
+                        draft.add(event, view).inspect_err(|_| self.queues.rewind(id, first))?;
                     }
                     through = batch.revision;
                 }

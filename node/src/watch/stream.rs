@@ -101,7 +101,7 @@ pub struct WatchStream {
     wakeup_revision: Option<Revision>,
     id: StreamId,
     /// For automatic assignment.
-    next_id: WatchId,
+    pub(super) next_id: WatchId,
 }
 
 pub(super) struct Watcher {
@@ -184,13 +184,17 @@ impl WatchStream {
                 Ok(Some(response::canceled(id, self.record_sent(revision))))
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                let latest = self.hub.published();
-                let earliest = self.progress_request.map_or(latest, |progress_request| progress_request.earliest);
-                self.progress_request = Some(ProgressRequest { earliest, latest });
+                self.request_progress();
                 Ok(None)
             }
             None => Ok(None),
         }
+    }
+
+    pub(super) fn request_progress(&mut self) {
+        let latest = self.hub.published();
+        let earliest = self.progress_request.map_or(latest, |progress_request| progress_request.earliest);
+        self.progress_request = Some(ProgressRequest { earliest, latest });
     }
 
     /// Reply to a create request that the caller rejects.
@@ -245,6 +249,11 @@ impl WatchStream {
         let id = self.assign_id(WatchId(request.watch_id))?;
         let from = if request.start_revision == 0 { revision.next() } else { Revision(request.start_revision) };
         let from = if mutant_active!(WatchResumesLate) && from <= revision { from.next() } else { from };
+        self.insert(id, request, from, now);
+        Ok(id)
+    }
+
+    pub(super) fn insert(&mut self, id: WatchId, request: &WatchCreateRequest, from: Revision, now: Duration) {
         let subscription = self.hub.subscribe(&self.queues, id, WatchFilter::of(request), from);
         let due = now + self.options.progress_interval;
         let watcher = Watcher {
@@ -261,7 +270,6 @@ impl WatchStream {
             self.due.insert((due, id));
         }
         self.watchers.insert(id, watcher);
-        Ok(id)
     }
 
     /// The requested ID, or the next unused one.

@@ -200,6 +200,20 @@ impl StreamQueues {
         }
     }
 
+    /// Undoes [`pop`](Self::pop): the watcher reads history from `next` on.
+    pub fn rewind(&self, id: WatchId, next: Revision) {
+        let queues = &mut *self.queues.lock();
+        let before = queues.by_id.insert(id, WatcherQueue::Unsynced { next });
+        queues.pending_events -= before.expect("the stream names its own watchers").events();
+        queues.ready.remove(&id);
+        queues.unsynced.insert(id);
+    }
+
+    /// The first revision that the watcher has not taken. `published` must have been read before this call.
+    pub fn next_revision(&self, id: WatchId, published: Revision) -> Revision {
+        self.queues.lock().by_id[&id].next_revision(published)
+    }
+
     /// Up to `max` unsynced watchers, round-robin after `after`. Only the stream itself changes them.
     pub fn unsynced_watchers(&self, after: Option<WatchId>, max: usize) -> Vec<UnsyncedWatcher> {
         let queues = self.queues.lock();

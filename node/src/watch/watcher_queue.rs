@@ -169,10 +169,18 @@ impl WatcherQueue {
         if queue.front()? > upto { None } else { queue.pop() }
     }
 
+    /// The first revision that was not taken, if the queue is complete through `published`.
+    pub fn next_revision(&self, published: Revision) -> Revision {
+        match self {
+            WatcherQueue::Synced { from, queue } => queue.front().unwrap_or_else(|| published.next().max(*from)),
+            WatcherQueue::Unsynced { next } => *next,
+        }
+    }
+
     /// A snapshot skipped the events between `before` and `revision`.
     pub fn reset(&mut self, before: Revision, revision: Revision) {
-        let WatcherQueue::Synced { from, queue } = self else { return };
-        let next = queue.front().unwrap_or_else(|| before.next().max(*from));
+        let WatcherQueue::Synced { .. } = self else { return };
+        let next = self.next_revision(before);
         *self = if next <= revision && !mutant_active!(WatchGapAtSnapshot) {
             WatcherQueue::Unsynced { next }
         } else {

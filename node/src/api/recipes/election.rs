@@ -163,11 +163,12 @@ fn response_stream(
     call_record: CallRecord,
 ) -> impl Stream<Item = Result<LeaderResponse, Status>> + Send {
     async_stream::stream! {
+        let ops = observer.context.ops().clone();
         let failed = loop {
             let next = tokio::select! {
                 biased;
-                stopped = stopping.shutdown_requested() => Err(stopped),
-                next = observer.next() => next,
+                next = stopping.or_stopped(observer.next()) => next,
+                () = ops.wait_until_stalled() => Err(grpc_status::lagging()),
             };
             match next {
                 Ok(leaders) => {

@@ -151,6 +151,8 @@ impl LockRecipe {
             biased;
             () = answer.closed() => Err(Status::cancelled("context canceled")),
             stopped = stopping.shutdown_requested() => Err(stopped),
+            // The key would reach the front unnoticed, and block all others.
+            () = self.context.ops().wait_until_stalled() => Err(grpc_status::lagging()),
             turn = self.context.ops().wait_for_lock(&enqueued.waiter) => match turn {
                 Ok(LockWait::Acquired(reached)) => {
                     self.check_read_access(&enqueued.waiter.prefix, &call).map(|()| reached)

@@ -29,9 +29,7 @@ impl CallRecord {
         self.is_finished = true;
         self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
         if let Some(status) = error {
-            if let Some(detail) = grpc_status::damage(status) {
-                self.rpc.context.inner.ops.store().record_damage(&detail);
-            }
+            self.rpc.context.record_damage(status);
             self.span.in_scope(|| self.log(status));
         }
         self.audit(code, error);

@@ -33,10 +33,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(2000);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Traffic {
+    fn windows(self) -> Windows {
+        match self {
+            Self::Prompt | Self::Bulk => Windows::MEMBERS,
+            Self::Proxied => Windows::PROXIED,
+        }
+    }
+
     /// On slow links, probes wait behind megabytes sent earlier.
     fn keep_alive_timeout(self) -> Duration {
         match self {
-            Self::Prompt => Duration::from_secs(5),
+            Self::Prompt | Self::Proxied => Duration::from_secs(5),
             Self::Bulk => Duration::from_secs(60),
         }
     }
@@ -46,7 +53,7 @@ impl Traffic {
     #[cfg(target_os = "linux")]
     fn unacknowledged_max(self) -> Duration {
         match self {
-            Self::Prompt => Duration::from_secs(5),
+            Self::Prompt | Self::Proxied => Duration::from_secs(5),
             Self::Bulk => Duration::from_secs(30),
         }
     }
@@ -61,8 +68,8 @@ pub fn connect(url: &str, tls: &PeerTls) -> Result<Channel, Status> {
 pub fn connect_for(traffic: Traffic, url: &str, tls: &PeerTls) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|error| Status::invalid_argument(format!("{url}: {error}")))?
-        .initial_stream_window_size(Windows::MEMBERS.stream_bytes)
-        .initial_connection_window_size(Windows::MEMBERS.connection_bytes)
+        .initial_stream_window_size(traffic.windows().stream_bytes)
+        .initial_connection_window_size(traffic.windows().connection_bytes)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(traffic.keep_alive_timeout())
         .keep_alive_while_idle(true)

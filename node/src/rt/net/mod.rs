@@ -51,6 +51,9 @@ impl Windows {
     /// a stream that is not read, such as that of a busy watch, leaves space for the others. That is enough for 10 MB/s
     /// over a round trip of 50 ms.
     pub const CLIENTS: Self = Self { stream_bytes: 512 * 1024, connection_bytes: 2 * 1024 * 1024 };
+    /// Many clients share the connection, so its window is the largest that HTTP/2 allows: clients that do not read
+    /// must not block the others. The number of streams limits the memory.
+    pub const PROXIED: Self = Self { stream_bytes: 128 * 1024, connection_bytes: u32::MAX / 2 };
 }
 
 /// Whether connections outlive calls. In the simulator, they do not.
@@ -63,6 +66,8 @@ pub enum Traffic {
     Prompt,
     /// Entries and snapshots: on slow links, megabytes are in transit for many seconds.
     Bulk,
+    /// Responses for clients, which may stop reading at any time.
+    Proxied,
 }
 
 /// No connection, so nothing was sent.

@@ -1,0 +1,216 @@
+//! Clients of a member that is damaged or behind notice nothing. They use gRPC without retries, so each error shows.
+
+use std::path::Path;
+
+use futures::TryStreamExt as _;
+use futures::channel::mpsc;
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, until};
+use holdfast_node::env::RealDisk;
+use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, ScanStep, Store};
+use holdfast_proto::etcdserverpb::auth_client::AuthClient;
+use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use holdfast_proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
+use holdfast_proto::etcdserverpb::{
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, PutRequest, RangeRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Streaming};
+
+/// Together several chunks of a range stream, and of history.
+const KEYS: usize = 30;
+const VALUE_BYTES: usize = 100_000;
+const DAMAGED_KEY: usize = 20;
+
+fn key(number: usize) -> String {
+    format!("key/{number:02}")
+}
+
+fn value(number: usize) -> Vec<u8> {
+    vec![b'A' + number as u8; VALUE_BYTES]
+}
+
+fn put(number: usize) -> PutRequest {
+    PutRequest { key: key(number).into(), value: value(number).into(), ..Default::default() }
+}
+
+fn get(number: usize) -> RangeRequest {
+    RangeRequest { key: key(number).into(), ..Default::default() }
+}
+
+/// To the member that will be degraded.
+fn connect(cluster: &ProcessCluster) -> Channel {
+    Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").timeout(WAIT_TIMEOUT).connect_lazy()
+}
+
+struct Watch {
+    requests: mpsc::UnboundedSender<WatchRequest>,
+    responses: Streaming<WatchResponse>,
+}
+
+impl Watch {
+    /// All keys, from the first revision on.
+    async fn open(cluster: &ProcessCluster) -> Self {
+        let (requests, sent) = mpsc::unbounded();
+        let responses = WatchClient::new(connect(cluster)).watch(sent).await.expect("a stream").into_inner();
+        let mut watch = Self { requests, responses };
+        assert_eq!(watch.create("key/", "key0").await, 0);
+        watch
+    }
+
+    async fn create(&mut self, key: &'static str, end: &'static str) -> i64 {
+        let create =
+            WatchCreateRequest { key: key.into(), range_end: end.into(), start_revision: 1, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.requests.unbounded_send(request).expect("an open stream");
+        let response = self.next().await;
+        assert!(response.created && !response.canceled, "{response:?}");
+        response.watch_id
+    }
+
+    async fn next(&mut self) -> WatchResponse {
+        let next = tokio::time::timeout(WAIT_TIMEOUT, self.responses.message()).await;
+        next.expect("a response in time").expect("no error").expect("an open stream")
+    }
+
+    async fn expect_keys(&mut self, mut numbers: std::ops::Range<usize>) {
+        while !numbers.is_empty() {
+            for event in self.next().await.events {
+                let (kv, number) = (event.kv.expect("a key"), numbers.next().expect("no further event"));
+                assert!(kv.key == key(number) && kv.value == value(number), "{:?} instead of {number}", kv.key);
+            }
+        }
+    }
+}
+
+/// Changes a value but not its checksum. The blocks are valid, so only a read of the value finds it.
+fn damage_value(data_dir: &Path) {
+    let state = Store::current_dir(&RealDisk, data_dir).expect("a state");
+    let engine = RocksEngineFactory::default().open(&state).expect("the member has stopped");
+    let mut batch = Batch::default();
+    let mut damage = |revision: &[u8], row: &[u8]| {
+        if row.ends_with(&value(DAMAGED_KEY)) {
+            batch.put(Column::History, revision.to_vec(), [&row[..row.len() - 1], b"!"].concat());
+        }
+        ScanStep::Next
+    };
+    let all = Scan { from: &[], to: None, backwards: false };
+    engine.view().seek_scan(Column::History, all, &mut damage).expect("a whole state");
+    assert!(!batch.is_empty());
+    engine.write(batch).and_then(|()| engine.flush()).expect("a write");
+}
+
+async fn cluster_with_damaged_value() -> ProcessCluster {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let client = cluster.client();
+    for number in 0..KEYS {
+        client.put(key(number), value(number)).await.expect("a write");
+    }
+    cluster.wait_equal_hashes().await;
+    cluster.terminate(0).await;
+    damage_value(cluster.data_dir(0));
+    cluster.restart(0).await;
+    cluster.wait_caught_up(0).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_that_finds_damage_is_answered() {
+    let cluster = cluster_with_damaged_value().await;
+    let found = KvClient::new(connect(&cluster)).range(get(DAMAGED_KEY)).await.expect("a read").into_inner();
+    assert!(found.kvs[0].value == value(DAMAGED_KEY));
+    cluster.wait_for_log(0, "state repaired").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_stream_that_finds_damage_continues() {
+    let cluster = cluster_with_damaged_value().await;
+    let request = RangeRequest { key: "key/".into(), range_end: "key0".into(), limit: 25, ..Default::default() };
+    let chunks = KvClient::new(connect(&cluster)).range_stream(request).await.expect("a stream").into_inner();
+    let chunks: Vec<_> =
+        chunks.map_ok(|chunk| chunk.range_response.unwrap_or_default()).try_collect().await.expect("all");
+    assert!(chunks.iter().flat_map(|chunk| &chunk.kvs).map(|kv| kv.value.to_vec()).eq((0..25).map(value)));
+    assert_eq!(chunks.last().map(|last| (last.count, last.more)), Some((KEYS as i64, true)));
+    cluster.wait_for_log(0, "state repaired").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_that_finds_damage_continues() {
+    let cluster = cluster_with_damaged_value().await;
+    Watch::open(&cluster).await.expect_keys(0..KEYS).await;
+    cluster.wait_for_log(0, "state repaired").await;
+}
+
+/// The first member has its state on the disk, and its log elsewhere.
+async fn cluster_with_state_disk() -> Option<(SmallDisk, ProcessCluster)> {
+    let disk = SmallDisk::mount(900).inspect_err(|why| println!("SKIPPED: no loop device: {why}")).ok()?;
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
+    cluster.set_data_dir(0, disk.root().join("data"));
+    cluster.add_flag(0, &format!("--wal-dir={}", cluster.folder().join("wal-of-n1").display()));
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_formed().await;
+    Some((disk, cluster))
+}
+
+/// Writes until the memtables of the first member are full, and it stops applying entries.
+async fn stall_apply(cluster: &ProcessCluster, disk: &mut SmallDisk) {
+    disk.freeze().expect("ext4 can");
+    let client = cluster.client_of(1, WAIT_TIMEOUT);
+    for _ in 0..50 {
+        client.put("large", vec![b'x'; 1_000_000]).await.expect("the others are a quorum");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
+    let Some((disk, mut cluster)) = cluster_with_state_disk().await else { return };
+    // Dropped first: a process that waits for a frozen disk cannot be killed.
+    let mut disk = disk;
+    if cluster.wait_leader(None).await != 0 {
+        cluster.move_leader(0).await;
+    }
+    let (mut kv, mut watch) = (KvClient::new(connect(&cluster)), Watch::open(&cluster).await);
+    kv.put(put(0)).await.expect("a write");
+    stall_apply(&cluster, &mut disk).await;
+    cluster.wait_leader(Some(0)).await;
+    kv.put(put(1)).await.expect("a write through the stalled member");
+    assert_eq!(kv.range(get(1)).await.expect("a linearizable read").into_inner().count, 1);
+    watch.expect_keys(0..2).await;
+    assert_eq!(watch.create("other", "").await, 1);
+
+    disk.thaw().expect("it is frozen");
+    let own_id = cluster.member_id(0).await;
+    until(WAIT_TIMEOUT, "answer from the own state", || async {
+        let header = kv.clone().range(get(1)).await.expect("a read").into_inner().header.unwrap_or_default();
+        if header.member_id == own_id { Ok(()) } else { Err(format!("answered by {:x}", header.member_id)) }
+    })
+    .await;
+    kv.put(put(2)).await.expect("a write");
+    watch.expect_keys(2..3).await;
+    assert_eq!(watch.create("other", "").await, 2);
+    // The stream is back: it needs no other member.
+    (1..3).for_each(|node| cluster.kill9(node));
+    assert_eq!(watch.create("other", "").await, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxied_calls_are_authenticated_by_the_upstream() {
+    let Some((disk, cluster)) = cluster_with_state_disk().await else { return };
+    let mut disk = disk;
+    stall_apply(&cluster, &mut disk).await;
+    let (mut kv, mut auth) = (KvClient::new(connect(&cluster)), AuthClient::new(connect(&cluster)));
+    kv.range(get(0)).await.expect("a read that waits for the state moves to the upstream");
+    // The stalled member never applies these.
+    let (name, password) = ("root".to_owned(), "secret".to_owned());
+    let user = AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() };
+    auth.user_add(user).await.expect("a new user");
+    auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() }).await.expect("a role");
+    auth.auth_enable(AuthEnableRequest {}).await.expect("root exists");
+    let denied = kv.range(get(0)).await.expect_err("no token");
+    assert_eq!(denied.message(), "etcdserver: user name is empty");
+    let token = auth.authenticate(AuthenticateRequest { name, password }).await.expect("a login").into_inner().token;
+    let mut request = Request::new(put(0));
+    request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    kv.put(request).await.expect("root may write");
+}

@@ -1,0 +1,53 @@
+//! Which methods are passed on, and when they may be repeated.
+
+/// What a method does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MethodKind {
+    /// Changes nothing: may be abandoned and repeated at any time.
+    Read,
+    /// A read or a write, depending on the request.
+    Txn,
+    /// Reads the local state only before it proposes: may be repeated if that read fails.
+    Write,
+    /// May read the local state after a write: never repeated.
+    Compound,
+}
+
+/// `None` for methods that this member always answers: those about the member itself, those that only need the leader,
+/// and streams of requests.
+pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
+    Some(match path.strip_prefix('/')?.split_once('/')? {
+        ("etcdserverpb.KV", "Range" | "RangeStream")
+        | ("etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
+        | ("etcdserverpb.Cluster", "MemberList")
+        | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
+        | ("v3electionpb.Election", "Leader" | "Observe") => MethodKind::Read,
+        ("etcdserverpb.KV", "Txn") => MethodKind::Txn,
+        ("etcdserverpb.KV", "Put" | "DeleteRange")
+        | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
+        | ("holdfast.v1.GuardedKv", _) => MethodKind::Write,
+        ("etcdserverpb.KV" | "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election", _) => {
+            MethodKind::Compound
+        }
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::DescriptorPool;
+
+    use super::*;
+
+    #[test]
+    fn all_calls_about_data_are_passed_on() {
+        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Health"];
+        for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
+            for method in service.methods().filter(|method| method.name() != "MemberList") {
+                let path = format!("/{}/{}", service.full_name(), method.name());
+                let is_local = method.is_client_streaming() || local.contains(&service.name());
+                assert_eq!(kind_of(&path).is_none(), is_local, "{path}");
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Passes the calls of clients to a healthy member while this one is degraded (`ops/upstreams.rs`).
+//!
+//! ```text
+//!   client --> client port --> calls.rs --+--> local services
+//!                                         |
+//!                                         +--> upstream's peer port --> inbound.rs --> its local services
+//!   open streams: watch/relay.rs, range_stream.rs --^
+//! ```
+//!
+//! - A call takes one hop at most. A degraded upstream rejects it.
+//! - The upstream authenticates and authorizes the client, and writes the audit log.
+//! - A write is sent to a second member only if the first has certainly not executed it.
+
+mod calls;
+mod inbound;
+mod methods;
+mod replay;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use holdfast_proto::peer::ProxiedCall;
+use http::{Extensions, HeaderMap, Request, Response};
+use http_body_util::BodyExt as _;
+use prost::Message as _;
+use tokio::sync::Semaphore;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::transport::server::TcpConnectInfo;
+use tower::ServiceExt as _;
+
+pub use inbound::accept_proxied;
+
+use super::authenticator::{Credentials, TOKEN_FIELDS};
+use super::rpc::{REQUIRE_LEADER, RpcContext};
+use super::shutdown::TerminationSignal;
+use super::{ApiOptions, grpc_status};
+use crate::metrics::GrpcMetrics;
+use crate::raft::Purpose;
+use crate::rt;
+use crate::types::MemberId;
+
+/// Metadata key of a [`ProxiedCall`]. The client port ignores it.
+const PROXIED_CALL: &str = "holdfast-proxy-bin";
+/// Response metadata of an upstream that accepted the call.
+const ACCEPTED: &str = "holdfast-proxied";
+/// Calls and streams at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].
+const PROXIED_MAX: usize = 4096;
+
+/// Marks a request that another member passed on.
+#[derive(Clone, Copy, Debug)]
+struct Proxied {
+    client_address: Option<SocketAddr>,
+}
+
+/// The address of the client, also if another member has its connection.
+pub fn client_address(extensions: &Extensions) -> Option<SocketAddr> {
+    match extensions.get::<Proxied>() {
+        Some(proxied) => proxied.client_address,
+        None => extensions.get::<TcpConnectInfo>()?.remote_addr(),
+    }
+}
+
+pub struct Proxy {
+    context: RpcContext,
+    stopping: TerminationSignal,
+    permits: Arc<Semaphore>,
+    metrics: GrpcMetrics,
+}
+
+impl Proxy {
+    pub fn new(context: &RpcContext, options: &ApiOptions) -> Arc<Self> {
+        Arc::new(Self {
+            context: context.clone(),
+            stopping: TerminationSignal::new(context, options),
+            permits: Arc::new(Semaphore::new(PROXIED_MAX)),
+            metrics: options.metrics.grpc.clone(),
+        })
+    }
+
+    /// The sender of a request. `None` if the request has taken its one hop.
+    pub fn client(self: &Arc<Self>, headers: &HeaderMap, extensions: &Extensions) -> Option<ProxyClient> {
+        if extensions.get::<Proxied>().is_some() {
+            return None;
+        }
+        let names = TOKEN_FIELDS.into_iter().chain([REQUIRE_LEADER]).map(http::HeaderName::from_static);
+        let kept = names.filter_map(|name| headers.get(&name).cloned().map(|value| (name, value)));
+        let metadata = MetadataMap::from_headers(kept.collect());
+        let credentials = Credentials::from_request(&metadata, extensions);
+        Some(ProxyClient { proxy: Arc::clone(self), metadata, credentials, address: client_address(extensions) })
+    }
+}
+
+/// Makes calls at upstreams in the name of one client.
+#[derive(Clone)]
+pub struct ProxyClient {
+    proxy: Arc<Proxy>,
+    /// Added to every call.
+    metadata: MetadataMap,
+    credentials: Credentials,
+    address: Option<SocketAddr>,
+}
+
+enum SendError {
+    /// The upstream has not executed the call.
+    NotAccepted,
+    /// The upstream may have executed the call.
+    NoResponse,
+}
+
+impl ProxyClient {
+    /// The transport for a generated gRPC client. Only for reads: its errors do not tell whether a call was executed.
+    pub fn channel(&self, upstream: MemberId) -> rt::Channel {
+        let client = self.clone();
+        rt::Channel::new(tower::service_fn(move |request| {
+            let client = client.clone();
+            async move { client.send(upstream, request).await.map_err(|_| grpc_status::upstream_lost()) }
+        }))
+    }
+
+    async fn send(&self, upstream: MemberId, mut request: Request<Body>) -> Result<Response<Body>, SendError> {
+        let peers = self.proxy.context.ops().peers();
+        let permit = Arc::clone(&self.proxy.permits).try_acquire_owned().map_err(|_| SendError::NotAccepted)?;
+        let channel = peers.channel_to(upstream.0, Purpose::Proxy).map_err(|_| SendError::NotAccepted)?;
+        request.headers_mut().extend(self.headers(upstream));
+        let response = channel.oneshot(request).await.map_err(|status| {
+            if !rt::NotConnected::is_cause_of(&status) {
+                return SendError::NoResponse;
+            }
+            peers.record_failure(upstream.0, Purpose::Proxy);
+            SendError::NotAccepted
+        })?;
+        if !response.headers().contains_key(ACCEPTED) {
+            let is_rejected = Status::from_header_map(response.headers()).as_ref().is_some_and(inbound::is_rejection);
+            return Err(if is_rejected { SendError::NotAccepted } else { SendError::NoResponse });
+        }
+        self.proxy.metrics.proxied.inc();
+        let to_retryable = move |_: Status| {
+            let _held_by_the_body = &permit;
+            grpc_status::upstream_lost()
+        };
+        Ok(response.map(|body| Body::new(body.map_err(to_retryable))))
+    }
+
+    fn headers(&self, upstream: MemberId) -> HeaderMap {
+        let context = &self.proxy.context;
+        let mut call = ProxiedCall {
+            envelope: Some(context.ops().peers().envelope(upstream.0)),
+            client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
+            ..ProxiedCall::default()
+        };
+        match &self.credentials {
+            Credentials::None => {}
+            Credentials::Token(token) => call.is_token_valid = context.authenticator().is_valid_token(token),
+            Credentials::Certificate(name) => call.certificate_name = Some(name.clone()),
+        }
+        let mut metadata = self.metadata.clone();
+        metadata.insert_bin(PROXIED_CALL, MetadataValue::from_bytes(&call.encode_to_vec()));
+        metadata.into_headers()
+    }
+}

@@ -1,0 +1,103 @@
+//! A request with one message, read completely so that it can be sent more than once.
+
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream};
+use http::Request;
+use http::request::Parts;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
+use tonic::body::Body;
+
+use crate::api::parse_timeout;
+use crate::rt;
+
+/// The prefix of a gRPC message: compression flag and length.
+const PREFIX_BYTES: usize = 5;
+const TIMEOUT: &str = "grpc-timeout";
+/// The header has at most eight digits.
+const TIMEOUT_MS_MAX: u128 = 99_999_999;
+
+pub(super) struct ReplayableRequest {
+    pub head: Parts,
+    body: Bytes,
+    received_at: rt::Instant,
+}
+
+impl ReplayableRequest {
+    /// If the body fails or its message is over `bytes_max`, returns an equal request, which its service will reject.
+    pub async fn read(request: Request<Body>, bytes_max: usize) -> Result<Self, Request<Body>> {
+        let received_at = rt::now();
+        let (head, mut rest) = request.into_parts();
+        // Copied, because each frame would keep a whole buffer of the connection.
+        let mut read = BytesMut::new();
+        let error = loop {
+            match rest.frame().await {
+                None => return Ok(Self { head, body: read.freeze(), received_at }),
+                Some(Ok(frame)) => read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
+                Some(Err(error)) => break Some(Err(error)),
+            }
+            if message_bytes(&read).is_some_and(|bytes| bytes > bytes_max || read.len() > PREFIX_BYTES + bytes) {
+                break None;
+            }
+        };
+        let frames = std::iter::once(Ok(Frame::data(read.freeze()))).chain(error);
+        Err(Request::from_parts(head, Body::new(StreamBody::new(stream::iter(frames).chain(BodyStream::new(rest))))))
+    }
+
+    /// The encoded message, unless it is compressed.
+    pub fn message(&self) -> Option<Bytes> {
+        (self.body.len() >= PREFIX_BYTES && self.body[0] == 0).then(|| self.body.slice(PREFIX_BYTES..))
+    }
+
+    /// A copy, with the time that the client has left.
+    pub fn to_request(&self) -> Request<Body> {
+        let mut head = self.head.clone();
+        let spent = rt::elapsed_since(self.received_at);
+        if spent.as_millis() > 0
+            && let Some(timeout) = head.headers.get_mut(TIMEOUT)
+            && let Some(left_ms) = parse_timeout(timeout.as_bytes()).map(|all| all.saturating_sub(spent).as_millis())
+            && left_ms < TIMEOUT_MS_MAX
+        {
+            // Rounded up, so that the client's own timer ends first.
+            *timeout = format!("{}m", left_ms + 1).try_into().expect("digits and a letter are a valid header");
+        }
+        Request::from_parts(head, Body::new(Full::new(self.body.clone())))
+    }
+}
+
+/// The length that the prefix announces, once it is complete.
+fn message_bytes(body: &[u8]) -> Option<usize> {
+    let [_flag, length @ ..] = *body.first_chunk::<PREFIX_BYTES>()?;
+    usize::try_from(u32::from_be_bytes(length)).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// One byte in each frame.
+    fn request(body: &'static [u8]) -> Request<Body> {
+        let frames = body.chunks(1).map(|byte| Ok::<_, tonic::Status>(Frame::data(Bytes::from_static(byte))));
+        Request::builder().header(TIMEOUT, "60S").body(Body::new(StreamBody::new(stream::iter(frames)))).unwrap()
+    }
+
+    #[tokio::test]
+    async fn copy_has_the_message_and_the_remaining_time() {
+        let read = ReplayableRequest::read(request(b"\0\0\0\0\x02ab"), 2).await.unwrap();
+        assert_eq!(read.message().unwrap(), "ab");
+        rt::sleep(Duration::from_millis(20)).await;
+        let copy = read.to_request();
+        assert!(parse_timeout(copy.headers()[TIMEOUT].as_bytes()).unwrap() < Duration::from_millis(59_990));
+        assert_eq!(copy.collect().await.unwrap().to_bytes(), "\0\0\0\0\x02ab");
+    }
+
+    #[tokio::test]
+    async fn oversized_body_is_left_to_the_service() {
+        for body in [&b"\0\0\0\0\x03abc"[..], b"\0\0\0\0\x01abc"] {
+            let Err(same) = ReplayableRequest::read(request(body), 2).await else { panic!("{body:?} was buffered") };
+            assert_eq!(same.collect().await.unwrap().to_bytes(), body);
+        }
+    }
+}

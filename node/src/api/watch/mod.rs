@@ -1,0 +1,146 @@
+//! Watch: the asynchronous part, on top of [`crate::watch`].
+//!
+//! ```text
+//!   client <--> ClientStream <--> Session <--> WatchStream, hub, state
+//!                    ^
+//!                    '-- while this member is degraded --> Relay <--> Session of an upstream
+//! ```
+//!
+//! Responses are built only when the client reads, and the watchers' queues are bounded.
+
+mod relay;
+mod session;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use holdfast_proto::etcdserverpb::watch_server::Watch;
+use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use tonic::{Request, Response, Status, Streaming};
+
+use self::relay::{Relay, Relayed};
+use self::session::{Session, SessionStep};
+use super::proxy::{Proxy, ProxyClient};
+use super::rpc::{RequiredRole, RpcContext, RpcMethod};
+use super::shutdown::TerminationSignal;
+use super::{ApiOptions, transport};
+use crate::env::sometimes;
+use crate::metrics::RpcKind::BidiStream;
+use crate::ops::Ops;
+use crate::rt;
+
+/// Minimum time between two attempts to move a stream to an upstream.
+const MOVE_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct WatchService {
+    context: RpcContext,
+    proxy: Arc<Proxy>,
+    watch: RpcMethod,
+    progress_interval: Duration,
+    /// Start of the progress clock.
+    epoch: rt::Instant,
+    stopping: TerminationSignal,
+}
+
+impl WatchService {
+    pub fn new(context: &RpcContext, proxy: &Arc<Proxy>, options: &ApiOptions) -> Self {
+        Self {
+            context: context.clone(),
+            proxy: Arc::clone(proxy),
+            watch: context.rpc(BidiStream, "etcdserverpb.Watch", "Watch").require_role(RequiredRole::Nothing),
+            progress_interval: options.watch_progress_interval,
+            epoch: rt::now(),
+            stopping: TerminationSignal::new(context, options),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for WatchService {
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+
+    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
+        let (call_record, stream_caller) = self.watch.open_stream(&request).await?;
+        let (metadata, extensions, requests) = request.into_parts();
+        let requests = requests.map_err(transport::with_grpc_go_text).boxed();
+        let mut stream = ClientStream {
+            session: Session::new(self, stream_caller, &metadata, requests),
+            client: self.proxy.client(metadata.as_ref(), &extensions),
+            relay: None,
+            should_move: upstream_after(self.context.ops(), std::future::ready(())),
+        };
+        let mut stopping = self.stopping.clone();
+        Ok(transport::uncompressed(Box::pin(async_stream::stream! {
+            let failed = loop {
+                // A stream that always has events would never end by itself, and the shutdown would wait for it.
+                match stopping.or_stopped(stream.next()).await {
+                    Ok(responses) => {
+                        for response in responses {
+                            yield Ok(stream.session.complete_header(response));
+                        }
+                    }
+                    Err(status) => break status,
+                }
+            };
+            // A client that disconnects is not an error.
+            let is_hung_up = failed.code() == tonic::Code::Cancelled;
+            call_record.finish((!is_hung_up).then_some(&failed));
+            yield Err(failed);
+        })))
+    }
+}
+
+/// Resolves after `delay`, when this member has an upstream.
+fn upstream_after(ops: &Ops, delay: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+    let ops = ops.clone();
+    delay.then(|()| async move { ops.wait_for_upstream().await }).boxed()
+}
+
+/// The stream of a client of this member, whichever member has its watchers.
+struct ClientStream {
+    session: Session,
+    client: Option<ProxyClient>,
+    /// Set while an upstream has the watchers.
+    relay: Option<Relay>,
+    should_move: BoxFuture<'static, ()>,
+}
+
+impl ClientStream {
+    async fn next(&mut self) -> Result<Vec<WatchResponse>, Status> {
+        loop {
+            if let Some(relay) = &mut self.relay {
+                match relay.next(&mut self.session.requests).await? {
+                    Relayed::Response(response) => return Ok(vec![response]),
+                    Relayed::Position(position) => self.session.resume(&position),
+                }
+                sometimes!(WatchReturned);
+                self.relay = None;
+            }
+            let damage = match self.session.next(&mut self.should_move).await? {
+                SessionStep::Responses(responses) => return Ok(responses),
+                SessionStep::Interrupted => None,
+                SessionStep::Damaged(status) => Some(status),
+            };
+            self.relay = Box::pin(self.move_to_upstream()).await;
+            self.should_move = upstream_after(self.session.context.ops(), rt::sleep(MOVE_INTERVAL));
+            if let (Some(status), None) = (damage, &self.relay) {
+                return Err(status);
+            }
+        }
+    }
+
+    async fn move_to_upstream(&mut self) -> Option<Relay> {
+        let (client, ops) = (self.client.as_ref()?, self.session.context.ops().clone());
+        for upstream in ops.upstreams().await {
+            if let Some(relay) = Relay::open(&ops, client, upstream, self.session.position()).await {
+                sometimes!(WatchProxied);
+                self.session.suspend();
+                return Some(relay);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,260 @@
+//! A watch stream that is served from this member's state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
+use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use holdfast_proto::peer::WatchPosition;
+use prost::Message;
+use tokio::sync::Notify;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::WatchService;
+use crate::api::grpc_status;
+use crate::api::leader_monitor::LeaderMonitor;
+use crate::api::rpc::{RpcContext, RpcMethod, StreamCaller, requires_leader};
+use crate::auth::{self, Caller, KeyRequest};
+use crate::ops::OpsError;
+use crate::rt;
+use crate::types::{KeyRange, Revision};
+use crate::watch::{Step, StreamOptions, WatchError, WatchId, WatchStream, watched_range};
+
+/// Progress notices are spread over this fraction of the interval.
+const JITTER_DIVISOR: u64 = 10;
+/// Watchers authorized again before other tasks run: a stream may have 100,000.
+const CHECKS_BETWEEN_YIELDS: usize = 100;
+
+/// The inputs of a session. They never end: a client that has closed its side may still receive.
+pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
+
+/// So that clients that reconnected together are not notified together.
+fn with_jitter(interval: Duration) -> Duration {
+    let spread_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX) / JITTER_DIVISOR;
+    if spread_ms == 0 { interval } else { interval + Duration::from_millis(rt::random_u64() % spread_ms) }
+}
+
+pub(super) struct Session {
+    pub context: RpcContext,
+    pub requests: Requests,
+    rpc: RpcMethod,
+    epoch: rt::Instant,
+    stream_caller: StreamCaller,
+    /// Watchers to authorize again when users or roles change.
+    authorized_watches: BTreeMap<i64, AuthorizedWatch>,
+    /// Auth changes at the last check. `None` if another member made that check.
+    checked_auth_changes: Option<u64>,
+    /// `None` only while another thread uses them.
+    watchers: Option<WatchStream>,
+    woken: Arc<Notify>,
+    /// Set if the client requires a leader.
+    leader_monitor: Option<LeaderMonitor>,
+}
+
+#[derive(Clone)]
+struct AuthorizedWatch {
+    keys: KeyRange,
+    caller: Caller,
+}
+
+/// Why [`Session::next`] returned. In each case [`Session::position`] is exact.
+pub(super) enum SessionStep {
+    Responses(Vec<WatchResponse>),
+    Interrupted,
+    /// The events of a watcher are in a damaged part of the state.
+    Damaged(Status),
+}
+
+impl Session {
+    pub fn new(
+        service: &WatchService,
+        stream_caller: StreamCaller,
+        metadata: &MetadataMap,
+        requests: Requests,
+    ) -> Self {
+        let context = &service.context;
+        let woken = Arc::new(Notify::new());
+        let wake = Arc::clone(&woken);
+        let options = StreamOptions::new(context.ops().limits(), with_jitter(service.progress_interval));
+        Self {
+            context: context.clone(),
+            requests: requests.chain(futures::stream::pending()).boxed(),
+            rpc: service.watch.clone(),
+            epoch: service.epoch,
+            stream_caller,
+            authorized_watches: BTreeMap::new(),
+            checked_auth_changes: Some(context.ops().auth_cache().changes()),
+            watchers: Some(context.ops().hub().open(options, Arc::new(move || wake.notify_one()))),
+            woken,
+            leader_monitor: requires_leader(metadata).then(|| context.leader_monitor().clone()),
+        }
+    }
+
+    /// Waits for the next responses, or until `interrupt` resolves. If this future is dropped, the stream must end.
+    pub async fn next(&mut self, mut interrupt: impl Future + Unpin) -> Result<SessionStep, Status> {
+        let responses = loop {
+            if futures::poll!(&mut interrupt).is_ready() {
+                return Ok(SessionStep::Interrupted);
+            }
+            // So that watchers can be created and canceled on a busy stream.
+            if let Some(request) = self.requests.next().now_or_never().flatten() {
+                break self.handle(request?).await?;
+            }
+            if let Some(revoked) = self.recheck_access().await? {
+                break revoked;
+            }
+            let wake_at = match self.step().await {
+                Ok(Step::Responses(responses)) => break responses,
+                Ok(Step::Reading) => continue,
+                Ok(Step::Idle { wake_at }) => wake_at,
+                Err(status) if self.context.record_damage(&status) => return Ok(SessionStep::Damaged(status)),
+                Err(status) => return Err(status),
+            };
+            let alarm = sleep_or_pending(wake_at.map(|at| at.saturating_sub(rt::elapsed_since(self.epoch))));
+            let request = tokio::select! {
+                biased;
+                () = wait_leader_lost(self.leader_monitor.as_mut()) => return Err(grpc_status::no_leader()),
+                Some(request) = self.requests.next() => request?,
+                () = self.woken.notified() => continue,
+                _ = &mut interrupt => return Ok(SessionStep::Interrupted),
+                () = alarm => continue,
+            };
+            break self.handle(request).await?;
+        };
+        for canceled in responses.iter().filter(|response| response.canceled) {
+            self.authorized_watches.remove(&canceled.watch_id);
+        }
+        Ok(SessionStep::Responses(responses))
+    }
+
+    /// Where another member continues this stream.
+    pub fn position(&mut self) -> WatchPosition {
+        let mut position = self.watchers().position();
+        for watcher in &mut position.watchers {
+            let authorized =
+                watcher.request.as_ref().and_then(|request| self.authorized_watches.get(&request.watch_id));
+            watcher.caller = authorized.and_then(|watch| watch.caller.to_wire());
+        }
+        position
+    }
+
+    /// Drops the watchers, which another member serves now.
+    pub fn suspend(&mut self) {
+        self.watchers().clear();
+        self.authorized_watches.clear();
+    }
+
+    /// Continues a stream of another member. Its watchers are authorized again before their next event.
+    pub fn resume(&mut self, position: &WatchPosition) {
+        let now = rt::elapsed_since(self.epoch);
+        self.watchers().resume(position, now);
+        let authorized = position.watchers.iter().filter_map(|watcher| {
+            let (request, caller) = (watcher.request.as_ref()?, Caller::from_wire(watcher.caller.as_ref()));
+            Some((request.watch_id, AuthorizedWatch { keys: watched_range(request), caller }))
+        });
+        self.authorized_watches = authorized.collect();
+        self.checked_auth_changes = None;
+    }
+
+    fn watchers(&mut self) -> &mut WatchStream {
+        self.watchers.as_mut().expect("the thread for reads has returned them")
+    }
+
+    /// Runs one step. Reading history needs a permit and runs on a thread for reads.
+    async fn step(&mut self) -> Result<Step, Status> {
+        let ops = self.context.ops();
+        let watchers = self.watchers.as_mut().expect("the blocking thread gave them back");
+        if !watchers.has_unsynced() {
+            return Ok(watchers.next(&ops.store().engine(), rt::elapsed_since(self.epoch))?);
+        }
+        let _permit = ops.acquire_history_permit().await;
+        let (engine, now) = (ops.store().engine(), rt::elapsed_since(self.epoch));
+        let mut watchers = self.watchers.take().expect("looked at just now");
+        let read = rt::reads().run_step(move || {
+            let step = watchers.next(&engine, now);
+            (watchers, step)
+        });
+        let (watchers, step) = read.await.map_err(OpsError::from)?;
+        self.watchers = Some(watchers);
+        Ok(step?)
+    }
+
+    async fn handle(&mut self, request: WatchRequest) -> Result<Vec<WatchResponse>, Status> {
+        let call = self.rpc.stream_call(request.encoded_len());
+        let keys = match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => Some(watched_range(create)),
+            Some(RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_)) | None => None,
+        };
+        let permitted = match &keys {
+            Some(keys) => {
+                self.stream_caller.authorize(&auth::required_access(KeyRequest::Watch(keys)), call.deadline).await
+            }
+            None => Ok(Caller::Anonymous),
+        };
+        let engine = self.context.ops().store().engine();
+        let now = rt::elapsed_since(self.epoch);
+        let watchers = self.watchers();
+        let caller = match permitted {
+            Ok(caller) => caller,
+            Err(rejected) => return Ok(vec![watchers.reject(&go_status_text(&rejected), &engine)?]),
+        };
+        let reply: Result<_, WatchError> = watchers.handle(request, &engine, now);
+        let reply = reply?;
+        if let (Some(keys), Some(created)) = (keys, reply.as_ref().filter(|reply| reply.created && !reply.canceled)) {
+            self.authorized_watches.insert(created.watch_id, AuthorizedWatch { keys, caller });
+        }
+        Ok(reply.into_iter().collect())
+    }
+
+    /// Cancels watchers that lost read permission. Events after the change have not been sent yet.
+    async fn recheck_access(&mut self) -> Result<Option<Vec<WatchResponse>>, Status> {
+        let changes = Some(self.context.ops().auth_cache().changes());
+        if changes == self.checked_auth_changes {
+            return Ok(None);
+        }
+        let mut revoked = Vec::new();
+        for (number, (id, AuthorizedWatch { keys, caller })) in self.authorized_watches.clone().into_iter().enumerate()
+        {
+            if number % CHECKS_BETWEEN_YIELDS == CHECKS_BETWEEN_YIELDS - 1 {
+                rt::yield_now().await;
+            }
+            let needs = auth::required_access(KeyRequest::Watch(&keys));
+            let Err(rejected) = self.stream_caller.reauthorize(&caller, &needs) else { continue };
+            let engine = self.context.ops().store().engine();
+            revoked.extend(self.watchers().revoke(WatchId(id), &go_status_text(&rejected), &engine)?);
+        }
+        self.checked_auth_changes = changes;
+        Ok((!revoked.is_empty()).then_some(revoked))
+    }
+
+    /// Completes the response header, keeping its revision.
+    pub fn complete_header(&self, mut response: WatchResponse) -> WatchResponse {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        response.header = Some(self.context.ops().header_at(Revision(revision)));
+        self.rpc.record_response(&response);
+        response
+    }
+}
+
+/// Formats a status like grpc-go: clients search etcd's responses for this text.
+fn go_status_text(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+async fn wait_leader_lost(leader_monitor: Option<&mut LeaderMonitor>) {
+    match leader_monitor {
+        Some(monitor) => monitor.wait_leader_lost().await,
+        None => futures::future::pending().await,
+    }
+}
+
+async fn sleep_or_pending(after: Option<Duration>) {
+    match after {
+        Some(after) => rt::sleep(after).await,
+        None => futures::future::pending().await,
+    }
+}
