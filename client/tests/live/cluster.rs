@@ -1,6 +1,6 @@
 //! Clusters of real servers, one process per member.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -48,6 +48,14 @@ pub fn installed(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
 }
 
+/// On a loopback address of this process, so that parallel tests do not take the port before the server binds it.
+fn bind_free_port() -> TcpListener {
+    let [_, a, b, c] = std::process::id().to_be_bytes();
+    // Other systems than Linux only have 127.0.0.1.
+    let own = TcpListener::bind((Ipv4Addr::new(127, a + 1, b, c), 0));
+    own.or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).expect("a free port")
+}
+
 impl Cluster {
     /// Starts `size` members and waits until they serve. Prints a message and returns `None` if there is no server to
     /// start.
@@ -60,7 +68,7 @@ impl Cluster {
         };
         let folder = tempfile::tempdir().expect("a folder");
         // All ports stay bound until the last is chosen, so that they differ.
-        let held: Vec<TcpListener> = (0..size * 2).map(|_| TcpListener::bind("127.0.0.1:0").expect("a port")).collect();
+        let held: Vec<TcpListener> = (0..size * 2).map(|_| bind_free_port()).collect();
         let urls: Vec<String> =
             held.iter().map(|port| format!("http://{}", port.local_addr().expect("bound"))).collect();
         drop(held);

@@ -211,8 +211,8 @@ fn without_chosen(text: &str) -> String {
 
 /// Sorts the parts of an output: members are listed by ID, and IDs are random, even in length.
 fn sorted(text: &str) -> Vec<String> {
-    let mut parts: Vec<String> =
-        text.replace("  ", " ").split([',', '"', '\n', '[', ']', '{', '}']).map(str::to_owned).collect();
+    let unpadded = |part: &str| part.split_whitespace().collect::<Vec<_>>().join(" ");
+    let mut parts: Vec<String> = text.split([',', '"', '\n', '[', ']', '{', '}']).map(unpadded).collect();
     parts.sort();
     parts
 }

@@ -227,3 +227,32 @@ pub async fn a_quorum() {
     .await;
     fixture.expect_all().await;
 }
+
+/// Few entries, on a member that cannot transfer leadership. The values compress, so only the log needs space.
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_filled_by_the_raft_log_is_freed() {
+    let Ok(disk) = SmallDisk::mount(DISK_MB).inspect_err(|why| println!("SKIPPED: {why}")) else { return };
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1));
+    cluster.set_data_dir(0, disk.root().join("data"));
+    cluster.spawn(0);
+    cluster.wait_formed().await;
+    let client = cluster.client();
+    for _ in 0..DISK_MB {
+        until(WAIT_TIMEOUT, "space for a write", || async {
+            client.put("large", vec![b'x'; 1_000_000]).await.map(drop).map_err(|error| error.to_string())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_leader_hands_over_to_a_member_that_is_only_short() {
+    let Some(fixture) = SmallDiskCluster::set(3).await else { return };
+    fixture.disks.iter().for_each(|disk| disk.fill(SHORT));
+    for node in 0..3 {
+        fixture.cluster.wait_for_log(node, "disk space short").await;
+    }
+    let full = fixture.cluster.wait_leader(None).await;
+    fixture.disks[full].fill(0);
+    fixture.cluster.wait_leader(Some(full)).await;
+}

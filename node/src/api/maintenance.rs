@@ -139,12 +139,8 @@ impl MaintenanceService {
     async fn answer_defragment(&self, call: CallContext) -> Result<DefragmentResponse, Status> {
         let permit = rt::timeout(call.long_deadline.remaining(), Arc::clone(&self.defragment_permit).acquire_owned());
         let Ok(Ok(permit)) = permit.await else { return Err(grpc_status::timed_out()) };
-        let (store, started) = (Arc::clone(self.context.ops().store()), rt::now());
-        let reclaim = move || {
-            let _permit = permit;
-            store.check_space_to_flush().and_then(|()| store.engine().defragment())
-        };
-        rt::spawn_blocking(reclaim).await.map_err(task_panicked)??;
+        let started = rt::now();
+        self.context.ops().defragment(permit).await?;
         self.context.ops().state_metrics().defragmentation.observe(rt::elapsed_since(started).as_secs_f64());
         // As in etcd, without a header.
         Ok(DefragmentResponse { header: None })

@@ -95,10 +95,12 @@ impl Applier {
     }
 
     /// Waits until no entry is being applied, and lets none follow. Afterwards call [`CommitIndex::recheck`].
-    pub fn pause(&self) -> ApplyPause<'_> {
+    pub async fn pause(&self) -> io::Result<ApplyPause<'_>> {
         self.stops.is_paused.store(true, Ordering::SeqCst);
-        drop(self.state_lock.lock());
-        ApplyPause(self)
+        let (pause, state_lock) = (ApplyPause(self), Arc::clone(&self.state_lock));
+        // A write to a slow disk may hold the lock.
+        rt::spawn_blocking(move || drop(state_lock.lock())).await?;
+        Ok(pause)
     }
 
     fn next_index_after_applied(&self) -> u64 {
@@ -159,6 +161,7 @@ impl Applier {
             self.row_cache.clear();
         }
         self.metrics.count_keys(&self.store, &self.state_lock);
+        self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.update(&auth);
         *self.leases.lock() = leases;
         self.hub.reset(revision);

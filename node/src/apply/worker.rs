@@ -23,6 +23,7 @@ use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::state;
 use crate::storage::is_no_space;
+use crate::types::LogId;
 use crate::wal::{RawEntry, Wal, WalReadError};
 
 /// Entries in one engine write.
@@ -59,7 +60,13 @@ impl CommitIndex {
     /// Whether all applied entries are known to be committed. Not after a repair with the state of a member that is
     /// ahead.
     pub fn covers(&self, applier: &Applier) -> bool {
-        *self.end.borrow_watched() > applier.applied.borrow_watched().index
+        let applied = *applier.applied.borrow_watched();
+        self.includes(applied)
+    }
+
+    /// Whether the entry is known to be committed.
+    pub fn includes(&self, entry: LogId) -> bool {
+        *self.end.borrow_watched() > entry.index
     }
 
     /// Makes the worker look again, because entries that it could not apply were repaired or replaced.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::error::ReadError;
-use super::hash::is_compacted;
+use super::hash::{is_collected, is_compacted};
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventRevision, VersionRow, corrupt_row, decode_key, encode_key};
 use super::scan::try_scan;
@@ -126,9 +126,14 @@ impl ChunkPass {
         if bounds.oldest() > self.at.compacted {
             return Err(ReadError::Compacted { requested: self.at.compacted, compacted: bounds.oldest() });
         }
+        if let Some(pending) = &self.pending
+            && is_collected(view, &pending.row_key, &pending.row, self.at.compacted)?
+        {
+            self.pending = None;
+        }
         let from = std::mem::take(&mut self.next);
         let (mut rows, bytes_before) = (0, self.bytes);
-        let (mut is_paused, mut end) = (false, Bytes::new());
+        let (mut is_paused, mut end) = (false, self.end.clone());
         try_scan(view, Column::Versions, Scan { from: &from, to: None, backwards: false }, &mut |row_key, encoded| {
             if rows == rows_max || self.bytes - bytes_before >= STEP_BYTES_MAX {
                 (self.next, is_paused) = (row_key.to_owned(), true);

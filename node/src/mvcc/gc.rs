@@ -36,7 +36,7 @@ pub struct GcStep {
 struct GcProgress {
     /// The compaction to complete. 0 before the first.
     goal: Revision,
-    /// After all events of `final_voters` when done.
+    /// After all events of `goal` when done.
     next: EventRevision,
 }
 

@@ -77,6 +77,11 @@ impl HashPass {
             bounds.resolve(self.at)?;
             *self = Self::start(self.at, bounds.oldest());
         }
+        if let Some(pending) = &self.pending
+            && is_collected(view, &pending.row_key, &pending.row, self.compacted)?
+        {
+            self.pending = None;
+        }
         let from = std::mem::take(&mut self.next);
         let mut rows = 0;
         try_scan(view, Column::Versions, Scan { from: &from, to: None, backwards: false }, &mut |row_key, bytes| {
@@ -133,6 +138,16 @@ impl PendingRow {
 pub(super) fn is_compacted(row: &VersionRow, replaced_at: Option<Revision>, compacted: Revision) -> bool {
     let is_replaced = replaced_at.is_some_and(|next| next <= compacted);
     row.meta.mod_rev.main < compacted && (is_replaced || row.kind == EventKind::Delete)
+}
+
+/// Whether GC has deleted a row since an earlier view. Its successor may be gone too, and cannot show it.
+pub(super) fn is_collected(
+    view: &dyn View,
+    row_key: &[u8],
+    row: &VersionRow,
+    compacted: Revision,
+) -> Result<bool, ReadError> {
+    Ok(row.meta.mod_rev.main < compacted && view.get(Column::Versions, row_key)?.is_none())
 }
 
 /// A whole pass at once, for tests and small stores.

@@ -9,7 +9,7 @@
 //!   free space            level      behavior of the member
 //!   384 MiB or more       enough     normal
 //!   in between            as before
-//!   less than 256 MiB     short      transfers leadership to a member with space; votes, stores and serves as before
+//!   less than 256 MiB     short      transfers leadership to a member with more space, and purges its log
 //!   less than 128 MiB     critical   paused if the leader permits it: accepts no entries or snapshots, does not
 //!     (until 192 MiB)                campaign; votes, answers heartbeats, serves serializable reads
 //!                                    otherwise: accepts entries while they fit into blocks allocated to the log
@@ -60,6 +60,7 @@ use crate::mvcc;
 use crate::raft::{IntakeMode, PeerPool};
 use crate::rt;
 use crate::state;
+use crate::storage::EngineError;
 use crate::types::Revision;
 use crate::wal::FREE_BYTES_MIN;
 
@@ -73,8 +74,6 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed defragmentation.
 const RECLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum entries to purge that are worth a checkpoint.
-const TRIM_ENTRIES_MIN: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub struct DiskSpace {
@@ -140,6 +139,17 @@ impl Ops {
         rejection()
     }
 
+    /// Rewrites the state's files without deleted rows. Holds `permit` until then, even if the caller is dropped.
+    pub async fn defragment(&self, permit: impl Send + 'static) -> Result<(), EngineError> {
+        let store = Arc::clone(self.store());
+        let rewrite = move || {
+            let _permit = permit;
+            store.check_space_to_flush().and_then(|()| store.engine().defragment())
+        };
+        rt::spawn_blocking(rewrite).await??;
+        Ok(self.replica().renew_checkpoint().await?)
+    }
+
     pub fn space(&self) -> SpaceStatus {
         self.inner.space.status()
     }
@@ -189,8 +199,13 @@ pub async fn run(ops: Ops) {
     let (mut is_unknown, mut has_start_reserve) = (false, false);
     loop {
         let before = ops.space().level;
-        let dirs = [ops.inner.data_dir.as_path(), ops.inner.wal_dir.as_path()];
-        let mut now = check(ops.inner.disk.as_ref(), &dirs, before, &mut is_unknown);
+        let inner = Arc::clone(&ops.inner);
+        // A network file system may block the query.
+        let checked = rt::spawn_blocking(move || {
+            (check(inner.disk.as_ref(), &[&inner.data_dir, &inner.wal_dir], before, &mut is_unknown), is_unknown)
+        });
+        let Ok((mut now, has_failed)) = checked.await else { return };
+        is_unknown = has_failed;
         if ops.inner.apply_needs_space.load(Ordering::Relaxed) && now.level != SpaceLevel::Critical {
             now = SpaceStatus { dir: ops.inner.data_dir.clone(), ..now }.lacking("no space or quota for the state");
         }
@@ -260,6 +275,7 @@ async fn transfer_leadership(ops: Ops) {
     match ops.transfer_for_space().await {
         Ok(Some(to)) => tracing::warn!(
             target_id = %to,
+            peer_name = ops.peers().name_of(to),
             reason = "disk space",
             doc = "docs/OPERATIONS.md#disk-full",
             "leadership transferred"
@@ -279,7 +295,7 @@ pub async fn run_space_recovery(ops: Ops) {
     loop {
         rt::sleep(RECLAIM_INTERVAL).await;
         let is_short = ops.space().level != SpaceLevel::Enough;
-        if is_short && !ops.replica().is_leader() {
+        if is_short && ops.replica().has_old_segments() {
             trim_log(&ops).await;
         }
         if is_short || ops.has_space_alarm() {
@@ -288,14 +304,14 @@ pub async fn run_space_recovery(ops: Ops) {
     }
 }
 
-/// Followers need no applied entries: create a checkpoint, then purge the log.
+/// Makes a checkpoint, and with the next call purges the log up to it. Followers that are behind then need a snapshot.
 async fn trim_log(ops: &Ops) {
     let status = ops.status();
-    if status.applied_index >= status.snapshot_index + TRIM_ENTRIES_MIN {
-        // Both fail only if Raft has stopped.
-        let _stopped = ops.replica().trigger_snapshot().await;
-    } else if status.purged_index < status.snapshot_index {
+    // Both fail only if Raft has stopped.
+    if status.purged_index < status.snapshot_index {
         let _stopped = ops.replica().purge_log().await;
+    } else if status.applied_index > status.snapshot_index {
+        let _stopped = ops.replica().trigger_snapshot().await;
     }
 }
 
@@ -325,16 +341,14 @@ async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
     let engine = ops.store().engine();
     let gc_upto = mvcc::gc_revision(engine.view().as_ref()).unwrap_or(reclaimed.upto);
     // The old files are deleted last.
-    let has_space = ops.usage().is_ok_and(|usage| {
-        let free = ops.inner.disk.free_bytes(&ops.inner.data_dir).unwrap_or(0);
-        free >= usage.live_bytes.saturating_add(FREE_BYTES_MIN)
-    });
+    let (disk, dir) = (Arc::clone(&ops.inner.disk), ops.inner.data_dir.clone());
+    let free = rt::spawn_blocking(move || disk.free_bytes(&dir)).await.and_then(|free| free).unwrap_or(0);
+    let has_space = ops.usage().is_ok_and(|usage| free >= usage.live_bytes.saturating_add(FREE_BYTES_MIN));
     if !reclaimed.is_due(gc_upto, rt::now()) || !has_space {
         return;
     }
     tracing::info!(revision = %gc_upto, "defragmentation started");
-    let done =
-        rt::spawn_blocking(move || engine.defragment().map_err(std::io::Error::other)).await.and_then(|done| done);
+    let done = ops.defragment(()).await;
     if let Err(error) = &done {
         let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
         tracing::warn!(%error, retry_s, doc = "docs/OPERATIONS.md#disk-full", "defragmentation failed");

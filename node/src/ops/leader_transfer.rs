@@ -61,6 +61,7 @@ impl Ops {
         if is_shorter || successor(&candidates, last_index) != Some(to) {
             tracing::warn!(
                 target_id = %to,
+                peer_name = self.peers().name_of(to),
                 ?candidates,
                 last_index,
                 doc = "docs/OPERATIONS.md#moving-the-leader",
@@ -139,12 +140,12 @@ impl Ops {
         Ok(successor)
     }
 
-    /// Transfers leadership to a voter with enough disk space. `None` if there is none.
+    /// Transfers leadership to a voter with a better level of disk space. `None` if there is none.
     pub async fn transfer_for_space(&self) -> Result<Option<MemberId>, OpsError> {
         let others = self.other_voters();
         let all = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
         let with_space: Vec<TransferCandidate> =
-            all.iter().filter(|one| one.space == SpaceLevel::Enough).cloned().collect();
+            all.iter().filter(|one| one.space < self.space().level).cloned().collect();
         let successor = successor(&with_space, self.status().last_log_index);
         match successor {
             Some(successor) => self.replica().transfer_to(successor).await?,

@@ -116,6 +116,8 @@ pub struct Acknowledged {
     members: Mutex<BTreeMap<u64, AckRecord>>,
     /// Members on an older copy of their disk, until their next acknowledgement.
     stale_disks: Mutex<BTreeMap<u64, StaleDisk>>,
+    /// Member names, for log lines.
+    names: Mutex<BTreeMap<u64, String>>,
     /// None until the log is open.
     own_log: OnceLock<(Arc<Wal>, Halt)>,
 }
@@ -137,9 +139,9 @@ impl Acknowledged {
 
     fn new(record: Record) -> Self {
         let Record { data_dir_id, history_id, members } = record;
-        let (went_back, own, history_learned) = (Mutex::default(), OnceLock::new(), Arc::default());
+        let (stale_disks, own_log, history_learned) = (Mutex::default(), OnceLock::new(), Arc::default());
         let (history_id, members) = (AtomicU64::new(history_id), Mutex::new(members));
-        Self { data_dir_id, history_id, history_learned, members, stale_disks: went_back, own_log: own }
+        Self { data_dir_id, history_id, history_learned, members, stale_disks, names: Mutex::default(), own_log }
     }
 
     /// Without a file on disk, for tests.
@@ -317,12 +319,17 @@ impl Acknowledged {
         if self.stale_disks.lock().insert(member, what).is_none() {
             tracing::error!(
                 member_id = %MemberId(member),
+                name = self.names.lock().get(&member),
                 on_disk = %what.on_disk,
                 acknowledged = %what.acknowledged,
                 doc = "docs/OPERATIONS.md#stale-data-directory",
                 "stale data directory detected"
             );
         }
+    }
+
+    pub(super) fn set_names(&self, names: BTreeMap<u64, String>) {
+        *self.names.lock() = names;
     }
 
     /// Set if the member runs on an older copy of its disk.

@@ -69,8 +69,19 @@ struct Inner {
 #[derive(Default)]
 struct List {
     newest: Option<Snapshot>,
+    /// The newest has files that the state has replaced: damaged ones, or those before a defragmentation.
+    is_outdated: bool,
+    /// Checkpoints made, for unique names.
+    count: u64,
     /// Replaced, but perhaps still being sent.
     retired: Vec<Snapshot>,
+}
+
+impl List {
+    /// The newest, unless it must be made again.
+    fn reusable(&self) -> Option<Snapshot> {
+        self.newest.clone().filter(|_| !self.is_outdated)
+    }
 }
 
 /// The last applied entry, and the membership as of then.
@@ -142,6 +153,12 @@ impl Checkpoints {
         }
     }
 
+    /// Replaces the newest checkpoint, if there is one, so that it no longer keeps files that the state has deleted.
+    pub async fn renew(&self) -> io::Result<()> {
+        let inner = Arc::clone(&self.inner);
+        rt::spawn_blocking(move || inner.renew()).await?
+    }
+
     /// Replaces the state by a snapshot from the leader.
     pub async fn install(&self, snapshot: SnapshotFiles, applier: Arc<Applier>) -> io::Result<()> {
         let inner = Arc::clone(&self.inner);
@@ -165,7 +182,8 @@ impl Checkpoints {
         };
         rt::spawn_blocking(check).await??;
         let covers = |snapshot: &Snapshot| snapshot.meta.last_log_id.as_ref().is_some_and(|last| last.index >= index);
-        let snapshot = match self.newest().filter(covers) {
+        let reusable = self.inner.list.lock().reusable();
+        let snapshot = match reusable.filter(covers) {
             Some(newest) => newest,
             None => {
                 let inner = Arc::clone(&self.inner);
@@ -227,16 +245,14 @@ impl Inner {
         let digests = self.changing.lock();
         let store = &self.store;
         let (live, _) = position(store.engine().view().as_ref())?;
-        let newest = self.list.lock().newest.clone();
+        let newest = self.list.lock().reusable();
         if let Some(newest) = newest.filter(|newest| newest.meta.last_log_id == live.map(convert::raft_log_id)) {
             return Ok(newest);
         }
         let copy = store.copy_state().map_err(io::Error::other)?;
         let (applied, last_membership) = position(copy.meta())?;
-        let name = match applied {
-            Some(applied) => format!("{:020}-{:020}", applied.term, applied.index),
-            None => "empty".to_owned(),
-        };
+        let LogId { term, index } = applied.unwrap_or_default();
+        let name = format!("{:06}-{term:020}-{index:020}", self.list.lock().count);
         let files = copy.publish(&name).map_err(io::Error::other)?;
         digests.retain(&files);
         let dir = store.checkpoint_dir(&name).map_err(io::Error::other)?;
@@ -246,12 +262,24 @@ impl Inner {
         let mut list = self.list.lock();
         let replaced = list.newest.replace(snapshot.clone());
         list.retired.extend(replaced);
+        (list.is_outdated, list.count) = (false, list.count + 1);
         drop(list);
         if let Some(applied) = applied {
             self.log.set_covered(applied);
         }
         self.remove_retired();
         Ok(snapshot)
+    }
+
+    fn renew(&self) -> io::Result<()> {
+        let changing = self.changing.lock();
+        let mut list = self.list.lock();
+        if list.newest.is_none() {
+            return Ok(());
+        }
+        list.is_outdated = true;
+        drop((list, changing));
+        self.make().map(drop)
     }
 
     /// Removes replaced checkpoints that are no longer sent.
@@ -277,6 +305,7 @@ impl Inner {
         let installed = FileDigests::of_installed(&received.files, received.digest_all()?);
         self.store.install(&received.dir).map_err(io::Error::other)?;
         *digests = installed;
+        self.list.lock().is_outdated = true;
         applier.reload_derived_state()
     }
 
@@ -294,6 +323,7 @@ impl Inner {
         self.store.install_checked(&whole.dir, check).map_err(io::Error::other)?;
         // Files of the old state may have the same names.
         *digests = FileDigests::default();
+        self.list.lock().is_outdated = true;
         applier.reload_derived_state()
     }
 }
@@ -430,5 +460,17 @@ mod tests {
         apply(checkpoints.store.engine().as_ref(), 30);
         checkpoints.make().unwrap();
         assert_eq!(dirs(), 1);
+    }
+
+    #[test]
+    fn outdated_checkpoint_is_replaced_at_the_same_position() {
+        let checkpoints = checkpoints(|memory| Arc::new(memory));
+        let names = || checkpoints.store.list_checkpoints().unwrap();
+        checkpoints.renew().unwrap();
+        assert!(names().is_empty());
+        checkpoints.make().unwrap();
+        let before = names();
+        checkpoints.renew().unwrap();
+        assert!(names().len() == 1 && names() != before, "{:?}", names());
     }
 }

@@ -4,7 +4,7 @@
 //!   no leader, and no member has the entry whole
 //!     1  the member votes for itself in a new term T, and asks all voters in T
 //!     2  each saves the same vote, so it accepts nothing more from leaders before T, and then says what it has
-//!     3  a majority of every configuration does not have the entry: no leader before T has committed it, or will
+//!     3  at least half of every configuration lacks the entry: no leader before T has committed it, or will
 //!     4  the member drops the entry and all after it, if it still has its vote of T
 //! ```
 //!
@@ -57,11 +57,12 @@ impl EntryCopy {
 /// Whether an entry is certainly not committed, given the copies of the members that have answered. `voters` are the
 /// groups of all configurations that may be in force: each commits only with a majority of its own.
 pub fn is_uncommitted(voters: &[BTreeSet<u64>], copies: &BTreeMap<u64, EntryCopy>) -> bool {
-    let is_absent_from_majority = |group: &BTreeSet<u64>| {
+    let cannot_commit = |group: &BTreeSet<u64>| {
         let absent = group.iter().filter(|member| copies.get(member) == Some(&EntryCopy::Absent)).count();
-        absent + usize::from(mutant_active!(AbsentCountedShort)) > group.len() / 2
+        // Half is enough: the others are no majority.
+        2 * (absent + usize::from(mutant_active!(AbsentCountedShort))) >= group.len().max(1)
     };
-    !voters.is_empty() && voters.iter().all(is_absent_from_majority)
+    !voters.is_empty() && voters.iter().all(cannot_commit)
 }
 
 #[cfg(test)]
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_is_uncommitted_only_if_a_majority_of_each_group_lacks_it() {
+    fn entry_is_uncommitted_only_if_half_of_each_group_lacks_it() {
         let decide = |groups: &[&[u64]], copies: &[(u64, EntryCopy)]| {
             let voters: Vec<BTreeSet<u64>> = groups.iter().map(|group| group.iter().copied().collect()).collect();
             is_uncommitted(&voters, &copies.iter().copied().collect())
@@ -101,8 +102,9 @@ mod tests {
             assert!(!decide(three, &[(1, Corrupt), (2, Absent), (3, other)]), "{other:?}");
         }
         let four: &[&[u64]] = &[&[1, 2, 3, 4]];
-        assert!(!decide(four, &[(1, Corrupt), (2, Absent), (3, Absent)]), "two of four are no majority");
-        assert!(decide(four, &[(1, Corrupt), (2, Absent), (3, Absent), (4, Absent)]));
+        assert!(decide(four, &[(1, Corrupt), (2, Absent), (3, Absent)]), "the other two are no majority");
+        assert!(!decide(four, &[(1, Corrupt), (2, Absent)]));
+        assert!(decide(&[&[1, 2]], &[(1, Corrupt), (2, Absent)]));
         let joint: &[&[u64]] = &[&[1, 2, 3], &[1, 4, 5]];
         assert!(!decide(joint, &[(1, Corrupt), (2, Absent), (3, Absent), (4, Absent)]));
         assert!(decide(joint, &[(1, Corrupt), (2, Absent), (3, Absent), (4, Absent), (5, Absent)]));

@@ -10,6 +10,7 @@ use openraft::ServerState;
 use openraft::raft::VoteRequest;
 
 use super::Raft;
+use super::peers::PeerPool;
 use super::types::OpenraftVote;
 use crate::env::{Halt, sometimes};
 use crate::rt;
@@ -27,26 +28,26 @@ pub struct Transfer {
 pub type StartedTransfer = rt::watch::Sender<Option<Transfer>>;
 
 /// Starts the task that ends failed transfers. `timeout` must leave time for an election.
-pub fn watch(raft: &Raft, halt: &Halt, timeout: Duration) -> StartedTransfer {
+pub fn watch(raft: &Raft, peers: &PeerPool, halt: &Halt, timeout: Duration) -> StartedTransfer {
     let (started_transfer, started) = rt::watch::channel(None);
-    halt.supervise_job("failed-transfers", run(raft.clone(), started, timeout));
+    halt.supervise_job("failed-transfers", run(raft.clone(), peers.clone(), started, timeout));
     started_transfer
 }
 
 /// Runs until the sender is dropped.
-async fn run(raft: Raft, mut started: rt::watch::Receiver<Option<Transfer>>, timeout: Duration) {
+async fn run(raft: Raft, peers: PeerPool, mut started: rt::watch::Receiver<Option<Transfer>>, timeout: Duration) {
     while started.changed().await.is_ok() {
         let transfer = *started.borrow_and_update();
         rt::sleep(timeout).await;
         if let Some(transfer) = transfer {
-            step_down(&raft, transfer).await;
+            step_down(&raft, &peers, transfer).await;
         }
     }
 }
 
 /// Gives this member's vote in the next term to the target, as if the target had requested it. openraft has no other
 /// way to end its leadership. The target does not learn of the vote, so it does not count it.
-async fn step_down(raft: &Raft, transfer: Transfer) {
+async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
     let is_over = {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -57,7 +58,8 @@ async fn step_down(raft: &Raft, transfer: Transfer) {
     }
     sometimes!(TransferFailed);
     let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
-    tracing::warn!(target_id = %transfer.to, term = transfer.term, reason, doc, "leader stepping down");
+    let peer_name = peers.name_of(transfer.to);
+    tracing::warn!(target_id = %transfer.to, peer_name, term = transfer.term, reason, doc, "leader stepping down");
     let last_log_id = raft.data_metrics().borrow_watched().last_log;
     let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);
     // Otherwise a leader that still hears from its followers rejects it.

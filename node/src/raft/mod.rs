@@ -76,7 +76,7 @@ pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
 pub use types::{EncodedBatch, Member};
 
-use crate::apply::{Applier, CorruptEntries};
+use crate::apply::{Applier, CommitIndex, CorruptEntries};
 use crate::env::{Disk, Halt, mutant_active, sometimes};
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::rt;
@@ -195,6 +195,7 @@ pub struct Replica {
     peers: PeerPool,
     snapshot_receiver: SnapshotReceiver,
     checkpoints: Checkpoints,
+    committed: CommitIndex,
     log: Arc<Wal>,
     applied: rt::watch::Receiver<LogId>,
     /// With corrupt entries, a member votes and acknowledges, but does not lead.
@@ -364,6 +365,20 @@ impl Replica {
     pub async fn purge_log(&self) -> Result<(), RaftStopped> {
         let upto = self.status().snapshot_index;
         self.raft.trigger().purge_log(upto).await.map_err(|error| RaftStopped(error.to_string()))
+    }
+
+    /// Whether a purge could free disk space: the log has more than the segment that it writes to.
+    pub fn has_old_segments(&self) -> bool {
+        self.log.segments() > 1
+    }
+
+    /// Frees the files that only the newest checkpoint still has.
+    pub async fn renew_checkpoint(&self) -> std::io::Result<()> {
+        // The state is ahead after a repair, which then makes a checkpoint itself.
+        if !self.committed.includes(self.applied()) {
+            return Ok(());
+        }
+        self.checkpoints.renew().await
     }
 
     /// Disables elections on this member.

@@ -421,7 +421,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let client = self.client(Purpose::Snapshot).map_err(|error| to_streaming(&error))?;
         let envelope = self.peers.envelope(self.target);
-        let sending = snapshot::send(client, envelope, vote, snapshot, self.receivers.begin(self.target));
+        let peer_name = self.peers.name_of(MemberId(self.target));
+        let sending = snapshot::send(client, envelope, vote, snapshot, self.receivers.begin(self.target), peer_name);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -188,6 +188,7 @@ impl PeerPool {
     }
 
     pub fn set_names(&self, names: BTreeMap<u64, String>) {
+        self.inner.acknowledged.set_names(names.clone());
         *self.inner.names.lock() = names;
     }
 

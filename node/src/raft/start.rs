@@ -156,7 +156,7 @@ impl Replica {
             raft: raft.clone(),
             disk: parts.disk,
             checkpoints: checkpoints.clone(),
-            committed,
+            committed: committed.clone(),
             candidacy: candidacy.clone(),
             peers: parts.peers.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
@@ -165,11 +165,12 @@ impl Replica {
         halt.supervise("state-repair", repair.run());
         let leader_timeout = parts.timing.election_max() * 2;
         Ok(Self {
-            started_transfer: failed_transfer::watch(&raft, &halt, leader_timeout),
+            started_transfer: failed_transfer::watch(&raft, &parts.peers, &halt, leader_timeout),
             raft,
             peers: parts.peers,
             snapshot_receiver,
             checkpoints,
+            committed,
             log: wal,
             applied: parts.applied,
             corrupt_entries,

@@ -106,6 +106,8 @@ impl StateRepair {
                 }
                 attempts.wait(error).await;
             }
+            // Also if a snapshot of the leader has replaced the state.
+            self.candidacy.update();
             tracing::info!(took_ms = rt::elapsed_since(started).as_millis(), "state and raft log healthy again");
             if self.candidacy.needs_restart() {
                 return self.halt.restart("a membership change in the raft log was corrupt at startup");
@@ -194,7 +196,7 @@ impl StateRepair {
             Ok::<_, io::Error>(engine)
         };
         let engine = rt::spawn_blocking(most).await??;
-        let _pause = self.applier.pause();
+        let _pause = self.applier.pause().await?;
         let (applier, log) = (Arc::clone(&self.applier), Arc::clone(&self.log));
         let rest = move || {
             applier.replay(&log, engine.as_ref())?;
@@ -207,7 +209,7 @@ impl StateRepair {
     /// Fetches a snapshot while entries are applied, and then, with apply paused, only what has changed since.
     async fn repair_from_peer(&self, member: u64) -> Result<(), FetchError> {
         let mut transfer = self.fetch(member).await?;
-        let _pause = self.applier.pause();
+        let _pause = self.applier.pause().await?;
         if transfer.meta.last_log_id.as_ref().is_none_or(|last| last.index < self.needed_index()) {
             transfer = self.fetch(member).await?;
         }
@@ -236,7 +238,6 @@ impl StateRepair {
         let files = SnapshotFiles::new(Arc::clone(&self.disk), dir, Vec::new());
         self.checkpoints.replace_damaged(files, Arc::clone(&self.applier)).await?;
         sometimes!(StateRepaired);
-        self.applier.stops.is_blocked.store(false, Ordering::SeqCst);
         let applied_index = self.applier.applied.borrow_watched().index;
         tracing::warn!(source, applied_index, doc = "docs/OPERATIONS.md#state-corrupt", "state repaired");
         Ok(())
@@ -244,12 +245,13 @@ impl StateRepair {
 
     /// The last checkpoint shares files with the damaged state.
     fn replace_checkpoint(&self) {
-        // openraft must not see a snapshot of entries that it does not know to be committed.
-        if !self.committed.covers(&self.applier) {
-            return;
-        }
-        let checkpoints = self.checkpoints.clone();
+        let (checkpoints, committed, applier) =
+            (self.checkpoints.clone(), self.committed.clone(), Arc::clone(&self.applier));
         self.halt.supervise_job("repaired-checkpoint", async move {
+            // openraft must not see a snapshot of entries that it does not know to be committed.
+            while !committed.covers(&applier) {
+                rt::sleep(POLL_INTERVAL).await;
+            }
             if let Err(error) = checkpoints.make().await {
                 tracing::warn!(%error, doc = "docs/OPERATIONS.md#failed-writes", "checkpoint failed");
             }

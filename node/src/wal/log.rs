@@ -238,6 +238,11 @@ impl Wal {
         self.shared.read().segments.iter().map(|segment| segment.cursor).sum()
     }
 
+    /// The number of segment files, without the spare.
+    pub fn segments(&self) -> usize {
+        self.shared.read().segments.len()
+    }
+
     /// Free space on the log's file system.
     pub fn free_bytes(&self) -> io::Result<u64> {
         self.disk.free_bytes(&self.dir)

@@ -27,6 +27,12 @@ fn no_committed_entry_is_lost() {
     check_all(SMALL);
 }
 
+/// Half of the members can lack an entry, without being a majority.
+#[test]
+fn no_committed_entry_is_lost_with_two_members() {
+    check_all(Limits { members: 2, terms: 4, ..SMALL });
+}
+
 #[test]
 fn mistakes_in_the_rule_are_found() {
     expect_found(Mistake::CountedOneShort, SMALL, &[]);
@@ -52,6 +58,7 @@ fn answer_without_a_vote_is_found_with_five_members() {
 #[test]
 #[ignore = "takes minutes and gigabytes: make model"]
 fn no_committed_entry_is_lost_in_larger_clusters() {
+    check_all(Limits { members: 4, entries: 1, ..SMALL });
     check_all(Limits { entries: 4, ..SMALL });
     check_all(Limits { entries: 2, terms: 4, ..SMALL });
     check_all(Limits { corruptions: 2, drops: 2, ..SMALL });

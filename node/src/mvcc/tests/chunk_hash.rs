@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{engine, write};
+use crate::mvcc::hash::{HashPass, HashStep, hash_kv};
 use crate::mvcc::rows::{EventRevision, EventRows, HistoryRow};
 use crate::mvcc::{Chunk, ChunkHash, ChunkPass, ChunkStep, HistoryPoint, Overlay, ReadError, RevisionBounds, gc_step};
 use crate::storage::{Batch, Column, Engine};
@@ -30,6 +31,11 @@ pub fn member(writes: i64) -> Arc<dyn Engine> {
 
 /// Compacts logically, and deletes the rows too.
 pub fn compact(engine: &dyn Engine, revision: i64) {
+    compact_logically(engine, revision);
+    collect_garbage(engine);
+}
+
+fn compact_logically(engine: &dyn Engine, revision: i64) {
     let batch = {
         let view = engine.view();
         let mut overlay = Overlay::new(view.as_ref());
@@ -38,6 +44,9 @@ pub fn compact(engine: &dyn Engine, revision: i64) {
         overlay.into_batch()
     };
     engine.write(batch).unwrap();
+}
+
+fn collect_garbage(engine: &dyn Engine) {
     loop {
         let step = gc_step(&*engine.view(), 5).unwrap();
         engine.write(step.batch).unwrap();
@@ -120,4 +129,29 @@ fn lost_row_is_damage() {
     batch.delete(Column::History, EventRevision::start_of(Revision(4)).encode().to_vec());
     engine.write(batch).unwrap();
     assert!(hash(&*engine, (0, 10), &all_keys(), 0).unwrap_err().is_corruption());
+}
+
+#[test]
+fn gc_between_two_steps_changes_no_hash() {
+    // Just after a deletion, so that GC removes all rows of that key.
+    let (compacted, revision) = (Revision(20), Revision(22));
+    for rows_before_gc in 1..40 {
+        let engine = member(21);
+        compact_logically(&*engine, compacted.0);
+        let mut chunk = ChunkPass::new(HistoryPoint { compacted, revision }, &all_keys(), 0);
+        let mut kv = HashPass::begin(&*engine.view(), revision).unwrap();
+        assert_eq!(chunk.step(&*engine.view(), rows_before_gc).unwrap(), ChunkStep::More);
+        kv.step(&*engine.view(), rows_before_gc).unwrap();
+        collect_garbage(&*engine);
+        let expected = hash(&*engine, (compacted.0, revision.0), &all_keys(), 0).unwrap();
+        let view = engine.view();
+        assert_eq!(chunk.step(&*view, usize::MAX).unwrap(), ChunkStep::Done(expected));
+        assert_eq!(kv.step(&*view, usize::MAX).unwrap(), HashStep::Done(hash_kv(&*view, revision).unwrap()));
+    }
+}
+
+#[test]
+fn chunk_with_the_last_key_ends_where_requested() {
+    let chunk = Chunk::of_keys(&KeyRange::from_wire("key/".into(), "key0".into()));
+    assert_eq!(hash(&*member(10), (0, 10), &chunk, 0).unwrap().end, chunk.end);
 }

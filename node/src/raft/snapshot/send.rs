@@ -43,6 +43,7 @@ pub async fn send(
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
     transfer: Transfer,
+    peer_name: String,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
     let data = snapshot.snapshot;
     let to_digest = data.clone();
@@ -63,7 +64,7 @@ pub async fn send(
     }
     let bytes = missing_bytes(&data, &missing);
     let (peer_id, transfer_id) = (MemberId(envelope.to_member), &missing.transfer_id);
-    tracing::info!(%peer_id, bytes, transfer_id, "snapshot transfer started");
+    tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
     let left = Arc::new(AtomicU64::new(bytes));
     let sending = client.send_snapshot(chunks(envelope, data, missing, Arc::clone(&left)));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
