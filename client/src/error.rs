@@ -1,6 +1,6 @@
 //! Errors of requests, watches and leases.
 //!
-//! The variants tell whether the request was executed. Each keeps the gRPC code and the server's text, on which etcd
+//! The variants show whether the request was executed. Each keeps the gRPC code and the server's text, on which etcd
 //! clients match.
 
 use tonic::Code;

@@ -95,7 +95,7 @@ fn write_is_retried_only_if_not_executed() {
         assert_eq!(unknown, kind == FailureKind::MaybeExecuted, "{text:?}");
         assert!(
             !matches!(into_error(RequestKind::Read, &status), Error::OutcomeUnknown { .. }),
-            "a read has no fate: {text:?}"
+            "a read has no outcome: {text:?}"
         );
     }
 }

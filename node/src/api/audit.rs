@@ -138,7 +138,7 @@ impl AuditLog {
 }
 
 fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
-    let outcome = if record.code == Code::Ok { "ok" } else { "refused" };
+    let outcome = if record.code == Code::Ok { "ok" } else { "rejected" };
     let mut line = Map::new();
     let mut add = |name: &str, value: Value| line.insert(name.to_owned(), value);
     add("ts", Rfc3339 { unix_ms: rt::wall_unix_ms() }.to_string().into());
@@ -289,7 +289,7 @@ mod tests {
         let line = format_record(record(AuditKind::AdminAction), "n1", 0);
         assert_eq!(line.matches('\n').count(), 1, "a name cannot forge a line");
         let read: Value = serde_json::from_str(&line).unwrap();
-        assert_eq!((&read["user"], &read["outcome"]), (&"ann\"\n".into(), &"refused".into()));
+        assert_eq!((&read["user"], &read["outcome"]), (&"ann\"\n".into(), &"rejected".into()));
         assert_eq!((&read["method"], &read["request_id"]), (&"etcdserverpb.Auth/UserAdd".into(), &7.into()));
         assert!(read.get("lines_lost_before").is_none());
     }

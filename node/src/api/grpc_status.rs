@@ -93,7 +93,7 @@ texts! {
     stopped = Unavailable, "etcdserver: server stopped";
     removed = Unavailable, "etcdserver: server stopped: member removed from cluster";
     timed_out = Unavailable, "etcdserver: request timed out";
-    fate_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
+    outcome_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     unhealthy_cluster = Unavailable, "etcdserver: unhealthy cluster";
     repairing = Unavailable, "holdfast: raft log corrupt on this member; use another";
     state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
@@ -267,7 +267,7 @@ impl From<MemberChangeError> for Status {
             MemberChangeError::InProgress => change_in_progress(),
             MemberChangeError::StaleIncarnation => member_id_exists(),
             MemberChangeError::FeatureLevelUnsupported => feature_level_unsupported(),
-            MemberChangeError::Unknown => fate_unknown(),
+            MemberChangeError::Unknown => outcome_unknown(),
             MemberChangeError::Stopped(_) => stopped(),
         }
     }
@@ -281,7 +281,7 @@ impl From<OpsError> for Status {
             OpsError::Overloaded => too_many_requests(),
             OpsError::NoSpace { disks } => with_detail(&no_space(), &disks),
             OpsError::DeadlineExceeded => timed_out(),
-            OpsError::OutcomeUnknown => fate_unknown(),
+            OpsError::OutcomeUnknown => outcome_unknown(),
             OpsError::LogCorrupt => repairing(),
             OpsError::Paused => paused(),
             OpsError::Read(error) => error.into(),
@@ -326,7 +326,7 @@ pub fn as_not_proposed(mut status: Status) -> Status {
 /// After the client's deadline, replaces timeout errors by `context deadline exceeded`, which its own library reports
 /// at the same moment. A write may still have taken effect.
 pub fn as_deadline_exceeded(status: Status) -> Status {
-    let is_about_time = [timed_out(), fate_unknown()].iter().any(|ours| ours.message() == status.message());
+    let is_about_time = [timed_out(), outcome_unknown()].iter().any(|ours| ours.message() == status.message());
     if !is_about_time {
         return status;
     }
@@ -336,7 +336,7 @@ pub fn as_deadline_exceeded(status: Status) -> Status {
 
 /// Whether the request may have been executed.
 pub fn is_outcome_unknown(status: &Status) -> bool {
-    status.message() == fate_unknown().message()
+    status.message() == outcome_unknown().message()
 }
 
 /// Whether this node is shutting down, or was removed.
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn timeouts_become_deadline_exceeded_after_the_client_deadline() {
-        for late in [timed_out(), fate_unknown()] {
+        for late in [timed_out(), outcome_unknown()] {
             let mapped = as_deadline_exceeded(late);
             assert_eq!((mapped.code(), mapped.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
         }

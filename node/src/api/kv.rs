@@ -241,8 +241,8 @@ fn read_range(
     request: &RangeRequest,
     caller_to_authorize: Option<&Caller>,
 ) -> Result<RangeResponse, Status> {
-    if let Some(asker) = caller_to_authorize {
-        authorize_in(view, asker, &auth::required_access(KeyRequest::Range(request)))?;
+    if let Some(caller) = caller_to_authorize {
+        authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))?;
     }
     Ok(mvcc::range(view, request)?)
 }

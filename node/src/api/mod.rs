@@ -5,7 +5,7 @@
 //!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
 //!   upgrade, state_audit; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
-//!       `----`----`-- gate: deadline, learner, leader, caller, metrics, request id, audit
+//!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
 //!                     ops::Ops: propose, read_barrier, renew, change members
 //! ```

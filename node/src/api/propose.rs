@@ -29,7 +29,7 @@ impl RpcContext {
             Some(Outcome::Rejection(rejection)) => Err(grpc_status::from_rejection(&rejection)),
             Some(result) => answer_of(result).ok_or_else(grpc_status::unexpected_outcome),
             // Executed, but the response is too large. Clients would repeat a write that was rejected.
-            None => Err(grpc_status::fate_unknown()),
+            None => Err(grpc_status::outcome_unknown()),
         }
     }
 

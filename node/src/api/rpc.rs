@@ -263,7 +263,7 @@ impl RpcMethod {
         result
     }
 
-    /// Opens a response stream for one request. Finish the ticket when the stream ends.
+    /// Opens a response stream for one request. Finish the record when the stream ends.
     pub async fn open_response_stream<Q: Message>(
         &self,
         at_learner: LearnerPolicy,
@@ -271,8 +271,8 @@ impl RpcMethod {
     ) -> Result<(CallRecord, Q, CallContext), Status> {
         match self.admit_request(at_learner, String::new(), request).await {
             (call_record, Ok((request, call))) => Ok((call_record, request, call)),
-            (ticket, Err(status)) => {
-                ticket.finish(Some(&status));
+            (call_record, Err(status)) => {
+                call_record.finish(Some(&status));
                 Err(status)
             }
         }
@@ -299,7 +299,7 @@ impl RpcMethod {
         (call_record, passed.map(|call| (request, call)))
     }
 
-    /// Opens a stream. Finish the ticket when the stream ends. Use the [`StreamCaller`] to authorize the requests on
+    /// Opens a stream. Finish the record when the stream ends. Use the [`StreamCaller`] to authorize the requests on
     /// the stream.
     pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
         let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());

@@ -33,7 +33,7 @@ use crate::types::{LogId, MemberId};
 use crate::watch::WatchHub;
 pub use corrupt_entries::CorruptEntries;
 pub use metrics::ApplyMetrics;
-pub use pending_parts::{PartFate, PendingParts};
+pub use pending_parts::{PartOutcome, PendingParts};
 pub use worker::{ApplyWorker, CommitIndex};
 
 /// The state, and everything that is updated with it.

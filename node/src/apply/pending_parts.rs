@@ -20,7 +20,7 @@ use crate::types::{LogId, MemberId};
 
 /// What became of a part.
 #[derive(Debug, PartialEq)]
-pub enum PartFate {
+pub enum PartOutcome {
     /// Outcomes in the order of the commands. For the leader's part, those of the whole entry.
     Applied { log_id: LogId, outcomes: Vec<Outcome> },
     /// Certain: an entry of a later term was applied.
@@ -49,7 +49,7 @@ struct Pending {
 #[derive(Debug)]
 struct Waiter {
     term: u64,
-    answer: oneshot::Sender<PartFate>,
+    answer: oneshot::Sender<PartOutcome>,
 }
 
 /// A part that is being proposed. Forgotten when dropped.
@@ -57,7 +57,7 @@ struct Waiter {
 pub struct PendingPart {
     parts: PendingParts,
     sequence: u64,
-    fate: oneshot::Receiver<PartFate>,
+    outcome: oneshot::Receiver<PartOutcome>,
 }
 
 impl PendingParts {
@@ -67,7 +67,7 @@ impl PendingParts {
 
     /// Registers a part that may be committed in `term` only. `None` if that term is over.
     pub fn register(&self, term: u64) -> Option<PendingPart> {
-        let (answer, fate) = oneshot::channel();
+        let (answer, outcome) = oneshot::channel();
         let mut pending = self.pending.lock();
         if term < pending.applied_term {
             return None;
@@ -76,7 +76,7 @@ impl PendingParts {
         let sequence = pending.last_sequence;
         pending.waiters.insert(sequence, Waiter { term, answer });
         drop(pending);
-        Some(PendingPart { parts: self.clone(), sequence, fate })
+        Some(PendingPart { parts: self.clone(), sequence, outcome })
     }
 
     /// Whether a caller on this member waits for the outcomes of the entry with these parts. Parts are registered
@@ -104,7 +104,7 @@ impl PendingParts {
             let of_part: Vec<_> = outcomes.by_ref().take(count).collect();
             if let Some(waiter) = waiter {
                 // The receiver may be gone.
-                let _gone = waiter.answer.send(PartFate::Applied { log_id, outcomes: of_part });
+                let _gone = waiter.answer.send(PartOutcome::Applied { log_id, outcomes: of_part });
             }
         }
     }
@@ -121,7 +121,7 @@ impl PendingParts {
             std::mem::take(&mut pending.waiters).into_iter().partition(|(_, waiter)| waiter.term < applied.term);
         pending.waiters = current;
         for waiter in over.into_values() {
-            let _gone = waiter.answer.send(PartFate::NotCommitted);
+            let _gone = waiter.answer.send(PartOutcome::NotCommitted);
         }
     }
 
@@ -130,7 +130,7 @@ impl PendingParts {
         let mut pending = self.pending.lock();
         pending.applied_term = applied.term;
         for waiter in std::mem::take(&mut pending.waiters).into_values() {
-            let _gone = waiter.answer.send(PartFate::Unknown);
+            let _gone = waiter.answer.send(PartOutcome::Unknown);
         }
     }
 }
@@ -147,29 +147,29 @@ impl PendingPart {
     }
 
     /// Resolves when the entry, or one of a later term, is applied here. Cancel-safe. Unknown if called again.
-    pub async fn fate(&mut self) -> PartFate {
-        if self.fate.is_terminated() {
-            return PartFate::Unknown;
+    pub async fn outcome(&mut self) -> PartOutcome {
+        if self.outcome.is_terminated() {
+            return PartOutcome::Unknown;
         }
-        (&mut self.fate).await.unwrap_or(PartFate::Unknown)
+        (&mut self.outcome).await.unwrap_or(PartOutcome::Unknown)
     }
 
-    /// The fate after the call to the leader failed. If the leader died, it no longer leads after `leader_timeout`, and
+    /// The outcome after the call to the leader failed. If the leader died, it no longer leads after `leader_timeout`, and
     /// the first entry of the next one decides. If it lives, it did not get the part, and nothing ever decides.
-    pub async fn fate_after_failure(
+    pub async fn outcome_after_failure(
         &mut self,
         leader_timeout: Duration,
         still_leads: impl Fn() -> bool,
         timeout: Duration,
-    ) -> PartFate {
-        let fate = async {
-            match rt::timeout(leader_timeout, self.fate()).await {
-                Ok(fate) => fate,
-                Err(_elapsed) if still_leads() => PartFate::Unknown,
-                Err(_elapsed) => self.fate().await,
+    ) -> PartOutcome {
+        let outcome = async {
+            match rt::timeout(leader_timeout, self.outcome()).await {
+                Ok(outcome) => outcome,
+                Err(_elapsed) if still_leads() => PartOutcome::Unknown,
+                Err(_elapsed) => self.outcome().await,
             }
         };
-        rt::timeout(timeout, fate).await.unwrap_or(PartFate::Unknown)
+        rt::timeout(timeout, outcome).await.unwrap_or(PartOutcome::Unknown)
     }
 }
 
@@ -204,16 +204,16 @@ mod tests {
         let mut second = follower.register(3).unwrap();
         let parts = [own.header(1), first.header(2), second.header(1)];
         let outcomes: Vec<_> = (1..=4).map(outcome).collect();
-        let applied = |outcomes: &[Outcome]| PartFate::Applied { log_id: at(3, 7), outcomes: outcomes.to_vec() };
+        let applied = |outcomes: &[Outcome]| PartOutcome::Applied { log_id: at(3, 7), outcomes: outcomes.to_vec() };
         assert!(!PendingParts::new(MemberId(3)).is_awaited(&parts));
         for member in [&leader, &follower] {
             assert!(member.is_awaited(&parts));
             member.resolve(at(3, 7), &parts, outcomes.clone());
         }
         assert!(!leader.is_awaited(&parts), "already answered");
-        assert_eq!(own.fate().now_or_never(), Some(applied(&outcomes)));
-        assert_eq!(first.fate().now_or_never(), Some(applied(&outcomes[1..3])));
-        assert_eq!(second.fate().now_or_never(), Some(applied(&outcomes[3..])));
+        assert_eq!(own.outcome().now_or_never(), Some(applied(&outcomes)));
+        assert_eq!(first.outcome().now_or_never(), Some(applied(&outcomes[1..3])));
+        assert_eq!(second.outcome().now_or_never(), Some(applied(&outcomes[3..])));
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(old.header(1).sequence, new.header(1).sequence);
         assert!(!after.is_awaited(&[old.header(1)]), "entries are applied again after a restart");
         after.resolve(at(3, 7), &[old.header(1)], vec![outcome(1)]);
-        assert_eq!(new.fate().now_or_never(), None);
+        assert_eq!(new.outcome().now_or_never(), None);
     }
 
     #[test]
@@ -232,10 +232,10 @@ mod tests {
         let parts = PendingParts::new(MemberId(1));
         let (mut old, mut new) = (parts.register(3).unwrap(), parts.register(4).unwrap());
         parts.end_terms_before(at(3, 8));
-        assert_eq!(old.fate().now_or_never(), None);
+        assert_eq!(old.outcome().now_or_never(), None);
         parts.end_terms_before(at(4, 9));
-        assert_eq!(old.fate().now_or_never(), Some(PartFate::NotCommitted));
-        assert_eq!(new.fate().now_or_never(), None);
+        assert_eq!(old.outcome().now_or_never(), Some(PartOutcome::NotCommitted));
+        assert_eq!(new.outcome().now_or_never(), None);
         assert!(parts.register(3).is_none(), "it would wait for ever");
     }
 
@@ -244,14 +244,18 @@ mod tests {
         let (soon, late) = (Duration::from_millis(10), Duration::from_secs(60));
         let parts = PendingParts::new(MemberId(1));
         let mut part = parts.register(3).unwrap();
-        assert_eq!(part.fate_after_failure(soon, || true, late).await, PartFate::Unknown, "the leader lives");
-        assert_eq!(part.fate_after_failure(soon, || false, 2 * soon).await, PartFate::Unknown, "no leader in time");
+        assert_eq!(part.outcome_after_failure(soon, || true, late).await, PartOutcome::Unknown, "the leader lives");
+        assert_eq!(
+            part.outcome_after_failure(soon, || false, 2 * soon).await,
+            PartOutcome::Unknown,
+            "no leader in time"
+        );
         let elect = async {
             rt::sleep(5 * soon).await;
             parts.end_terms_before(at(4, 9));
         };
-        let (fate, ()) = futures::join!(part.fate_after_failure(soon, || false, late), elect);
-        assert_eq!(fate, PartFate::NotCommitted);
+        let (outcome, ()) = futures::join!(part.outcome_after_failure(soon, || false, late), elect);
+        assert_eq!(outcome, PartOutcome::NotCommitted);
     }
 
     #[test]
@@ -260,7 +264,7 @@ mod tests {
         let mut part = parts.register(3).unwrap();
         parts.forget_all(at(5, 90));
         for _ in 0..2 {
-            assert_eq!(part.fate().now_or_never(), Some(PartFate::Unknown));
+            assert_eq!(part.outcome().now_or_never(), Some(PartOutcome::Unknown));
         }
         drop(part);
         drop(parts.register(5).unwrap());

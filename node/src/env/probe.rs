@@ -75,7 +75,7 @@ probes! {
     ReadOnFollower "a follower requested a read index from the leader"
     WriteForwarded "a write was handed to the leader"
     WriteRepeated "a write that was certainly not proposed was tried again"
-    WriteUnknown "a write's fate stayed unknown"
+    WriteUnknown "a write's outcome stayed unknown"
     WriteNotCommitted "an entry of a later term showed that a write was not committed"
     OldLeaderCallAbandoned "a call to a deposed leader was given up"
     SlotReleased "a batch at a deposed leader gave its place up"
@@ -84,7 +84,7 @@ probes! {
     LeaseExtended "leases got their full time from a new leader"
     LeaseExpired "a lease ran out"
     ExpiryOfOldTerm "an expiry of an earlier term was ignored"
-    ExpiryRepeated "an expiry of unknown fate was proposed again"
+    ExpiryRepeated "an expiry of unknown outcome was proposed again"
     ExpiryReverted "an expiry that was not proposed gave its leases back"
     RenewalTooLate "a lease was not renewed because its end is under way"
     // ---- watch ----

@@ -1,7 +1,7 @@
 //! Verifies a data directory, a checkpoint or a snapshot file, without a member and without changing anything.
 //!
 //! A data directory goes through the same recovery as at a start, but all repairs stay in memory
-//! ([`crate::env::ScratchDisk`]). So the result says what the next start will find and do.
+//! ([`crate::env::ScratchDisk`]). So the result shows what the next start will find and do.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

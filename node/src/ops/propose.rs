@@ -10,7 +10,7 @@
 //! never waits. Forwarded commands share entries with the leader's own.
 //!
 //! Each member finds the outcomes of its commands in its own apply, also if the leader dies before it responds. An
-//! entry of a later term proves that a batch was not committed ([`PartFate::NotCommitted`]). Then, or if it was never
+//! entry of a later term proves that a batch was not committed ([`PartOutcome::NotCommitted`]). Then, or if it was never
 //! proposed, the batch is proposed again until its deadline. It is never repeated if its outcome is unknown.
 //!
 //! A batch releases its slot early if it only waits for its outcome.
@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 use super::leader_call::LEADER_WAIT;
 use super::proposal_queue::{Answer, CommandBatch, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult};
 use super::{Deadline, Ops, OpsError};
-use crate::apply::PartFate;
+use crate::apply::PartOutcome;
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{EncodedBatch, IntakeMode, Leadership, WriteError};
 use crate::rt;
@@ -206,21 +206,21 @@ pub(super) async fn write_entry(
             Err(WriteError::Unknown) => Some(ops.inner.proposals.release_slot()),
             Err(error) => return Err(error.into()),
         };
-        answer_of(part.fate().await)
+        answer_of(part.outcome().await)
     };
     rt::timeout(deadline.remaining(), writing).await.unwrap_or(Err(OpsError::OutcomeUnknown))
 }
 
-fn answer_of(fate: PartFate) -> Answer {
-    match fate {
-        PartFate::Applied { log_id, outcomes } => {
+fn answer_of(outcome: PartOutcome) -> Answer {
+    match outcome {
+        PartOutcome::Applied { log_id, outcomes } => {
             Ok(ProposalResult { outcomes, term: log_id.term, index: log_id.index })
         }
-        PartFate::NotCommitted => {
+        PartOutcome::NotCommitted => {
             sometimes!(WriteNotCommitted);
             Err(OpsError::NotLeader { leader: None })
         }
-        PartFate::Unknown => Err(OpsError::OutcomeUnknown),
+        PartOutcome::Unknown => Err(OpsError::OutcomeUnknown),
     }
 }
 
@@ -246,9 +246,9 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
     let mut call = pin!(ops.unless_replaced(leader, call.boxed()));
     let called = tokio::select! {
         biased;
-        fate = part.fate() => match fate {
-            PartFate::Unknown => call.await,
-            fate => return answer_of(fate),
+        outcome = part.outcome() => match outcome {
+            PartOutcome::Unknown => call.await,
+            outcome => return answer_of(outcome),
         },
         called = &mut call => called,
     };
@@ -273,7 +273,7 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
             }
             let still_leads = || ops.replica().leadership().term == term && ops.replica().live_leader().is_some();
             let leader_timeout = ops.timing().election_max() * 2;
-            return answer_of(part.fate_after_failure(leader_timeout, still_leads, deadline.remaining()).await);
+            return answer_of(part.outcome_after_failure(leader_timeout, still_leads, deadline.remaining()).await);
         }
         Some(Err(_elapsed)) => return Err(OpsError::OutcomeUnknown),
         // The first entry of the new leader ends the wait.
@@ -282,15 +282,15 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
             (Err(OpsError::OutcomeUnknown), deadline.remaining())
         }
     };
-    known_answer(rt::timeout(wait.min(deadline.remaining()), part.fate()).await.ok(), answer)
+    known_answer(rt::timeout(wait.min(deadline.remaining()), part.outcome()).await.ok(), answer)
 }
 
-/// The leader's answer, unless this member found the fate itself.
-fn known_answer(fate: Option<PartFate>, leaders: Answer) -> Answer {
-    match fate {
+/// The leader's answer, unless this member found the outcome itself.
+fn known_answer(outcome: Option<PartOutcome>, leaders: Answer) -> Answer {
+    match outcome {
         // A snapshot with the write may have replaced the state.
-        None | Some(PartFate::Unknown) => leaders,
-        Some(fate) => answer_of(fate),
+        None | Some(PartOutcome::Unknown) => leaders,
+        Some(outcome) => answer_of(outcome),
     }
 }
 
@@ -340,12 +340,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_answer_counts_if_a_snapshot_hides_the_fate() {
+    fn leaders_answer_counts_if_a_snapshot_hides_the_outcome() {
         let answer = || Ok(ProposalResult { outcomes: Vec::new(), term: 3, index: 7 });
-        for fate in [None, Some(PartFate::Unknown)] {
-            assert!(matches!(known_answer(fate, answer()), Ok(ProposalResult { term: 3, index: 7, .. })));
+        for outcome in [None, Some(PartOutcome::Unknown)] {
+            assert!(matches!(known_answer(outcome, answer()), Ok(ProposalResult { term: 3, index: 7, .. })));
         }
-        let fate = Some(PartFate::NotCommitted);
-        assert!(matches!(known_answer(fate, Err(OpsError::OutcomeUnknown)), Err(OpsError::NotLeader { .. })));
+        let outcome = Some(PartOutcome::NotCommitted);
+        assert!(matches!(known_answer(outcome, Err(OpsError::OutcomeUnknown)), Err(OpsError::NotLeader { .. })));
     }
 }

@@ -76,7 +76,7 @@ impl Ops {
         answer
     }
 
-    /// Whether this member leads and `asker` was removed. The log may have uncommitted changes, and the state may lack
+    /// Whether this member leads and `member` was removed. The log may have uncommitted changes, and the state may lack
     /// the last ones, so both must lack the member.
     fn has_removed(&self, member: MemberId) -> bool {
         let leads = self.replica().is_leader() && self.replica().live_leader() == Some(self.member_id());

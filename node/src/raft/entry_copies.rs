@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   no leader, and no member has the entry whole
-//!     1  the member votes for itself in a new term T, and asks all voters in T
-//!     2  each saves the same vote, so it accepts nothing more from leaders before T, and then says what it has
+//!     1  the member votes for itself in a new term T, and queries all voters in T
+//!     2  each saves the same vote, so it accepts nothing more from leaders before T, and then reports what it has
 //!     3  at least half of every configuration lacks the entry: no leader before T has committed it, or will
 //!     4  the member drops the entry and all after it, if it still has its vote of T
 //! ```

@@ -1,6 +1,6 @@
 //! Drops a corrupt log entry that was certainly never committed, if there is no leader.
 //!
-//! With a leader, its log decides: it has the entry, or replaces it. Without one, the member asks all voters, by the
+//! With a leader, its log decides: it has the entry, or replaces it. Without one, the member queries all voters, by the
 //! rule in `entry_copies.rs`. Its first round saves no votes, so that a cluster that has to wait for a member keeps its
 //! term.
 

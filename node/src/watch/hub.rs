@@ -117,7 +117,7 @@ impl WatchHub {
         self.published.store(newest.0, Ordering::Release);
         to_wake.append(&mut registry.due_wakeups(newest));
         drop(guard);
-        to_wake.iter().for_each(|mailbox| mailbox.wake());
+        to_wake.iter().for_each(|queues| queues.wake());
     }
 
     /// Call this after a snapshot replaced the state by one at `revision`, once the new state is readable.
@@ -133,7 +133,7 @@ impl WatchHub {
         let _ = registry.due_wakeups(revision);
         let to_wake: Vec<Arc<StreamQueues>> = registry.streams.values().cloned().collect();
         drop(registry);
-        to_wake.iter().for_each(|mailbox| mailbox.wake());
+        to_wake.iter().for_each(|queues| queues.wake());
     }
 
     /// The newest revision available to watchers.

@@ -131,7 +131,7 @@ pub(super) struct ProgressRequest {
 
 impl fmt::Debug for WatchStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WatchStream").field("id", &self.id).field("mailbox", &self.queues).finish_non_exhaustive()
+        f.debug_struct("WatchStream").field("id", &self.id).field("queues", &self.queues).finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Shared between a stream and the hub: the queues of its watchers, and its wakeup.
 //!
-//! Lock order: hub, then mailbox. No callbacks run under a mailbox's lock.
+//! Lock order: hub, then queues. No callbacks run under the lock of the queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -66,7 +66,7 @@ pub(super) struct StreamCounts {
 
 impl fmt::Debug for StreamQueues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mailbox").field("tally", &self.counts()).finish_non_exhaustive()
+        f.debug_struct("StreamQueues").field("counts", &self.counts()).finish_non_exhaustive()
     }
 }
 

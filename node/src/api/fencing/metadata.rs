@@ -110,7 +110,7 @@ mod tests {
             &[(KEY, "jobs/7a"), (NAME, "jobs"), (TOKEN, "12")],
         ];
         for half in halves {
-            let rejected = from_metadata(&with(half, &[])).expect_err("refused");
+            let rejected = from_metadata(&with(half, &[])).expect_err("rejected");
             assert_eq!(rejected.code(), tonic::Code::InvalidArgument, "{half:?}");
         }
         assert!(from_message(None).is_err());

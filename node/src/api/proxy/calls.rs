@@ -110,7 +110,9 @@ impl Proxy {
                     sometimes!(CallProxied);
                     return Some(response.map(with_status_on_failure));
                 }
-                Err(SendError::NoResponse) if !call.is_read() => return Some(grpc_status::fate_unknown().into_http()),
+                Err(SendError::NoResponse) if !call.is_read() => {
+                    return Some(grpc_status::outcome_unknown().into_http());
+                }
                 Err(SendError::NoResponse | SendError::NotAccepted) => {}
             }
         }
@@ -139,7 +141,7 @@ fn with_status_on_failure(mut body: Body) -> Body {
         while let Some(frame) = body.frame().await {
             if frame.is_err() {
                 let mut trailers = HeaderMap::new();
-                yield grpc_status::fate_unknown().add_header(&mut trailers).map(|()| Frame::trailers(trailers));
+                yield grpc_status::outcome_unknown().add_header(&mut trailers).map(|()| Frame::trailers(trailers));
                 return;
             }
             yield frame;

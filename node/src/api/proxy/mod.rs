@@ -110,7 +110,7 @@ enum SendError {
 }
 
 impl ProxyClient {
-    /// The transport for a generated gRPC client. Only for reads: its errors do not tell whether a call was executed.
+    /// The transport for a generated gRPC client. Only for reads: its errors do not show whether a call was executed.
     pub fn channel(&self, upstream: MemberId) -> rt::Channel {
         let client = self.clone();
         rt::Channel::new(tower::service_fn(move |request| {

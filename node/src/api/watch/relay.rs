@@ -122,7 +122,7 @@ impl proxy_server::Proxy for WatchService {
     }
 }
 
-/// Drops `end` when the session asks for a request after the last one. It has answered all of them by then.
+/// Drops `end` when the session polls for a request after the last one. It has answered all of them by then.
 fn client_requests(
     mut messages: Streaming<ProxiedWatchRequest>,
     end: oneshot::Sender<()>,

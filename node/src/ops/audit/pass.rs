@@ -28,7 +28,7 @@ pub struct AuditPass {
     pace: Pace,
     /// What is left. `None` at the end.
     rest: Option<Chunk>,
-    /// Members that did not answer, and why. They are not asked again in this pass, because that takes time.
+    /// Members that did not answer, and why. They are not queried again in this pass, because that takes time.
     absent: BTreeMap<MemberId, String>,
     result: AuditResult,
 }

@@ -238,7 +238,7 @@ pub async fn run(ops: Ops) {
             continue;
         }
         if reported != may_pause {
-            // The next poll tells the voters. Before that, those that pause would not store the alarm.
+            // The next poll informs the voters. Before that, those that pause would not store the alarm.
             continue;
         }
 

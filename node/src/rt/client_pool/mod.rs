@@ -4,7 +4,7 @@
 //! clients cannot delay it, however much they request. Reads have one thread less than the machine has cores.
 //!
 //! ```text
-//!   lane     rows a read may touch
+//!   queue    rows a read may touch
 //!   steps    -                       steps of longer work: history for watches, hashes, snapshots
 //!   short    1,024
 //!   medium   16,384
@@ -13,9 +13,9 @@
 //! ```
 //!
 //! - The number of rows is known only afterwards. So a read starts as a short one. At the limit it is stopped, and
-//!   starts again in the next lane. The pool remembers the lane of each kind of read, so that few are repeated.
-//! - A read pauses every few hundred rows. If work waits in lanes before its own, its thread runs that first. So a
-//!   short read does not wait for long ones. Each lane gets at least half the share of the one before.
+//!   starts again in the next queue. The pool remembers the queue of each kind of read, so that few are repeated.
+//! - A read pauses every few hundred rows. If work waits in queues before its own, its thread runs that first. So a
+//!   short read does not wait for long ones. Each queue gets at least half the share of the one before.
 //! - A read whose caller is gone is stopped. One that has not started by its deadline is rejected.
 //! - Finished responses count until they are sent. If they take too much memory, only short reads start.
 
@@ -27,7 +27,7 @@ use super::Instant;
 #[cfg(madsim)]
 mod inline;
 #[cfg(not(madsim))]
-mod lanes;
+mod scheduler;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 #[cfg(not(madsim))]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::lanes::{Caller, Job, Lanes, ROWS_MAX, SHORT, STEPS, WAITING_MAX, WHOLE};
+use super::scheduler::{Caller, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
@@ -19,7 +19,7 @@ async fn within_10_s<T>(work: impl Future<Output = T>) -> T {
     rt::timeout(Duration::from_secs(10), work).await.expect("it is waiting")
 }
 
-/// A read that ends only when told, and shows when it can no longer be moved to another lane.
+/// A read that ends only when told, and shows when it can no longer be moved to another queue.
 #[derive(Clone, Default)]
 struct EndlessRead {
     is_whole: Arc<AtomicBool>,
@@ -97,7 +97,7 @@ async fn read_stops_when_its_caller_is_gone() {
 }
 
 #[tokio::test]
-async fn repeated_reads_start_in_the_lane_of_their_kind() {
+async fn repeated_reads_start_in_the_queue_of_their_kind() {
     let pool = ClientPool::new("test", 1);
     let attempts_for = async |rows: u64| {
         let attempts = Arc::new(AtomicUsize::new(0));
@@ -140,37 +140,37 @@ async fn panic_ends_only_its_own_read() {
     assert_eq!(within_10_s(pool.run_step(|| 5)).await.unwrap(), 5);
 }
 
-fn job(lane: usize) -> Job {
-    Job { lane, read: None, caller: Arc::new(Caller::default()), attempt: Box::new(|_turn| true) }
+fn job(queue: usize) -> Job {
+    Job { queue, read: None, caller: Arc::new(Caller::default()), attempt: Box::new(|_turn| true) }
 }
 
 #[test]
-fn each_lane_gets_half_the_share_of_the_one_before() {
-    let mut lanes = Lanes::default();
+fn each_queue_gets_half_the_share_of_the_one_before() {
+    let mut queues = Scheduler::default();
     let mut taken = [0; 4];
-    (0..1000).for_each(|number| assert!(lanes.push(job(SHORT + number % 3))));
+    (0..1000).for_each(|number| assert!(queues.push(job(SHORT + number % 3))));
     for _ in 0..350 {
-        let job = lanes.take(None, false).unwrap();
-        taken[job.lane] += 1;
-        lanes.charge(job.lane, 100);
-        lanes.finish(job, 100, true);
+        let job = queues.take(None, false).unwrap();
+        taken[job.queue] += 1;
+        queues.charge(job.queue, 100);
+        queues.finish(job, 100, true);
     }
     assert_eq!(taken, [0, 200, 100, 50]);
 }
 
 #[test]
 fn waiting_reads_do_not_keep_out_steps() {
-    let mut lanes = Lanes::default();
-    (0..WAITING_MAX).for_each(|number| assert!(lanes.push(job(SHORT + number % 3))));
-    assert!(!lanes.push(job(SHORT)) && lanes.push(job(STEPS)));
+    let mut queues = Scheduler::default();
+    (0..WAITING_MAX).for_each(|number| assert!(queues.push(job(SHORT + number % 3))));
+    assert!(!queues.push(job(SHORT)) && queues.push(job(STEPS)));
 }
 
 #[test]
 fn four_reads_of_any_length_run_at_once() {
-    let mut lanes = Lanes::default();
-    (0..5).for_each(|_| assert!(lanes.push(job(WHOLE))));
-    let running: Vec<Job> = std::iter::from_fn(|| lanes.take(None, false)).collect();
+    let mut queues = Scheduler::default();
+    (0..5).for_each(|_| assert!(queues.push(job(WHOLE))));
+    let running: Vec<Job> = std::iter::from_fn(|| queues.take(None, false)).collect();
     assert_eq!(running.len(), 4);
-    running.into_iter().for_each(|job| lanes.finish(job, 1, true));
-    assert!(lanes.take(None, false).is_some());
+    running.into_iter().for_each(|job| queues.finish(job, 1, true));
+    assert!(queues.take(None, false).is_some());
 }

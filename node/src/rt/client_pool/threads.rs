@@ -11,7 +11,7 @@ use openraft_rt::Instant as _;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use super::lanes::{Caller, Job, Lanes, ROWS_MAX, SHORT, STEP_ROWS, STEPS};
+use super::scheduler::{Caller, Job, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt::{self, Panicked, catch_unwind};
 
@@ -58,7 +58,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    lanes: Lanes,
+    queues: Scheduler,
     threads: usize,
     busy_threads: usize,
     is_closed: bool,
@@ -97,7 +97,7 @@ impl ClientPool {
         result.ok_or(NotRun::Busy)
     }
 
-    async fn run<T, F>(&self, lane: usize, read: Option<ReadInfo>, mut work: F) -> Result<T, NotRun>
+    async fn run<T, F>(&self, queue: usize, read: Option<ReadInfo>, mut work: F) -> Result<T, NotRun>
     where
         F: FnMut(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
@@ -117,7 +117,7 @@ impl ClientPool {
         };
         let caller = Arc::new(Caller::default());
         let gone = GoneOnDrop(Arc::clone(&caller));
-        self.shared.push(Job { lane, read, caller, attempt: Box::new(attempt) })?;
+        self.shared.push(Job { queue, read, caller, attempt: Box::new(attempt) })?;
         let answered = match read {
             Some(info) => match rt::timeout(info.start_by.saturating_duration_since(rt::now()), &mut answer).await {
                 Err(_elapsed) if !gone.0.is_served.load(Ordering::Relaxed) => return Err(NotRun::Busy),
@@ -176,10 +176,10 @@ impl Shared {
 
     fn push(self: &Arc<Self>, job: Job) -> Result<(), NotRun> {
         let mut state = self.state.lock();
-        if !state.lanes.push(job) {
+        if !state.queues.push(job) {
             return Err(NotRun::Busy);
         }
-        if state.threads < self.threads_max && state.threads < state.busy_threads + state.lanes.waiting() {
+        if state.threads < self.threads_max && state.threads < state.busy_threads + state.queues.waiting() {
             let shared = Arc::clone(self);
             match std::thread::Builder::new().name(self.name.to_owned()).spawn(move || shared.run_thread()) {
                 Ok(_detached) => state.threads += 1,
@@ -195,7 +195,7 @@ impl Shared {
     fn run_thread(&self) {
         let mut state = self.state.lock();
         loop {
-            match state.lanes.take(None, self.is_memory_full()) {
+            match state.queues.take(None, self.is_memory_full()) {
                 Some(job) => {
                     state.busy_threads += 1;
                     MutexGuard::unlocked(&mut state, || self.run(job));
@@ -208,26 +208,26 @@ impl Shared {
     }
 
     fn run(&self, mut job: Job) {
-        let (lane, caller) = (job.lane, Arc::clone(&job.caller));
+        let (queue, caller) = (job.queue, Arc::clone(&job.caller));
         let pause = |rows| {
-            self.state.lock().lanes.charge(lane, rows);
-            while let Some(shorter) = self.take_shorter(lane) {
+            self.state.lock().queues.charge(queue, rows);
+            while let Some(shorter) = self.take_shorter(queue) {
                 self.run(shorter);
             }
             !caller.is_gone.load(Ordering::Relaxed)
         };
-        let turn = ReadAttempt::new(ROWS_MAX[lane], &pause);
+        let turn = ReadAttempt::new(ROWS_MAX[queue], &pause);
         let is_done = (job.attempt)(&turn);
-        let (rows, charged) = match lane {
+        let (rows, charged) = match queue {
             STEPS => (0, STEP_ROWS),
             _ => (turn.rows.get(), turn.rows_since_pause()),
         };
         let mut state = self.state.lock();
-        state.lanes.charge(lane, charged);
-        state.lanes.finish(job, rows, is_done);
+        state.queues.charge(queue, charged);
+        state.queues.finish(job, rows, is_done);
     }
 
-    fn take_shorter(&self, lane: usize) -> Option<Job> {
-        self.state.lock().lanes.take(Some(lane), self.is_memory_full())
+    fn take_shorter(&self, queue: usize) -> Option<Job> {
+        self.state.lock().queues.take(Some(queue), self.is_memory_full())
     }
 }
