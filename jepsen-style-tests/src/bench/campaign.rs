@@ -1,6 +1,6 @@
 //! Starts and fills each cluster once, then measures each cell in rounds, one contender after another.
 //!
-//! The other clusters idle meanwhile; their CPU time (heartbeats, ticks) is recorded with each run.
+//! The other clusters are stopped meanwhile, so that their background work costs only themselves.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -141,6 +141,17 @@ pub async fn start_clusters(contenders: &[BenchTarget], folder: &Path) -> Result
     Ok(clusters)
 }
 
+/// Stops all other clusters with SIGSTOP, and lets this one run. Returns the stopped processes.
+pub async fn run_alone(clusters: &mut [BenchCluster], at: usize) -> Result<Vec<u32>, BenchError> {
+    let mut stopped = Vec::new();
+    for (_, cluster) in clusters.iter_mut().enumerate().filter(|(other, _)| *other != at) {
+        cluster.pause()?;
+        stopped.extend(cluster.pids());
+    }
+    clusters[at].resume().await?;
+    Ok(stopped)
+}
+
 fn datasets(args: &Args, plan: &BenchPlan) -> BTreeMap<u32, Arc<Dataset>> {
     let sizes = plan.cells.iter().map(|cell| cell.value_bytes);
     sizes.map(|size| (size, Dataset::new(args.keys, size, args.setup.seed))).collect()
@@ -164,15 +175,15 @@ impl BenchRunner<'_> {
                 }
             }
         }
-        for cluster in &self.clusters {
+        for cluster in &mut self.clusters {
+            cluster.resume().await?;
             cluster.verify().await?;
         }
         Ok(runs)
     }
 
     async fn run_case(&mut self, at: usize, cell: &BenchCase, round: u32) -> Result<BenchRun, BenchError> {
-        let others = self.clusters.iter().enumerate().filter(|(other, _)| *other != at);
-        let idle: Vec<_> = others.flat_map(|(_, cluster)| cluster.pids()).collect();
+        let idle = run_alone(&mut self.clusters, at).await?;
         let cluster = &mut self.clusters[at];
         let before = cluster.wait_replicated().await?;
         let mut urls = cluster.urls(before.leader);

@@ -26,12 +26,15 @@ const FILL_LIMIT: Duration = Duration::from_secs(300);
 const COMPACTION_LIMIT: Duration = Duration::from_secs(120);
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
+/// Members that were stopped have missed heartbeats, and may elect another leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 const FILL_TASKS: usize = 48;
 const PROBE_KEYS: usize = 30;
 
 pub struct BenchCluster {
     pub contender: BenchTarget,
     members: Vec<Member>,
+    is_paused: bool,
 }
 
 struct Member {
@@ -71,7 +74,7 @@ impl BenchCluster {
             let channel = endpoint(&place.client_url)?.connect_lazy();
             members.push(Member { url: place.client_url.clone(), data, channel, process });
         }
-        let mut cluster = Self { contender: contender.clone(), members };
+        let mut cluster = Self { contender: contender.clone(), members, is_paused: false };
         cluster.wait_ready().await?;
         Ok(cluster)
     }
@@ -88,6 +91,22 @@ impl BenchCluster {
     /// Fails if a member has exited.
     pub fn check(&mut self) -> Result<(), BenchError> {
         self.members.iter_mut().try_for_each(|member| member.process.check())
+    }
+
+    pub fn pause(&mut self) -> Result<(), BenchError> {
+        self.is_paused = true;
+        self.members.iter_mut().try_for_each(|member| member.process.signal("STOP"))
+    }
+
+    pub async fn resume(&mut self) -> Result<(), BenchError> {
+        if !std::mem::take(&mut self.is_paused) {
+            return Ok(());
+        }
+        self.members.iter_mut().try_for_each(|member| member.process.signal("CONT"))?;
+        if self.members.len() > 1 {
+            tokio::time::sleep(ELECTION_WAIT).await;
+        }
+        self.wait_ready().await
     }
 
     async fn wait_ready(&mut self) -> Result<(), BenchError> {

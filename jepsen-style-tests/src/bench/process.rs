@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::bench::error::BenchError;
+use crate::testbed::process::send_signal;
 
 const LOG_TAIL_LINES: usize = 12;
 /// Below the ports of outgoing connections (`ip_local_port_range` starts at 32768), so a free port stays free.
@@ -37,6 +38,13 @@ impl BenchProcess {
 
     pub fn id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// `signal` is a name such as `STOP`.
+    pub fn signal(&mut self, signal: &str) -> Result<(), BenchError> {
+        self.check()?;
+        send_signal(&self.child, signal);
+        Ok(())
     }
 
     /// Fails if the process has exited.

@@ -11,35 +11,40 @@ use rand::Rng;
 
 use crate::{BREATH, PREFIX, VALUE_BYTES};
 
-const VALUE: usize = 4096;
 /// Many, as the store is measured and not the requests.
-const PUTS_IN_A_TXN: usize = 64;
+const PUTS_IN_A_TXN: usize = 128;
 const FILLERS: usize = 4;
-/// Enough to check that writes continue.
-const WRITERS: usize = 2;
+/// The store is filled in parts, each with its own rate.
+const PARTS: usize = 10;
 /// For operations that copy or read the whole store.
 const LIMIT: Duration = Duration::from_secs(900);
 
+fn setting(name: &str, default: usize) -> usize {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?}: not a number")))
+}
+
 fn megabytes() -> usize {
-    match std::env::var("HOLDFAST_BIG_MB") {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("HOLDFAST_BIG_MB is {text:?}, not a number")),
-        Err(_) => 2048,
-    }
+    setting("HOLDFAST_BIG_MB", 2048)
 }
 
 /// Does not compress.
-fn noise() -> Vec<u8> {
-    let mut bytes = vec![0; VALUE];
+fn noise(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
     rand::rng().fill_bytes(&mut bytes);
     bytes
 }
 
-async fn fill(client: Client, filler: usize, keys: usize) {
-    for first in (0..keys).step_by(PUTS_IN_A_TXN) {
-        let names = first..keys.min(first + PUTS_IN_A_TXN);
+/// Consecutive numbers are spread over the key space, which is the expensive case for an LSM tree.
+fn key(number: usize) -> String {
+    format!("big/{:016x}", (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
+async fn fill(client: Client, numbers: std::ops::Range<usize>, value_bytes: usize) {
+    for first in numbers.clone().step_by(PUTS_IN_A_TXN) {
+        let batch = first..numbers.end.min(first + PUTS_IN_A_TXN);
         // After a failure the same keys are written again.
         until(LIMIT, "answer to a filler", || async {
-            let puts = names.clone().map(|key| Put::new(format!("big/{filler}/{key:08}"), noise()));
+            let puts = batch.clone().map(|number| Put::new(key(number), noise(value_bytes)));
             puts.fold(client.txn(), Txn::then).await.map(drop).map_err(|error| error.to_string())
         })
         .await;
@@ -77,10 +82,15 @@ fn has_free_space(cluster: &ProcessCluster) -> bool {
 }
 
 async fn filled(cluster: &ProcessCluster) {
-    let begun = Instant::now();
-    let keys = megabytes() * 1024 * 1024 / VALUE / FILLERS;
-    join_all((0..FILLERS).map(|filler| fill(cluster.client(), filler, keys))).await;
-    println!("{} values of {VALUE} bytes written in {}", keys * FILLERS, seconds(begun));
+    let value_bytes = setting("HOLDFAST_BIG_VALUE_BYTES", 4096);
+    let each = megabytes() * 1024 * 1024 / value_bytes / PARTS / FILLERS;
+    for part in 0..PARTS {
+        let begun = Instant::now();
+        let firsts = (0..FILLERS).map(|filler| (part * FILLERS + filler) * each);
+        join_all(firsts.map(|first| fill(cluster.client(), first..first + each, value_bytes))).await;
+        let rate = (each * FILLERS) as f64 / begun.elapsed().as_secs_f64();
+        println!("{} values of {value_bytes} bytes; the last part at {rate:.0} a second", (part + 1) * FILLERS * each);
+    }
     equal_hashes(cluster).await;
     let size = cluster.status(0).await.expect("a node answers").db_size;
     println!("the store holds {} MiB", size / (1024 * 1024));
@@ -93,12 +103,12 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
     cluster.spawn(index);
     let client = cluster.client_of(index, Duration::from_secs(1));
     until(LIMIT, "answer from the state", || async {
-        client.get("big/0/00000000").serializable().await.map(drop).map_err(|error| error.to_string())
+        client.get(key(0)).serializable().await.map(drop).map_err(|error| error.to_string())
     })
     .await;
     println!("restart after kill -9: reads its state after {}", seconds(begun));
     until(LIMIT, "linearizable answer", || async {
-        client.get("big/0/00000000").await.map(drop).map_err(|error| error.to_string())
+        client.get(key(0)).await.map(drop).map_err(|error| error.to_string())
     })
     .await;
     println!("  is up to date after {}; it uses {} MiB of memory", seconds(begun), mib(cluster.resident_bytes(index)));
@@ -107,7 +117,7 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
 }
 
 pub async fn restart_and_new_member() {
-    let shape = ProcessClusterSpec::from_env(3).flag("--quota-backend-bytes", 8_u64 << 30);
+    let shape = ProcessClusterSpec::from_env(3).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
     // With the defaults and such large requests, the log alone would be as large as the store.
     let shape = shape.flag("--snapshot-count", 500).flag("--snapshot-catchup-entries", 100);
     let mut cluster = ProcessCluster::start(&shape).await;
@@ -115,7 +125,7 @@ pub async fn restart_and_new_member() {
         return;
     }
     filled(&cluster).await;
-    let load = Load::start(&cluster, PREFIX, WRITERS, VALUE_BYTES);
+    let load = Load::start(&cluster, PREFIX, setting("HOLDFAST_BIG_WRITERS", 2), VALUE_BYTES);
     load.wait_writes(BREATH).await;
     let leader = cluster.wait_leader(None).await;
     let (victim, emptied) = ((leader + 1) % 3, (leader + 2) % 3);

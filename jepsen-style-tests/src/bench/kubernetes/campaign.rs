@@ -15,7 +15,7 @@ use super::run::{self, KubernetesLoad, KubernetesMeasurements};
 use super::schedule::schedule;
 use super::search::RateSearch;
 use crate::bench::campaign::{
-    BackgroundLoad, CpuBaseline, create_data_folder, lost_writes, start_clusters, target_order,
+    BackgroundLoad, CpuBaseline, create_data_folder, lost_writes, run_alone, start_clusters, target_order,
 };
 use crate::bench::cluster::BenchCluster;
 use crate::bench::error::BenchError;
@@ -81,7 +81,8 @@ pub async fn run(args: &KubernetesArgs) -> Result<KubernetesRecord, BenchError> 
     let mut runner = KubernetesRunner { clusters, plan: &plan, values, seed: args.setup.seed, runs: 0 };
     let runs = runner.run_rounds().await?;
     let highest_rates = if args.no_maximum { Vec::new() } else { runner.find_highest_rates(&runs).await? };
-    for cluster in &runner.clusters {
+    for cluster in &mut runner.clusters {
+        cluster.resume().await?;
         cluster.verify().await?;
     }
     Ok(KubernetesRecord { command: args.command(), machine, contenders, plan: plan.clone(), runs, highest_rates })
@@ -175,8 +176,7 @@ impl KubernetesRunner<'_> {
         scale: f64,
         window: Duration,
     ) -> Result<KubernetesRun, BenchError> {
-        let others = self.clusters.iter().enumerate().filter(|(other, _)| *other != at);
-        let idle: Vec<_> = others.flat_map(|(_, cluster)| cluster.pids()).collect();
+        let idle = run_alone(&mut self.clusters, at).await?;
         self.runs += 1;
         let cluster = &mut self.clusters[at];
         let before = cluster.wait_replicated().await?;
