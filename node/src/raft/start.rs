@@ -48,7 +48,8 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries) -> Config {
         allow_log_reversion: Some(true),
         // Entries are batches of up to a megabyte, and log reads are limited in bytes too.
         max_payload_entries: 64,
-        purge_batch_size: 256,
+        // At most one snapshot interval, so that each snapshot shortens the log.
+        purge_batch_size: timing.snapshot_entries.clamp(1, 256),
         // Find members soon after they return: openraft would double a single value, up to a second.
         backoff: "100ms 100ms 100ms".to_owned(),
         ..Config::default()
