@@ -1,7 +1,7 @@
 //! Caches the last written rows of one column.
 //!
 //! Applying a put first reads the key's row in `Current`. Under load, keys repeat, and one hash lookup is faster than
-//! walking RocksDB's skip list of unflushed rows.
+//! a read from RocksDB, which has the rows as soon as their memtable is flushed.
 //!
 //! Only for the applier, because it has the newest rows, not those of a view. Limited in bytes, in two generations:
 //! when the younger one is full, the older one is dropped.
@@ -43,7 +43,10 @@ pub struct CachedRows(Vec<(Bytes, Row)>);
 impl CachedRows {
     pub fn from_batch(batch: &Batch) -> Self {
         let rows = batch.ops().iter().filter_map(|op| match op {
-            BatchOp::Put { column, key, value } if *column == COLUMN => Some((key.clone(), Some(value.clone()))),
+            BatchOp::Put { column, key, value } if *column == COLUMN => {
+                // Copied, because the row is a slice of its event, and would keep the value in memory.
+                Some((key.clone(), Some(Bytes::copy_from_slice(value))))
+            }
             BatchOp::Delete { column, key } if *column == COLUMN => Some((key.clone(), None)),
             BatchOp::Put { .. } | BatchOp::Delete { .. } => None,
         });
@@ -174,5 +177,15 @@ mod tests {
         let generations = cache.generations.lock();
         let held = generations.current.len() + generations.previous.len();
         assert!(held <= 20, "{held} rows are held");
+    }
+
+    #[test]
+    fn cached_row_does_not_keep_its_event_in_memory() {
+        let (cache, event) = (RowCache::new(1024), Bytes::from(vec![1; 1 << 20]));
+        let mut batch = Batch::default();
+        batch.put(COLUMN, event.slice(..3), event.slice(3..43));
+        cache.insert(CachedRows::from_batch(&batch));
+        drop(batch);
+        assert!(cache.get(&[1; 3]).is_some() && event.is_unique());
     }
 }

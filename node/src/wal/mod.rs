@@ -166,7 +166,7 @@ impl Default for WalOptions {
         Self {
             slots: 16 * 1024,
             data_bytes: 63 * 1024 * 1024,
-            cache_bytes_max: 64 * 1024 * 1024,
+            cache_bytes_max: 8 * 1024 * 1024,
             pending_bytes_max: 256 * 1024 * 1024,
             known_terms: BTreeMap::new(),
         }

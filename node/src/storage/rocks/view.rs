@@ -40,6 +40,8 @@ impl View for RocksView<'_> {
             return Ok(());
         }
         let mut read = ReadOptions::default();
+        // GC and slow watchers read history once, and would displace the blocks that other reads need.
+        read.fill_cache(column != Column::History);
         read.set_iterate_lower_bound(scan.from);
         if let Some(to) = scan.to {
             read.set_iterate_upper_bound(to);

@@ -150,7 +150,8 @@ impl Memtable {
             if before.batch <= self.newest_view.load(Ordering::Relaxed) && before.batch < *batch {
                 *bytes += size_of::<Version>();
                 row.older.push(before);
-            } else {
+            } else if row.newest.change.is_some() {
+                // Not after a deletion: the key stays, and may be a slice of the same allocation as the value.
                 *bytes = bytes.saturating_sub(bytes_of(&before.change));
             }
             return;
