@@ -67,7 +67,7 @@ pub async fn writes_go_on(limit: &str) {
         println!("{}: {open:?} of {allowed:?} descriptors are in use", cluster.name(index));
     }
     // A new leader needs new connections too.
-    let leader = cluster.leader().await.expect("there is a leader");
+    let leader = cluster.wait_leader(None).await;
     cluster.kill9(leader);
     let next = cluster.wait_leader(Some(leader)).await;
     let long_timeout_client = cluster.client_of(next, Duration::from_secs(10));

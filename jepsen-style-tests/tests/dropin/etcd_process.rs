@@ -1,7 +1,7 @@
 //! A process of the binary named `etcd`.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -20,10 +20,7 @@ pub struct Ports {
 
 impl Ports {
     pub fn take() -> Self {
-        let bind = || TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = |listener: &TcpListener| listener.local_addr().expect("a bound listener has an address").port();
-        let (client, peer) = (bind(), bind());
-        Self { client: port(&client), peer: port(&peer) }
+        Self { client: reserve_port(), peer: reserve_port() }
     }
 
     pub fn client_url(&self) -> String {
@@ -33,6 +30,15 @@ impl Ports {
     pub fn peer_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.peer)
     }
+}
+
+/// Leaves the port in TIME_WAIT: a server can bind it, but the kernel does not hand it out again.
+fn reserve_port() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("a bound listener has an address");
+    let _client = TcpStream::connect(address).expect("the port takes connections");
+    drop(listener.accept().expect("a connection"));
+    address.port()
 }
 
 pub fn words(args: &[&str]) -> Vec<String> {

@@ -70,6 +70,8 @@ pub async fn wrong_url_of_the_leader() {
     let follower = (leader + 1) % cluster.len();
     let id = cluster.member_id(leader).await;
     cluster.client().member_update(id, ["http://127.0.0.1:1".to_owned()]).await.expect("an update");
+    // The update may have been committed without this follower.
+    cluster.wait_caught_up(follower).await;
     // It loses its connection to the old URL.
     cluster.kill9(follower);
     cluster.spawn(follower);

@@ -32,6 +32,7 @@ pub async fn without_a_quorum() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     expect_leaderless(&mut cluster, leader).await;
+    cluster.wait_formed().await;
     let leader = cluster.wait_leader(None).await;
     expect_leaderless(&mut cluster, (leader + 1) % 3).await;
 }

@@ -73,6 +73,7 @@ pub async fn a_new_member_behind_a_slow_link() {
     cluster.wait_caught_up_within(new, Duration::from_secs(180)).await;
     println!("joined over 12 Mbit/s under load: {:?}", begun.elapsed());
     writer.abort();
+    cluster.wait_for_log(new, "snapshot install started").await;
     let installed = cluster.log_text(new).matches("snapshot install started").count();
     assert_eq!(installed, 1, "the leader purged the entries that follow the first snapshot");
 }

@@ -103,6 +103,13 @@ pub async fn a_removed_member_ends_streams() {
     let mut observed = ElectionClient::new(channel.clone()).observe(observed).await.expect("a stream").into_inner();
     let (mut waiting, second) = (LockClient::new(channel.clone()), lock(other.expect("a lease").id));
     let waiting = tokio::spawn(async move { waiting.lock(second).await });
+    // The call must wait for the lock, not for its own write.
+    let local = cluster.client_of(removed, WAIT_TIMEOUT);
+    until(WAIT_TIMEOUT, "waiter in the queue", || async {
+        let count = local.get("lock/").prefix().count_only().await.map_err(|error| error.to_string())?.count;
+        if count == 2 { Ok(()) } else { Err(format!("{count} keys")) }
+    })
+    .await;
 
     cluster.remove_member(removed).await;
     let ended = tokio::time::timeout(WAIT_TIMEOUT, async {

@@ -128,6 +128,8 @@ pub async fn keep_alives_while_the_leader_is_paused() {
     // A response, or an error for lack of a leader.
     let _either = tokio::time::timeout(WAIT_TIMEOUT, answers.message()).await.expect("something in time");
     cluster.resume(leader);
+    // A write to the old leader could have an unknown outcome.
+    cluster.wait_formed().await;
     goes_on(&cluster, watch).await;
 }
 

@@ -99,13 +99,18 @@ pub async fn both_votes_in_a_cluster() {
 /// The data directory of a running member is copied to another machine, and the vote in the copy is damaged. That
 /// process must not replace the member.
 pub async fn copy_of_a_running_member() {
-    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     write_values(&cluster).await;
     let members = cluster.members().await;
     let original = (cluster.wait_leader(None).await + 1) % 3;
     let copy = cluster.folder().join("copy");
     let args = ["-a", &cluster.data_dir(original).display().to_string(), &copy.display().to_string()];
+    // Its files must not change during the copy.
+    cluster.wait_caught_up(original).await;
+    cluster.pause(original);
     let copied = run(Path::new("cp"), &args.map(str::to_owned), "", LIMIT);
+    cluster.resume(original);
+    cluster.wait_formed().await;
     assert_eq!(copied.code, Some(0), "{}", copied.combined_output());
     VOTES.into_iter().for_each(|vote| flip_vote(&copy, vote));
     let mut args = cluster.args(original);
@@ -151,11 +156,13 @@ pub async fn entry() {
 pub async fn entry_of_each_member() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     write_values(&cluster).await;
+    cluster.wait_equal_hashes().await;
     (0..3).for_each(|index| cluster.kill9(index));
     for index in 0..3 {
         cluster.flip_logged_value(index, format!("value-{:02}", 5 * index).as_bytes());
     }
     (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_formed().await;
     cluster.client().put("later", "x").await.expect("a member leads after its repair");
     cluster.wait_equal_hashes().await;
     for index in 0..3 {
@@ -190,6 +197,7 @@ pub async fn uncommitted_entries() {
         if (0..2).any(is_dropped) { Ok(()) } else { Err("both entries are still there".to_owned()) }
     })
     .await;
+    cluster.wait_formed().await;
     cluster.client().put("later", "x").await.expect("the members elect a leader");
     cluster.wait_equal_hashes().await;
     for index in 0..3 {

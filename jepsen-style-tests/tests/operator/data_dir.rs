@@ -64,7 +64,10 @@ pub async fn private() {
     cluster.wait_formed().await;
     cluster.client().put("key", "value").await.expect("a write");
     cluster.client().role_add("r").await.expect("a role");
+    // A running member renames and removes files.
+    cluster.pause(0);
     expect_private(cluster.data_dir(0));
+    cluster.resume(0);
     // It is written after the response.
     let written =
         until(WAIT_TIMEOUT, "an audit log", || async { std::fs::metadata(&audit).map_err(|e| e.to_string()) }).await;

@@ -82,6 +82,8 @@ pub async fn the_leader_goes_on(fault: OutputFault) {
         cluster.move_leader(BROKEN).await;
     }
     let client = cluster.client();
+    // So that no write is sent to the member that is killed.
+    client.find_leader().await.expect("a leader");
     client.put("before", "x").await.expect("a write");
 
     cluster.kill9(1);

@@ -26,7 +26,12 @@ pub async fn probe_names_the_reason() {
             let endpoint = cluster.endpoint(left);
             tokio::task::block_in_place(|| http_get(&endpoint, "/readyz/linearizable_read"))
         };
-        assert_eq!(query(&cluster), (200, "ok\n".to_owned()));
+        // This member may have been paused a moment ago.
+        until(WAIT_TIMEOUT, "readiness", || async {
+            let answer = query(&cluster);
+            if answer == (200, "ok\n".to_owned()) { Ok(()) } else { Err(answer.1) }
+        })
+        .await;
         let others = pause_others(&mut cluster, left);
         // The first request arrives before the member knows, the second after.
         for _ in 0..2 {
@@ -62,17 +67,17 @@ pub async fn is_logged() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     // Members that started late were unreachable.
-    let before = ["peer unreachable", "peer reachable"].map(|words| count(&cluster, leader, words));
+    let before = ["peer unreachable", "peer reachable", "leader lost"].map(|words| count(&cluster, leader, words));
     let frozen = (leader + 1) % 3;
     cluster.pause(frozen);
     wait_count(&cluster, leader, "peer unreachable", before[0] + 1).await;
-    assert_eq!(count(&cluster, leader, "leader lost"), 0, "one follower is left");
+    assert_eq!(count(&cluster, leader, "leader lost"), before[2], "one follower is left");
     cluster.resume(frozen);
     wait_count(&cluster, leader, "peer reachable", before[1] + 1).await;
     assert_eq!(count(&cluster, leader, "peer unreachable"), before[0] + 1);
 
     let others = pause_others(&mut cluster, leader);
-    cluster.wait_for_log(leader, "leader lost").await;
+    wait_count(&cluster, leader, "leader lost", before[2] + 1).await;
     others.iter().for_each(|node| cluster.resume(*node));
 }
 

@@ -1,7 +1,7 @@
 //! Servers under test: a node in this process, or an etcd process. Each has its own folder and free ports.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
@@ -83,8 +83,13 @@ pub async fn start_etcd(binary: &Path) -> Etcd {
     etcd
 }
 
+/// Leaves the port in TIME_WAIT: a server can bind it, but the kernel does not hand it out again.
 pub fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let _client = TcpStream::connect(address).unwrap();
+    drop(listener.accept().unwrap());
+    address
 }
 
 pub async fn wait_well(web: &Web, probe: &str) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
 use super::address::Addresses;
 use super::cluster_spec::{PeerHosts, Scheme, Server};
@@ -64,6 +65,15 @@ pub fn send_signal(child: &Child, signal: &str) {
     let pid = child.id();
     let sent = Command::new("sh").args(["-c", &format!("kill -s {signal} {pid}")]).status();
     assert!(sent.is_ok_and(|status| status.success()), "sending SIG{signal} to process {pid} failed");
+}
+
+/// After SIGSTOP, threads run until one of them has taken the signal. A hung disk can delay that, so the wait is short.
+fn wait_stopped(pid: u32) {
+    let (path, begun) = (format!("/proc/{pid}/status"), Instant::now());
+    let runs = || std::fs::read_to_string(&path).is_ok_and(|status| !status.contains("State:\tT"));
+    while runs() && begun.elapsed() < Duration::from_secs(1) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
 }
 
 impl NodeProcess {
@@ -193,6 +203,9 @@ impl NodeProcess {
 
     pub(super) fn signal(&mut self, signal: &str) {
         send_signal(self.child.as_ref().unwrap_or_else(|| panic!("{} is not running", self.name)), signal);
+        if let ("STOP", Some(pid)) = (signal, self.pid()) {
+            wait_stopped(pid);
+        }
         self.paused = signal == "STOP" || self.paused && signal != "CONT";
     }
 
