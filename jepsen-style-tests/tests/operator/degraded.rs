@@ -4,7 +4,7 @@ use std::path::Path;
 
 use futures::TryStreamExt as _;
 use futures::channel::mpsc;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, http_get, until};
 use holdfast_node::env::RealDisk;
 use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, ScanStep, Store};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
@@ -188,6 +188,13 @@ async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
     .await;
     kv.put(put(2)).await.expect("a write");
     watch.expect_keys(2..3).await;
+    // Streams return later than calls, at the next poll of the upstreams.
+    until(WAIT_TIMEOUT, "end of the watchers on the others", || async {
+        let is_zero = |line: &str| line == "etcd_debugging_mvcc_watcher_total 0";
+        let has_none = |node: usize| http_get(&cluster.endpoint(node), "/metrics").1.lines().any(is_zero);
+        if has_none(1) && has_none(2) { Ok(()) } else { Err("the stream is still there".to_owned()) }
+    })
+    .await;
     assert_eq!(watch.create("other", "").await, 2);
     // The stream is back: it needs no other member.
     (1..3).for_each(|node| cluster.kill9(node));
