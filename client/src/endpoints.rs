@@ -147,15 +147,13 @@ impl Endpoint {
         is_first
     }
 
-    /// Records an answer from `member`.
+    /// Records an answer from `member`. A known ID stays: the endpoint may have passed the call to another member.
     pub(crate) fn record_response(&self, member: Option<u64>) {
         let mut health = self.health.lock();
         health.failures = 0;
         health.backoff_until = None;
         health.slow_until = None;
-        if member.is_some() {
-            health.member_id = member;
-        }
+        health.member_id = health.member_id.or(member);
     }
 
     /// Records a member ID from `Status`. This does not clear the suspicion: a leader that is cut off from its peers,

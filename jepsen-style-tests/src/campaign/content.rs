@@ -100,7 +100,12 @@ async fn read_with_retries(
 ) -> Result<holdfast_proto::etcdserverpb::RangeResponse, String> {
     let mut last = String::new();
     for _ in 0..ATTEMPTS {
-        match await_response(KvClient::new(channel.clone()).range(request.clone())).await {
+        let own_answer = async {
+            let response = KvClient::new(channel.clone()).range(request.clone()).await?;
+            let is_proxied = response.metadata().contains_key("holdfast-proxied");
+            if is_proxied { Err(tonic::Status::unavailable("answered by another member")) } else { Ok(response) }
+        };
+        match await_response(own_answer).await {
             CallResult::Ok(answer) => return Ok(answer),
             CallResult::Failed(why) if why.contains(COMPACTED) => return Err(why),
             CallResult::Failed(why) | CallResult::Unknown(why) | CallResult::Unexpected(why) => last = why,

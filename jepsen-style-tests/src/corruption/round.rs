@@ -222,7 +222,13 @@ impl Testbed {
             return Err(Problem::NotYet(format!("hashes differ: {hashes:?}")));
         }
         for index in 0..self.cluster.len() {
+            let proxied =
+                || metric(&http_get(&self.cluster.endpoint(index), "/metrics").1, "holdfast_grpc_proxied_total");
+            let before = proxied();
             self.check_all(index, random).await?;
+            if proxied() != before {
+                return Err(Problem::NotYet(format!("{} passes reads to another member", self.cluster.name(index))));
+            }
         }
         Ok(())
     }

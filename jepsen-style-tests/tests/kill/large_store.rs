@@ -107,10 +107,7 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
     })
     .await;
     println!("restart after kill -9: reads its state after {}", seconds(begun));
-    until(LIMIT, "linearizable answer", || async {
-        client.get(key(0)).await.map(drop).map_err(|error| error.to_string())
-    })
-    .await;
+    cluster.wait_serving_locally(index, LIMIT).await;
     println!("  is up to date after {}; it uses {} MiB of memory", seconds(begun), mib(cluster.resident_bytes(index)));
     equal_hashes(cluster).await;
     println!("  with all of the store read once: {} MiB", mib(cluster.resident_bytes(index)));

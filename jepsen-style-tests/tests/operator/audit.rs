@@ -76,6 +76,7 @@ pub async fn wrong_value_is_found_and_repaired() {
     expect_code(&cluster, &["--now"], INCOMPLETE).await;
     replace_value(cluster.data_dir(1), "value-17", "value-71");
     cluster.restart(1).await;
+    cluster.wait_serving_locally(1, WAIT_TIMEOUT).await;
     let read = || async {
         let found =
             cluster.client_of(1, LIMIT).get("key/17").serializable().await.map_err(|error| error.to_string())?;

@@ -242,6 +242,7 @@ async fn write_values(cluster: &ProcessCluster) {
 }
 
 async fn expect_values(cluster: &ProcessCluster, index: usize) {
+    cluster.wait_serving_locally(index, WAIT_TIMEOUT).await;
     let client = cluster.client_of(index, LIMIT);
     let found = client.get("key/").prefix().serializable().await.expect("a read");
     let values: Vec<_> = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect();

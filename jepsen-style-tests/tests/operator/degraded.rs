@@ -9,11 +9,12 @@ use holdfast_node::env::RealDisk;
 use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, ScanStep, Store};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, PutRequest, RangeRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest,
+    LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
@@ -111,7 +112,7 @@ async fn cluster_with_damaged_value() -> ProcessCluster {
     cluster.terminate(0).await;
     damage_value(cluster.data_dir(0));
     cluster.restart(0).await;
-    cluster.wait_caught_up(0).await;
+    cluster.wait_serving_locally(0, WAIT_TIMEOUT).await;
     cluster
 }
 
@@ -180,12 +181,7 @@ async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
     assert_eq!(watch.create("other", "").await, 1);
 
     disk.thaw().expect("it is frozen");
-    let own_id = cluster.member_id(0).await;
-    until(WAIT_TIMEOUT, "answer from the own state", || async {
-        let header = kv.clone().range(get(1)).await.expect("a read").into_inner().header.unwrap_or_default();
-        if header.member_id == own_id { Ok(()) } else { Err(format!("answered by {:x}", header.member_id)) }
-    })
-    .await;
+    cluster.wait_serving_locally(0, WAIT_TIMEOUT).await;
     kv.put(put(2)).await.expect("a write");
     watch.expect_keys(2..3).await;
     // Streams return later than calls, at the next poll of the upstreams.
@@ -217,7 +213,16 @@ async fn proxied_calls_are_authenticated_by_the_upstream() {
     let denied = kv.range(get(0)).await.expect_err("no token");
     assert_eq!(denied.message(), "etcdserver: user name is empty");
     let token = auth.authenticate(AuthenticateRequest { name, password }).await.expect("a login").into_inner().token;
-    let mut request = Request::new(put(0));
+    kv.put(with_token(put(0), &token)).await.expect("root may write");
+    let mut leases = LeaseClient::new(connect(&cluster));
+    leases.lease_grant(with_token(LeaseGrantRequest { id: 7, ttl: 600 }, &token)).await.expect("a lease");
+    let renewals = with_token(futures::stream::iter([LeaseKeepAliveRequest { id: 7 }]), &token);
+    let mut renewed = leases.lease_keep_alive(renewals).await.expect("a stream").into_inner();
+    assert_eq!(renewed.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
+}
+
+fn with_token<T>(message: T, token: &str) -> Request<T> {
+    let mut request = Request::new(message);
     request.metadata_mut().insert("token", token.parse().expect("ASCII"));
-    kv.put(request).await.expect("root may write");
+    request
 }

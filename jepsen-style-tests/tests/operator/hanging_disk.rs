@@ -24,11 +24,12 @@ fn probe(endpoint: &str, path: &str) -> std::io::Result<String> {
 }
 
 pub async fn probes_answer() {
+    // Dropped after the disk: a process that waits for a frozen disk cannot be killed.
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     let mut disk = match SmallDisk::mount(DISK_MB) {
         Ok(disk) => disk,
         Err(why) => return println!("SKIPPED: no loop device can be mounted here: {why}"),
     };
-    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     cluster.set_data_dir(0, disk.root().join("data"));
     let log_dir = cluster.folder().join("log-of-the-first");
     cluster.add_flag(0, &format!("--wal-dir={}", log_dir.display()));

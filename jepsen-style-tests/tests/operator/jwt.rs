@@ -54,7 +54,7 @@ pub async fn on_every_member() {
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "a secret of all members").expect("a file can be written");
     let shared = format!("priv-key={}", secret.display());
-    let rsa = keys(folder.path(), "rsa", &["genrsa", "2048"]);
+    let rsa = keys(folder.path(), "rsa", &["genrsa"]);
     let elliptic = keys(folder.path(), "ec", &["ecparam", "-name", "prime256v1", "-genkey", "-noout"]);
     let (Some(rsa), Some(elliptic)) = (rsa, elliptic) else {
         println!("SKIPPED: RS256 and ES256, as openssl is not installed");
@@ -63,7 +63,9 @@ pub async fn on_every_member() {
     let rsa = format!("pub-key={},priv-key={}", rsa.1.display(), rsa.0.display());
     // Only the private key, in SEC 1 format.
     let elliptic = format!("priv-key={}", elliptic.0.display());
-    tokio::join!(with("HS256", &shared), with("RS256", &rsa), with("ES256", &elliptic));
+    for (method, keys) in [("HS256", shared), ("RS256", rsa), ("ES256", elliptic)] {
+        with(method, &keys).await;
+    }
 }
 
 /// With the same keys, and with the same flags for each restore.

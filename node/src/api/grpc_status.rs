@@ -99,7 +99,7 @@ texts! {
     state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
     paused = Unavailable, "holdfast: disk almost full on this member; use another";
     lagging = Unavailable, "holdfast: this member is lagging; retry";
-    upstream_lost = Unavailable, "holdfast: connection to the member that served this stream lost; retry";
+    upstream_lost = Unavailable, "holdfast: stream from another member ended; retry";
     change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
     no_election_leader = Unknown, "election: no leader";
     not_election_leader = Unknown, "election: not leader";

@@ -52,11 +52,11 @@ impl HealthService {
 
 fn serving_status(ops: &Ops) -> ServingStatus {
     let is_whole = match ops.node_state() {
-        NodeState::Ok | NodeState::NoSpace | NodeState::LowSpace => true,
+        // A lagging member passes calls on, unless all members lag.
+        NodeState::Ok | NodeState::Lagging | NodeState::NoSpace | NodeState::LowSpace => true,
         NodeState::Removed
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
-        | NodeState::Lagging
         | NodeState::DiskStalled
         | NodeState::PausedForSpace
         | NodeState::Full => false,

@@ -16,7 +16,6 @@ use holdfast_proto::log::outcome::Result as Outcome;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use super::propose::task_panicked;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream, transport};

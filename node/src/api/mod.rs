@@ -76,6 +76,7 @@ pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT
 pub use authenticator::FromGateway;
 pub use grpc_timeout::parse_timeout;
 pub use large_response::large_body;
+pub use proxy::InboundCalls;
 pub use snapshot_stream::remove_leftover_checkpoints;
 
 use crate::auth::TokenProvider;
@@ -117,6 +118,7 @@ pub struct ApiOptions {
 pub struct ClientServices {
     /// For the client port.
     pub grpc: rt::Handler,
+    pub inbound_calls: InboundCalls,
     /// For calls that other members pass on.
     proxied: rt::Handler,
     context: RpcContext,
@@ -175,7 +177,12 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let kv = configured!(kv);
     let handler = |others| transport::wrap(dispatch(kv.clone(), others), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
-    ClientServices { grpc: proxy.wrap(handler(reflection::add(routes))), proxied, context }
+    ClientServices {
+        grpc: proxy.wrap(handler(reflection::add(routes))),
+        inbound_calls: InboundCalls::default(),
+        proxied,
+        context,
+    }
 }
 
 /// Passes the calls of KV, which are most calls, to their service without a router.
@@ -201,7 +208,8 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
     let services = with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor));
-    with_http(proxy::accept_proxied(clients.context.clone(), clients.proxied.clone(), services), http)
+    let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
+    with_http(proxy::accept_proxied(context, calls, clients.proxied.clone(), services), http)
 }
 
 /// Serves gRPC and plain HTTP on one port.

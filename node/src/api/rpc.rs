@@ -335,7 +335,11 @@ impl RpcMethod {
         let authenticator = &self.context.inner.authenticator;
         let caller = match self.required_role {
             // An expired token must not fail a method that needs none.
-            RequiredRole::Nothing => authenticator.identify(&credentials, call.deadline).await.unwrap_or_default(),
+            RequiredRole::Nothing => {
+                // Nor must a new one wait for a state that does not catch up.
+                let deadline = if self.context.ops().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
+                authenticator.identify(&credentials, deadline).await.unwrap_or_default()
+            }
             RequiredRole::User | RequiredRole::Root => authenticator.identify(&credentials, call.deadline).await?,
         };
         call_record.caller = caller.clone();

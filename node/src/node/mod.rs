@@ -91,6 +91,7 @@ pub struct Node {
     /// True once the node begins to stop.
     stopping: rt::watch::Sender<bool>,
     clients: RunningServers,
+    inbound_calls: api::InboundCalls,
     peers: RunningServers,
     client_addresses: Vec<SocketAddr>,
     /// True once this member is published in the cluster, which requires a leader.
@@ -182,7 +183,16 @@ impl Node {
         let (ready_sender, ready) = rt::watch::channel(false);
         io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
         let (clients, peers) = (clients.finish(), peer_port.finish());
-        Ok(Self { ops, store, stopping, clients, peers, client_addresses, ready })
+        Ok(Self {
+            ops,
+            store,
+            stopping,
+            clients,
+            inbound_calls: services.inbound_calls,
+            peers,
+            client_addresses,
+            ready,
+        })
     }
 
     /// The operations of the node, for tests in the same process.
@@ -215,7 +225,8 @@ impl Node {
         }
         // Ends open streams first, because the servers would wait for them.
         let _no_receiver = self.stopping.send(true);
-        self.clients.stop(DRAIN_TIMEOUT).await;
+        let proxied = rt::timeout(DRAIN_TIMEOUT, self.inbound_calls.drain());
+        let ((), _some_left) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
         self.peers.stop(DRAIN_TIMEOUT).await;

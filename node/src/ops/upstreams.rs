@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::{Deadline, Ops};
-use crate::raft::IntakeMode;
+use crate::raft::{IntakeMode, MemberEntry};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::types::MemberId;
@@ -102,13 +102,16 @@ impl Ops {
     /// Publishes each answer as it arrives, so that a silent member delays no call.
     async fn poll_upstreams(&self) {
         let upstreams = &self.inner.upstreams;
-        let voters = if self.is_removed() { Vec::new() } else { self.other_voters() };
+        // An upstream would answer what these members must reject.
+        let is_learner = self.members().get(self.member_id()).is_none_or(MemberEntry::is_learner);
+        let voters = if is_learner || self.is_removed() { Vec::new() } else { self.other_voters() };
         let deadline = Deadline::after(STATUS_TIMEOUT);
         let query = |id| async move { (id, self.query_status(id, deadline).await) };
         let mut answers: FuturesUnordered<_> = voters.iter().copied().map(query).collect();
         while let Some((id, answer)) = answers.next().await {
             let healthy = answer.filter(|answer| {
                 answer.leader != 0
+                    && !answer.unreachable.contains(&answer.leader)
                     && LEADER_CAPABLE_STATES.contains(&answer.state.as_str())
                     && self.peers().acknowledged().check_history(answer.history_id).is_ok()
             });

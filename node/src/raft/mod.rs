@@ -360,10 +360,8 @@ impl Replica {
         self.raft.trigger().snapshot().await.map_err(|error| RaftStopped(error.to_string()))
     }
 
-    /// Purges all entries that the newest checkpoint covers, even those kept for slightly slower followers, which then
-    /// need a snapshot.
-    pub async fn purge_log(&self) -> Result<(), RaftStopped> {
-        let upto = self.status().snapshot_index;
+    /// Purges entries that the newest checkpoint covers, even those kept for slightly slower followers.
+    pub async fn purge_log(&self, upto: u64) -> Result<(), RaftStopped> {
         self.raft.trigger().purge_log(upto).await.map_err(|error| RaftStopped(error.to_string()))
     }
 

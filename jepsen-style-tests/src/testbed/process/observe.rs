@@ -93,6 +93,17 @@ impl ProcessCluster {
         .await;
     }
 
+    /// Waits until the node answers from its own state, and passes no reads to another member.
+    pub async fn wait_serving_locally(&self, index: NodeIndex, limit: Duration) {
+        until(limit, &format!("answer from the state of {}", self.name(index)), || async {
+            let own = self.status(index).await?.header.unwrap_or_default().member_id;
+            let read = self.client_of(index, limit).get("any").await.map_err(|error| error.to_string())?;
+            let answered = read.header.unwrap_or_default().member_id;
+            if answered == own { Ok(()) } else { Err(format!("answered by {answered:x}")) }
+        })
+        .await;
+    }
+
     /// Covers the node's whole history.
     pub async fn hash_kv(&self, index: NodeIndex) -> Result<Hash, String> {
         self.hash_kv_within(index, HASH_TIMEOUT).await

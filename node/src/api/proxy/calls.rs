@@ -2,7 +2,9 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as _, Frame};
@@ -18,6 +20,11 @@ use crate::api::{grpc_status, message_bytes_max};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 use crate::state::validate;
+use crate::types::MemberId;
+
+/// Delay before a waiting read tries the upstreams again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 struct Call {
     kind: MethodKind,
@@ -29,7 +36,7 @@ impl Call {
     fn is_read(&self) -> bool {
         let txn = || TxnRequest::decode(self.request.message()?).ok();
         match self.kind {
-            MethodKind::Read => true,
+            MethodKind::Read | MethodKind::Subscription => true,
             MethodKind::Txn if txn().is_some_and(|txn| validate::is_read_only(&txn)) => true,
             MethodKind::Txn | MethodKind::Write | MethodKind::Compound => mutant_active!(ProxiedWriteRepeated),
         }
@@ -51,6 +58,9 @@ impl Proxy {
     /// A handler for the client port, in front of this member's own services.
     pub fn wrap(self: Arc<Self>, local: rt::Handler) -> rt::Handler {
         rt::Handler::new(move |request| {
+            if request.uri().path() == KEEP_ALIVE {
+                return Box::pin(Arc::clone(&self).keep_alive(request, local.clone()).map(Ok));
+            }
             let Some(kind) = methods::kind_of(request.uri().path()) else { return local.handle(request) };
             let (proxy, local) = (Arc::clone(&self), local.clone());
             Box::pin(async move {
@@ -74,13 +84,18 @@ impl Proxy {
         }
         // The member may fall behind while a read waits for its state.
         let from_upstream = async {
-            call.abandon_after(ops.wait_for_upstream()).await;
-            Box::pin(self.try_upstreams(call)).await
+            loop {
+                call.abandon_after(ops.wait_for_upstream()).await;
+                if let Some(response) = Box::pin(self.try_upstreams(call)).await {
+                    return response;
+                }
+                Box::pin(rt::sleep(RETRY_INTERVAL)).await;
+            }
         };
         let Ok(response) = tokio::select! {
             biased;
             response = local.handle(call.request.to_request()) => response,
-            Some(response) = from_upstream => return response,
+            response = from_upstream => return response,
         };
         // This call may be the first to find damage.
         let has_failed_here = response.extensions().get::<Status>().is_some_and(grpc_status::is_local_failure);
@@ -88,6 +103,31 @@ impl Proxy {
             return Box::pin(self.try_upstreams(call)).await.unwrap_or(response);
         }
         response
+    }
+
+    /// Renewals go to the leader anyway, and need the local state only for the token.
+    async fn keep_alive(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
+        if let Some(&upstream) = self.context.ops().upstreams().await.first()
+            && let Some(client) = self.client(request.headers(), request.extensions())
+            && client.has_unknown_token()
+        {
+            return match client.send(upstream, without_connection(request)).await {
+                Ok(response) => self.while_upstream(upstream, response),
+                Err(SendError::NotAccepted | SendError::NoResponse) => grpc_status::upstream_lost().into_http(),
+            };
+        }
+        let Ok(response) = local.handle(request).await;
+        response
+    }
+
+    /// Ends a stream that cannot move back, so that the client opens a new one.
+    fn while_upstream(&self, upstream: MemberId, response: Response<Body>) -> Response<Body> {
+        let (ops, mut stopping) = (self.context.ops().clone(), self.stopping.clone());
+        let end = async move {
+            let stopped = stopping.or_stopped(ops.wait_until_no_upstream(upstream).map(Ok)).await;
+            stopped.err().unwrap_or_else(grpc_status::upstream_lost)
+        };
+        response.map(|body| relay(body, end))
     }
 
     /// `None` if the call may still be executed elsewhere.
@@ -106,9 +146,12 @@ impl Proxy {
             };
             match sent {
                 Ok(response) if has_failed_there(&response) && call.kind != MethodKind::Compound => {}
+                Ok(response) if call.kind == MethodKind::Subscription => {
+                    return Some(self.while_upstream(upstream, response));
+                }
                 Ok(response) => {
                     sometimes!(CallProxied);
-                    return Some(response.map(with_status_on_failure));
+                    return Some(response.map(|body| relay(body, pending())));
                 }
                 Err(SendError::NoResponse) if !call.is_read() => {
                     return Some(grpc_status::outcome_unknown().into_http());
@@ -132,19 +175,27 @@ fn without_connection(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-/// Ends a response that breaks off with a status. Clients would report a reset stream as an internal error.
-fn with_status_on_failure(mut body: Body) -> Body {
+/// Passes a response on until `end` resolves. One that breaks off gets a status too: clients would report a reset stream
+/// as an internal error.
+fn relay(mut body: Body, end: impl Future<Output = Status> + Send + 'static) -> Body {
     if body.is_end_stream() {
         return body;
     }
     Body::new(StreamBody::new(async_stream::stream! {
-        while let Some(frame) = body.frame().await {
-            if frame.is_err() {
-                let mut trailers = HeaderMap::new();
-                yield grpc_status::outcome_unknown().add_header(&mut trailers).map(|()| Frame::trailers(trailers));
-                return;
+        let mut end = std::pin::pin!(end);
+        let status = loop {
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                status = &mut end => break status,
+            };
+            match frame {
+                Some(Ok(frame)) => yield Ok(frame),
+                Some(Err(_)) => break grpc_status::outcome_unknown(),
+                None => return,
             }
-            yield frame;
-        }
+        };
+        let mut trailers = HeaderMap::new();
+        yield status.add_header(&mut trailers).map(|()| Frame::trailers(trailers));
     }))
 }

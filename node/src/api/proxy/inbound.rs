@@ -1,9 +1,12 @@
 //! The upstream's side: accepts calls that other members pass on.
 
+use std::sync::Arc;
+
 use futures::{FutureExt as _, TryFutureExt as _};
 use holdfast_proto::peer::ProxiedCall;
 use http::{HeaderValue, Request};
 use prost::Message as _;
+use tokio::sync::RwLock;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -13,8 +16,24 @@ use crate::api::authenticator::Credentials;
 use crate::api::rpc::RpcContext;
 use crate::rt;
 
+/// The proxied calls that this member is answering. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct InboundCalls(Arc<RwLock<()>>);
+
+impl InboundCalls {
+    /// Resolves when all have their response. The peer port closes only after Raft, too late for them.
+    pub async fn drain(&self) {
+        drop(self.0.write().await);
+    }
+}
+
 /// A handler for the peer port, which gives proxied calls to `services` and all others to `peer_services`.
-pub fn accept_proxied(context: RpcContext, services: rt::Handler, peer_services: rt::Handler) -> rt::Handler {
+pub fn accept_proxied(
+    context: RpcContext,
+    calls: InboundCalls,
+    services: rt::Handler,
+    peer_services: rt::Handler,
+) -> rt::Handler {
     rt::Handler::new(move |mut request| {
         if !request.headers().contains_key(PROXIED_CALL) {
             return peer_services.handle(request);
@@ -22,7 +41,9 @@ pub fn accept_proxied(context: RpcContext, services: rt::Handler, peer_services:
         if let Err(rejection) = admit(&context, &mut request) {
             return std::future::ready(Ok(rejection.into_http())).boxed();
         }
+        let in_progress = Arc::clone(&calls.0).try_read_owned();
         Box::pin(services.handle(request).map_ok(|mut response| {
+            drop(in_progress);
             response.headers_mut().insert(ACCEPTED, HeaderValue::from_static("1"));
             response
         }))

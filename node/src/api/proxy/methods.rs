@@ -5,6 +5,8 @@
 pub(super) enum MethodKind {
     /// Changes nothing: may be abandoned and repeated at any time.
     Read,
+    /// A read whose response never ends.
+    Subscription,
     /// A read or a write, depending on the request.
     Txn,
     /// Reads the local state only before it proposes: may be repeated if that read fails.
@@ -21,7 +23,8 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         | ("etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
         | ("etcdserverpb.Cluster", "MemberList")
         | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
-        | ("v3electionpb.Election", "Leader" | "Observe") => MethodKind::Read,
+        | ("v3electionpb.Election", "Leader") => MethodKind::Read,
+        ("v3electionpb.Election", "Observe") => MethodKind::Subscription,
         ("etcdserverpb.KV", "Txn") => MethodKind::Txn,
         ("etcdserverpb.KV", "Put" | "DeleteRange")
         | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")

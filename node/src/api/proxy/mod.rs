@@ -30,8 +30,9 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt as _;
 
-pub use inbound::accept_proxied;
+pub use inbound::{InboundCalls, accept_proxied};
 
+use self::methods::MethodKind;
 use super::authenticator::{Credentials, TOKEN_FIELDS};
 use super::rpc::{REQUIRE_LEADER, RpcContext};
 use super::shutdown::TerminationSignal;
@@ -45,8 +46,12 @@ use crate::types::MemberId;
 const PROXIED_CALL: &str = "holdfast-proxy-bin";
 /// Response metadata of an upstream that accepted the call.
 const ACCEPTED: &str = "holdfast-proxied";
-/// Calls and streams at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].
-const PROXIED_MAX: usize = 4096;
+/// Calls at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].
+const CALLS_MAX: usize = 2048;
+/// The same for streams and waits for locks, which must leave the permits of short calls alone.
+const STREAMS_MAX: usize = 4096;
+/// Larger metadata can exceed the upstream's limit once it is encoded again, which closes the shared connection.
+const METADATA_BYTES_MAX: usize = 64 * 1024;
 
 /// Marks a request that another member passed on.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +70,8 @@ pub fn client_address(extensions: &Extensions) -> Option<SocketAddr> {
 pub struct Proxy {
     context: RpcContext,
     stopping: TerminationSignal,
-    permits: Arc<Semaphore>,
+    call_permits: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
     metrics: GrpcMetrics,
 }
 
@@ -74,7 +80,8 @@ impl Proxy {
         Arc::new(Self {
             context: context.clone(),
             stopping: TerminationSignal::new(context, options),
-            permits: Arc::new(Semaphore::new(PROXIED_MAX)),
+            call_permits: Arc::new(Semaphore::new(CALLS_MAX)),
+            stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
             metrics: options.metrics.grpc.clone(),
         })
     }
@@ -110,6 +117,11 @@ enum SendError {
 }
 
 impl ProxyClient {
+    /// Whether the client has a token that the local state does not accept, perhaps because that state is too old.
+    fn has_unknown_token(&self) -> bool {
+        matches!(&self.credentials, Credentials::Token(token) if !self.proxy.context.authenticator().is_valid_token(token))
+    }
+
     /// The transport for a generated gRPC client. Only for reads: its errors do not show whether a call was executed.
     pub fn channel(&self, upstream: MemberId) -> rt::Channel {
         let client = self.clone();
@@ -121,9 +133,19 @@ impl ProxyClient {
 
     async fn send(&self, upstream: MemberId, mut request: Request<Body>) -> Result<Response<Body>, SendError> {
         let peers = self.proxy.context.ops().peers();
-        let permit = Arc::clone(&self.proxy.permits).try_acquire_owned().map_err(|_| SendError::NotAccepted)?;
+        let permits = match methods::kind_of(request.uri().path()) {
+            Some(MethodKind::Read | MethodKind::Txn | MethodKind::Write) => &self.proxy.call_permits,
+            Some(MethodKind::Compound | MethodKind::Subscription) | None => &self.proxy.stream_permits,
+        };
+        let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| SendError::NotAccepted)?;
         let channel = peers.channel_to(upstream.0, Purpose::Proxy).map_err(|_| SendError::NotAccepted)?;
         request.headers_mut().extend(self.headers(upstream));
+        // HTTP/2 counts 32 bytes for each pair.
+        let pairs = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+        let path_bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+        if path_bytes + pairs.sum::<usize>() > METADATA_BYTES_MAX {
+            return Err(SendError::NotAccepted);
+        }
         let response = channel.oneshot(request).await.map_err(|status| {
             if !rt::NotConnected::is_cause_of(&status) {
                 return SendError::NoResponse;

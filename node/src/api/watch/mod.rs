@@ -26,7 +26,7 @@ use self::session::{Session, SessionStep};
 use super::proxy::{Proxy, ProxyClient};
 use super::rpc::{RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
-use super::{ApiOptions, transport};
+use super::{ApiOptions, grpc_status, transport};
 use crate::env::sometimes;
 use crate::metrics::RpcKind::BidiStream;
 use crate::ops::Ops;
@@ -126,7 +126,9 @@ impl ClientStream {
             };
             self.relay = Box::pin(self.move_to_upstream()).await;
             self.should_move = upstream_after(self.session.context.ops(), rt::sleep(MOVE_INTERVAL));
-            if let (Some(status), None) = (damage, &self.relay) {
+            // A stream that cannot move must not stay silent.
+            let stalled = self.session.context.ops().wait_until_stalled().now_or_never();
+            if let (Some(status), None) = (damage.or(stalled.map(|()| grpc_status::lagging())), &self.relay) {
                 return Err(status);
             }
         }

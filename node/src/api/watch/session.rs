@@ -19,7 +19,7 @@ use crate::api::grpc_status;
 use crate::api::leader_monitor::LeaderMonitor;
 use crate::api::rpc::{RpcContext, RpcMethod, StreamCaller, requires_leader};
 use crate::auth::{self, Caller, KeyRequest};
-use crate::ops::OpsError;
+use crate::ops::{Deadline, OpsError};
 use crate::rt;
 use crate::types::{KeyRange, Revision};
 use crate::watch::{Step, StreamOptions, WatchError, WatchId, WatchStream, watched_range};
@@ -216,6 +216,8 @@ impl Session {
         if changes == self.checked_auth_changes {
             return Ok(None);
         }
+        // The member that had the stream may know of permissions that this one has not applied.
+        let mut may_be_stale = self.checked_auth_changes.is_none();
         let mut revoked = Vec::new();
         for (number, (id, AuthorizedWatch { keys, caller })) in self.authorized_watches.clone().into_iter().enumerate()
         {
@@ -223,7 +225,18 @@ impl Session {
                 rt::yield_now().await;
             }
             let needs = auth::required_access(KeyRequest::Watch(&keys));
-            let Err(rejected) = self.stream_caller.reauthorize(&caller, &needs) else { continue };
+            if may_be_stale
+                && self.context.authenticator().authorize_locally(&caller.at_any_revision(), &needs).is_err()
+            {
+                let ops = self.context.ops();
+                ops.read_barrier(Deadline::after_ms(ops.limits().request_deadline_ms)).await?;
+                may_be_stale = false;
+            }
+            let rejected = match self.stream_caller.reauthorize(&caller, &needs) {
+                Ok(()) => continue,
+                Err(status) if grpc_status::is_auth_failure(&status) => status,
+                Err(unreadable) => return Err(unreadable),
+            };
             let engine = self.context.ops().store().engine();
             revoked.extend(self.watchers().revoke(WatchId(id), &go_status_text(&rejected), &engine)?);
         }
