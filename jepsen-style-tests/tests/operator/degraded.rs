@@ -10,11 +10,13 @@ use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, S
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{
-    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest,
-    LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, AuthenticateRequest,
+    HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
@@ -143,12 +145,20 @@ async fn watch_that_finds_damage_continues() {
     cluster.wait_for_log(0, "state repaired").await;
 }
 
-/// The first member has its state on the disk, and its log elsewhere.
-async fn cluster_with_state_disk() -> Option<(SmallDisk, ProcessCluster)> {
+/// What the first member has on a disk of its own.
+#[derive(PartialEq)]
+enum OnDisk {
+    State,
+    StateAndLog,
+}
+
+async fn cluster_with_disk(on_disk: OnDisk) -> Option<(SmallDisk, ProcessCluster)> {
     let disk = SmallDisk::mount(900).inspect_err(|why| println!("SKIPPED: no loop device: {why}")).ok()?;
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     cluster.set_data_dir(0, disk.root().join("data"));
-    cluster.add_flag(0, &format!("--wal-dir={}", cluster.folder().join("wal-of-n1").display()));
+    if on_disk == OnDisk::State {
+        cluster.add_flag(0, &format!("--wal-dir={}", cluster.folder().join("wal-of-n1").display()));
+    }
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.wait_formed().await;
     Some((disk, cluster))
@@ -165,7 +175,7 @@ async fn stall_apply(cluster: &ProcessCluster, disk: &mut SmallDisk) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
-    let Some((disk, mut cluster)) = cluster_with_state_disk().await else { return };
+    let Some((disk, mut cluster)) = cluster_with_disk(OnDisk::State).await else { return };
     // Dropped first: a process that waits for a frozen disk cannot be killed.
     let mut disk = disk;
     if cluster.wait_leader(None).await != 0 {
@@ -199,26 +209,74 @@ async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proxied_calls_are_authenticated_by_the_upstream() {
-    let Some((disk, cluster)) = cluster_with_state_disk().await else { return };
+    let Some((disk, cluster)) = cluster_with_disk(OnDisk::State).await else { return };
     let mut disk = disk;
     stall_apply(&cluster, &mut disk).await;
     let (mut kv, mut auth) = (KvClient::new(connect(&cluster)), AuthClient::new(connect(&cluster)));
     kv.range(get(0)).await.expect("a read that waits for the state moves to the upstream");
     // The stalled member never applies these.
-    let (name, password) = ("root".to_owned(), "secret".to_owned());
-    let user = AuthUserAddRequest { name: name.clone(), password: password.clone(), ..Default::default() };
-    auth.user_add(user).await.expect("a new user");
-    auth.user_grant_role(AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() }).await.expect("a role");
+    add_root_user(&mut auth, "root").await;
     auth.auth_enable(AuthEnableRequest {}).await.expect("root exists");
     let denied = kv.range(get(0)).await.expect_err("no token");
     assert_eq!(denied.message(), "etcdserver: user name is empty");
-    let token = auth.authenticate(AuthenticateRequest { name, password }).await.expect("a login").into_inner().token;
+    let token = log_in(&mut auth, "root").await;
     kv.put(with_token(put(0), &token)).await.expect("root may write");
     let mut leases = LeaseClient::new(connect(&cluster));
     leases.lease_grant(with_token(LeaseGrantRequest { id: 7, ttl: 600 }, &token)).await.expect("a lease");
     let renewals = with_token(futures::stream::iter([LeaseKeepAliveRequest { id: 7 }]), &token);
     let mut renewed = leases.lease_keep_alive(renewals).await.expect("a stream").into_inner();
     assert_eq!(renewed.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
+}
+
+/// It cannot save its vote for the next leader, so its Raft learns nothing more.
+#[tokio::test(flavor = "multi_thread")]
+async fn former_leader_with_a_hung_log_disk_serves_its_clients() {
+    let Some((disk, cluster)) = cluster_with_disk(OnDisk::StateAndLog).await else { return };
+    let mut disk = disk;
+    if cluster.wait_leader(None).await != 0 {
+        cluster.move_leader(0).await;
+    }
+    let (mut leases, mut watch) = (LeaseClient::new(connect(&cluster)), Watch::open(&cluster).await);
+    leases.lease_grant(LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("a lease");
+    let (renewals, sent) = mpsc::unbounded();
+    let mut renewed = leases.lease_keep_alive(sent).await.expect("a stream").into_inner();
+    disk.freeze().expect("ext4 can");
+    let other = cluster.client_of(1, WAIT_TIMEOUT);
+    other.put(key(0), value(0)).await.expect("the others are a quorum");
+    cluster.wait_for_log(0, "proxying client requests").await;
+    KvClient::new(connect(&cluster)).put(put(1)).await.expect("a write through the stalled member");
+    watch.expect_keys(0..2).await;
+    renewals.unbounded_send(LeaseKeepAliveRequest { id: 7 }).expect("an open stream");
+    assert_eq!(renewed.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_member_does_not_trust_an_outdated_root_role() {
+    let Some((disk, cluster)) = cluster_with_disk(OnDisk::StateAndLog).await else { return };
+    let (mut auth, mut maintenance) = (AuthClient::new(connect(&cluster)), MaintenanceClient::new(connect(&cluster)));
+    add_root_user(&mut auth, "root").await;
+    add_root_user(&mut auth, "ann").await;
+    auth.auth_enable(AuthEnableRequest {}).await.expect("root exists");
+    let token = log_in(&mut auth, "ann").await;
+    maintenance.hash_kv(with_token(HashKvRequest::default(), &token)).await.expect("she is root");
+    disk.fill(100 << 20);
+    cluster.wait_for_log(0, "replication paused").await;
+    let revoke = AuthUserRevokeRoleRequest { name: "ann".to_owned(), role: "root".to_owned() };
+    auth.user_revoke_role(with_token(revoke, &token)).await.expect("she is still root");
+    maintenance.hash_kv(with_token(HashKvRequest::default(), &token)).await.expect_err("she is no longer root");
+}
+
+/// The password is the name.
+async fn add_root_user(auth: &mut AuthClient<Channel>, name: &str) {
+    let user = AuthUserAddRequest { name: name.to_owned(), password: name.to_owned(), ..Default::default() };
+    auth.user_add(user).await.expect("a new user");
+    let grant = AuthUserGrantRoleRequest { user: name.to_owned(), role: "root".to_owned() };
+    auth.user_grant_role(grant).await.expect("a role");
+}
+
+async fn log_in(auth: &mut AuthClient<Channel>, name: &str) -> String {
+    let request = AuthenticateRequest { name: name.to_owned(), password: name.to_owned() };
+    auth.authenticate(request).await.expect("a login").into_inner().token
 }
 
 fn with_token<T>(message: T, token: &str) -> Request<T> {

@@ -5,7 +5,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use holdfast_client::Client;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, until};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, holdfastctl_bin, run, until,
+};
 
 /// Two log segments, the state, and the 384 MiB that a member keeps free.
 const DISK_MB: u64 = 800;
@@ -210,6 +212,12 @@ pub async fn a_quorum() {
     assert!(rejected.contains(NO_SPACE), "{rejected}");
     let alarms = fixture.client.alarms().await.expect("alarms are listed").alarms;
     assert!(!alarms.is_empty());
+    let args = [format!("--endpoints={}", fixture.cluster.endpoint(2)), "endpoint".to_owned(), "health".to_owned()];
+    until(WAIT_TIMEOUT, "unhealthy endpoint", || async {
+        let output = run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT).combined_output();
+        if output.contains("Active Alarm(s): NOSPACE") { Ok(()) } else { Err(output) }
+    })
+    .await;
     assert_eq!(fixture.client.delete("key/00000").await.expect("deletes go on").deleted, 1);
 
     // The cluster must not wait for a dead member with a full disk.

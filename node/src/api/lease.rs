@@ -261,7 +261,10 @@ impl Lease for LeaseService {
                 };
                 let renewed = match arrived {
                     None => break,
-                    Some(Ok(arrived)) => stopping.or_stopped(renewals.receive_during(renew(&context, &rpc, &arrived))).await,
+                    Some(Ok(arrived)) => {
+                        // It may wait for a leader.
+                        stopping.or_stopped(renewals.receive_during(renew(&context, &rpc, &arrived))).await
+                    }
                     Some(Err(status)) => Err(status),
                 };
                 match renewed {

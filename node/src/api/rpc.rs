@@ -347,7 +347,14 @@ impl RpcMethod {
             RequiredRole::Nothing => {}
             RequiredRole::User if matches!(caller, Caller::User(_)) => {}
             RequiredRole::User => authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?,
-            RequiredRole::Root => authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?,
+            RequiredRole::Root => {
+                // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
+                let ops = self.context.ops();
+                if ops.auth_cache().is_enabled() && !Box::pin(ops.upstreams()).await.is_empty() {
+                    self.context.read_barrier(&call).await?;
+                }
+                authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?;
+            }
         }
         Ok(CallContext { caller, ..call })
     }

@@ -154,8 +154,8 @@ impl PendingPart {
         (&mut self.outcome).await.unwrap_or(PartOutcome::Unknown)
     }
 
-    /// The outcome after the call to the leader failed. If the leader died, it no longer leads after `leader_timeout`, and
-    /// the first entry of the next one decides. If it lives, it did not get the part, and nothing ever decides.
+    /// The outcome after the call to the leader failed. If the leader died, it no longer leads after `leader_timeout`,
+    /// and the first entry of the next one decides. If it lives, it did not get the part, and nothing ever decides.
     pub async fn outcome_after_failure(
         &mut self,
         leader_timeout: Duration,

@@ -37,7 +37,7 @@ enum InitialFlags {
     Ignored,
 }
 
-/// Checks all settings. Returns the first error. `has_data` returns whether a data directory belongs to a member already.
+/// Checks all settings. Returns the first error. `has_data` returns whether a data directory belongs to a member.
 pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Config, ConfigError> {
     let reader = FlagReader { sources };
     let name = reader.read("name", "default", member_name)?;

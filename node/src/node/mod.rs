@@ -182,17 +182,8 @@ impl Node {
         startup.open(api::with_http(services.grpc, http), admin);
         let (ready_sender, ready) = rt::watch::channel(false);
         io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
-        let (clients, peers) = (clients.finish(), peer_port.finish());
-        Ok(Self {
-            ops,
-            store,
-            stopping,
-            clients,
-            inbound_calls: services.inbound_calls,
-            peers,
-            client_addresses,
-            ready,
-        })
+        let (clients, inbound_calls, peers) = (clients.finish(), services.inbound_calls, peer_port.finish());
+        Ok(Self { ops, store, stopping, clients, inbound_calls, peers, client_addresses, ready })
     }
 
     /// The operations of the node, for tests in the same process.

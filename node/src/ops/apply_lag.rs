@@ -55,11 +55,15 @@ impl Backlog {
 
 pub async fn run(ops: Ops) {
     let (lag, mut backlog) = (&ops.inner.apply_lag, Backlog::default());
+    let mut disk_ticks = 0;
     loop {
         rt::sleep(TICK).await;
         let status = ops.status();
         let committed = status.committed_index.max(status.leader_committed_index);
-        lag.ticks.store(backlog.tick(committed, status.applied_index), Ordering::Relaxed);
+        // Raft learns of no commit while it waits for a vote to reach the disk.
+        let is_disk_waiting = ops.replica().fsync_monitor().current_wait(rt::now()) >= TICK;
+        disk_ticks = if is_disk_waiting { disk_ticks + 1 } else { 0 };
+        lag.ticks.store(backlog.tick(committed, status.applied_index).max(disk_ticks), Ordering::Relaxed);
     }
 }
 

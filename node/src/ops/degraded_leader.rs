@@ -10,9 +10,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
-/// Why this member should give up leadership, and the section of the guide about it.
+/// Why this member should give up leadership, and the section of the guide about it. `disk_stall.rs` handles the log.
 fn reason_to_transfer(ops: &Ops) -> Option<(&'static str, &'static str)> {
-    if !ops.replica().is_leader() {
+    if !ops.replica().is_live_leader() || ops.is_disk_stalled() {
         None
     } else if ops.store().damage().is_some() {
         Some(("state corrupt", "docs/OPERATIONS.md#state-corrupt"))

@@ -62,7 +62,7 @@ pub async fn run(ops: Ops) {
             );
         }
         let stall = stall.get_or_insert_default();
-        if ops.replica().is_leader() && stall.can_retry() {
+        if ops.replica().is_live_leader() && stall.can_retry() {
             stall.transfer_attempts = stall.transfer_attempts.saturating_add(1);
             stall.last_attempt_at = Some(rt::now());
             // In its own task, to detect the end of the stall.

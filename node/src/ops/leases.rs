@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::leader_call::WhenReplaced;
+use super::leader_call::{LEADER_WAIT, WhenReplaced};
 use super::proposal_queue::CommandBatch;
 use super::propose::{with_timeout, write_entry};
 use super::{Deadline, Ops, OpsError};
@@ -52,24 +52,38 @@ impl Ops {
 
     /// Returns the new TTLs in seconds, 0 for missing leases.
     pub async fn renew_leases(&self, ids: &[LeaseId], deadline: Deadline) -> Result<Vec<i64>, OpsError> {
-        self.run_on_leader(
-            deadline,
-            WhenReplaced::Retry,
-            || self.renew_leases_as_leader(ids, deadline),
-            |leader| async move {
-                let request = peer::LeaseRenewRequest {
-                    envelope: Some(self.peers().envelope(leader.0)),
-                    lease_ids: ids.iter().map(|id| id.0).collect(),
-                };
-                let mut client = self.client_of(leader)?;
-                let answer = client
-                    .lease_renew(with_timeout(request, deadline))
-                    .await
-                    .map_err(|s| self.retryable_error(leader, &s))?;
-                Ok(answer.into_inner().ttls)
-            },
-        )
-        .await
+        let local = || self.renew_leases_as_leader(ids, deadline);
+        let remote = |leader| self.renew_leases_at(leader, ids, deadline);
+        // A member whose disk hangs does not learn of a new leader, which is one of its upstreams.
+        let at_any_upstream = async {
+            loop {
+                self.wait_for_upstream().await;
+                rt::sleep(LEADER_WAIT).await;
+                for upstream in self.upstreams().await {
+                    if let Ok(ttls) = Box::pin(remote(upstream)).await {
+                        return ttls;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            renewed = self.run_on_leader(deadline, WhenReplaced::Retry, local, remote) => renewed,
+            ttls = at_any_upstream => Ok(ttls),
+        }
+    }
+
+    /// Fails unless `leader` leads.
+    async fn renew_leases_at(
+        &self,
+        leader: MemberId,
+        ids: &[LeaseId],
+        deadline: Deadline,
+    ) -> Result<Vec<i64>, OpsError> {
+        let envelope = Some(self.peers().envelope(leader.0));
+        let request = peer::LeaseRenewRequest { envelope, lease_ids: ids.iter().map(|id| id.0).collect() };
+        let answer = self.client_of(leader)?.lease_renew(with_timeout(request, deadline)).await;
+        Ok(answer.map_err(|status| self.retryable_error(leader, &status))?.into_inner().ttls)
     }
 
     /// Renews on the leader. For an expiring lease, answers after its keys are deleted, as etcd does.

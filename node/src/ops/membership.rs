@@ -229,6 +229,9 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
         LeaderEvent::Back(leader) => {
             tracing::info!(leader_id = %leader, peer_name = ops.peers().name_of(leader), term, "leader reachable");
         }
+        LeaderEvent::Lost if ops.is_disk_stalled() => {
+            tracing::warn!(term, reason = "disk stall", doc = "docs/OPERATIONS.md#disk-stall", "leader lost");
+        }
         LeaderEvent::Lost => {
             let reason = if ops.replica().is_leader() { "no quorum" } else { "no heartbeat" };
             tracing::warn!(term, reason, doc = "docs/OPERATIONS.md#quorum-loss", "leader lost");

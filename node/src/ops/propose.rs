@@ -10,8 +10,8 @@
 //! never waits. Forwarded commands share entries with the leader's own.
 //!
 //! Each member finds the outcomes of its commands in its own apply, also if the leader dies before it responds. An
-//! entry of a later term proves that a batch was not committed ([`PartOutcome::NotCommitted`]). Then, or if it was never
-//! proposed, the batch is proposed again until its deadline. It is never repeated if its outcome is unknown.
+//! entry of a later term proves that a batch was not committed ([`PartOutcome::NotCommitted`]). Then, or if it was
+//! never proposed, the batch is proposed again until its deadline. It is never repeated if its outcome is unknown.
 //!
 //! A batch releases its slot early if it only waits for its outcome.
 

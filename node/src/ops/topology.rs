@@ -79,7 +79,7 @@ impl Ops {
     /// Whether this member leads and `member` was removed. The log may have uncommitted changes, and the state may lack
     /// the last ones, so both must lack the member.
     fn has_removed(&self, member: MemberId) -> bool {
-        let leads = self.replica().is_leader() && self.replica().live_leader() == Some(self.member_id());
+        let leads = self.replica().is_live_leader();
         let has_member = |members: &MemberList| members.get(member).is_some();
         leads && !has_member(&self.members()) && self.applied_members().is_ok_and(|agreed| !has_member(&agreed))
     }
@@ -268,6 +268,8 @@ fn member_warnings(rows: &[TopologyMember]) -> Vec<String> {
             MemberHealth::Unreachable => Some(format!("member unreachable: {member}")),
             // Listed only in its own topology, which has a separate warning.
             MemberHealth::Reported(state) if state == NodeState::Removed.name() => None,
+            // The alarm is the cluster's, and in the summary.
+            MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => None,
             MemberHealth::Reported(state) if state != NodeState::Ok.name() && state != NodeState::Lagging.name() => {
                 Some(format!("member unhealthy: {member}, {state}"))
             }

@@ -40,14 +40,14 @@ async fn run(raft: Raft, peers: PeerPool, mut started: rt::watch::Receiver<Optio
         let transfer = *started.borrow_and_update();
         rt::sleep(timeout).await;
         if let Some(transfer) = transfer {
-            step_down(&raft, &peers, transfer).await;
+            step_down(&raft, &peers, transfer, timeout).await;
         }
     }
 }
 
 /// Gives this member's vote in the next term to the target, as if the target had requested it. openraft has no other
 /// way to end its leadership. The target does not learn of the vote, so it does not count it.
-async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
+async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: Duration) {
     let is_over = {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -56,10 +56,13 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
     if is_over {
         return;
     }
-    sometimes!(TransferFailed);
-    let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
-    let peer_name = peers.name_of(transfer.to);
-    tracing::warn!(target_id = %transfer.to, peer_name, term = transfer.term, reason, doc, "leader stepping down");
+    // With a hung disk, Raft may only be late in processing the messages of the new leader.
+    if !peers.has_recent_leader_message(transfer.to.0, timeout) {
+        sometimes!(TransferFailed);
+        let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
+        let peer_name = peers.name_of(transfer.to);
+        tracing::warn!(target_id = %transfer.to, peer_name, term = transfer.term, reason, doc, "leader stepping down");
+    }
     let last_log_id = raft.data_metrics().borrow_watched().last_log;
     let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);
     // Otherwise a leader that still hears from its followers rejects it.

@@ -53,6 +53,12 @@ impl Replica {
         self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
+    /// Whether this member leads, and a quorum has recently answered. While its disk hangs, Raft does not learn that it
+    /// was replaced.
+    pub fn is_live_leader(&self) -> bool {
+        self.is_leader() && self.live_leader() == Some(self.peers.member_id())
+    }
+
     /// The newest leader that this member knows, with its term.
     pub fn elected_leader(&self) -> Option<(u64, MemberId)> {
         let metrics = self.raft.server_metrics();

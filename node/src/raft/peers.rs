@@ -114,8 +114,8 @@ impl PeerPool {
         answer.cluster_id == self.inner.cluster.0 && answer.member_id == member.0
     }
 
-    /// Whether a leader of this cluster and history reports that this member was removed. Other leaders do not have it on
-    /// their list either, and its data may be the last copy.
+    /// Whether a leader of this cluster and history reports that this member was removed. Other leaders do not have it
+    /// on their list either, and its data may be the last copy.
     pub fn confirms_removal(&self, answer: &peer::HelloResponse) -> bool {
         let is_same_cluster = answer.cluster_id == self.inner.cluster.0;
         answer.removed && is_same_cluster && self.inner.acknowledged.check_history(answer.history_id).is_ok()

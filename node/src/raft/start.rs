@@ -119,7 +119,6 @@ impl Replica {
         let config = raft_config(&parts.timing, &corrupt_entries).validate().map_err(|error| {
             RaftStopped(format!("invalid timing: {error}; correct --election-timeout and --heartbeat-interval"))
         })?;
-        let member_id = parts.peers.member_id().0;
         let snapshot_fallback = SnapshotFallback::new(parts.applied.clone(), corrupt_entries.clone());
         let intake = Intake::new(Arc::clone(&parts.log));
         let checkpoints = Checkpoints::new(&parts, snapshot_fallback.clone());
@@ -136,7 +135,7 @@ impl Replica {
             checkpoints.clone(),
             parts.metrics.disk,
         );
-        let halt = parts.halt;
+        let (halt, member_id) = (parts.halt, parts.peers.member_id().0);
         let raft = runtime::supervised(halt.clone(), Raft::new(member_id, Arc::new(config), network, log, machine))
             .await
             .map_err(|error| RaftStopped(error.to_string()))?;

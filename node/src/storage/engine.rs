@@ -19,7 +19,7 @@ pub enum EngineError {
     /// A failed checksum, or contradictory files.
     #[error("storage corrupt: {detail}")]
     Corrupt { detail: String },
-    #[error("no space left: {dir}")]
+    #[error("no space left: {dir} lacks free bytes or files (inodes)")]
     NoSpace { dir: PathBuf },
     #[error("unsupported format version: {path}, {found} > {known}; run the version that wrote it")]
     Format { path: PathBuf, found: u32, known: u32 },

@@ -94,8 +94,9 @@ async fn health(session: &Session, endpoints: &Endpoints) -> Result<(), Failure>
         let begun = Instant::now();
         // Any linearizable read proves a quorum, whether or not the key exists or is readable for this user. `status`
         // first: it fails sooner for an unreachable member.
+        let mut alarms = None;
         let proven = async {
-            client.status(endpoint).await?;
+            alarms = active_alarms(&client.status(endpoint).await?);
             client.get("health").await
         };
         let error = match proven.await {
@@ -104,7 +105,7 @@ async fn health(session: &Session, endpoints: &Endpoints) -> Result<(), Failure>
             Err(Error::Rejected { message, .. }) if message == USER_EMPTY => no_leader_error(&client, endpoint).await,
             Err(error) => Some(error.to_string()),
         };
-        EndpointHealth { endpoint: endpoint.clone(), took: go::duration(begun.elapsed()), error }
+        EndpointHealth { endpoint: endpoint.clone(), took: go::duration(begun.elapsed()), error: error.or(alarms) }
     }))
     .await;
     results.extend(endpoints.silent.iter().map(|member| EndpointHealth {
@@ -115,6 +116,13 @@ async fn health(session: &Session, endpoints: &Endpoints) -> Result<(), Failure>
     let unhealthy = results.iter().any(|result| result.error.is_some());
     session.printer.show(&results)?;
     if unhealthy { Err(Failure::error("unhealthy cluster")) } else { Ok(()) }
+}
+
+/// The alarms that reject writes, in the words of etcdctl.
+fn active_alarms(status: &StatusResponse) -> Option<String> {
+    let is_active = |alarm: &&str| status.errors.iter().any(|error| error.contains(&format!("alarm:{alarm}")));
+    let active: Vec<&str> = ["NOSPACE", "CORRUPT"].into_iter().filter(is_active).collect();
+    (!active.is_empty()).then(|| format!("Active Alarm(s): {}", active.join(" ")))
 }
 
 /// Checks the health of a member that rejects this client's reads. `status` needs no login, and shows only a leader

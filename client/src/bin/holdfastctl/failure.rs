@@ -157,7 +157,8 @@ fn hint(error: &Error) -> Option<&'static str> {
     let known = [
         (
             "database space exceeded",
-            "delete or compact (compaction), then give the space back (defrag); `topology` names full disks",
+            "`topology` shows the cause: start members that are down, free full disks, or delete keys and run \
+             `compaction` and `defrag`",
         ),
         ("required revision has been compacted", "use a newer revision; `endpoint status` shows the current one"),
         ("corrupt cluster", "a member's data differs: find it with `endpoint hashkv --cluster` and replace it"),

@@ -48,6 +48,9 @@ pub(crate) async fn defrag(session: &Session, args: ClusterArgs) -> Result<(), F
             Ok(_) => output::line(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
             Err(error) => {
                 warn(&format!("Failed to defragment etcd member[{endpoint}] ({error})"));
+                if error.message().contains("database space exceeded") {
+                    warn("Hint: defrag writes new files first; enlarge that disk, or remove other files from it");
+                }
                 failed = Err(Failure::error("defragmentation incomplete: some members failed"));
             }
         }

@@ -175,8 +175,8 @@ fn without_connection(mut request: Request<Body>) -> Request<Body> {
     request
 }
 
-/// Passes a response on until `end` resolves. One that breaks off gets a status too: clients would report a reset stream
-/// as an internal error.
+/// Passes a response on until `end` resolves. One that breaks off gets a status too: clients would report a reset
+/// stream as an internal error.
 fn relay(mut body: Body, end: impl Future<Output = Status> + Send + 'static) -> Body {
     if body.is_end_stream() {
         return body;

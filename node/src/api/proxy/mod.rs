@@ -119,7 +119,8 @@ enum SendError {
 impl ProxyClient {
     /// Whether the client has a token that the local state does not accept, perhaps because that state is too old.
     fn has_unknown_token(&self) -> bool {
-        matches!(&self.credentials, Credentials::Token(token) if !self.proxy.context.authenticator().is_valid_token(token))
+        let Credentials::Token(token) = &self.credentials else { return false };
+        !self.proxy.context.authenticator().is_valid_token(token)
     }
 
     /// The transport for a generated gRPC client. Only for reads: its errors do not show whether a call was executed.
