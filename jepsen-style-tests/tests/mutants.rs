@@ -39,9 +39,6 @@ const SEEDS_MAX: u64 = 300;
 const SEED_MAX: Duration = Duration::from_secs(60);
 const MUTANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 const AT_A_TIME: usize = 2;
-/// Its code runs only without a leader, with a corrupt entry that no other running member has. Campaigns practically
-/// never get there, so it has a scenario.
-const SCENARIO_MUTANT: &str = "absent-counted-short";
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
 /// Prefix of lines for the parent process.
 const REPORT_PREFIX: &str = "MUTANT-REPORT ";
@@ -109,8 +106,18 @@ struct SeedResult {
 fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        if setting("HOLDFAST_MUTANT").as_deref() == Some(SCENARIO_MUTANT) {
-            let run = sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::only_whole_copy_is_down);
+        // Campaigns rarely reach the situations that these mutants need.
+        let scenario = match setting("HOLDFAST_MUTANT").as_deref() {
+            Some("absent-counted-short") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::only_whole_copy_is_down))
+            }
+            Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
+            Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::watch_on_lagging_member))
+            }
+            _ => None,
+        };
+        if let Some(run) = scenario {
             let violations = run.panic.iter().map(|message| Violation::of("scenario", message)).collect();
             let _too_late = sender.send(SeedResult { violations, mutant_reached: run.mutant_reached });
             return;

@@ -227,6 +227,16 @@ fn seeds_give_the_same_trace_again() {
 }
 
 #[test]
+fn torn_writes_under_many_seeds() {
+    under_many_seeds(sim::torn_writes);
+}
+
+#[test]
+fn watch_on_lagging_member_under_many_seeds() {
+    under_many_seeds(sim::watch_on_lagging_member);
+}
+
+#[test]
 fn hung_disks_under_many_seeds() {
     under_many_seeds(sim::hung_disk);
 }

@@ -1,7 +1,9 @@
-//! Scenario of a leader with a hung disk.
+//! Scenarios of disks that hang or lose power.
 
 use std::time::Duration;
 
+use holdfast_node::env::CrashPolicy;
+use holdfast_node::env::probe::{self, Probe};
 use holdfast_node::rt::nemesis;
 
 use super::scenarios::{Acked, check_everything, put_many, put_without};
@@ -52,4 +54,21 @@ pub async fn hung_disk(trace: Trace) {
     assert_eq!(cluster.leader(), Some(next), "leadership moved again");
     put_many(&cluster, 80..100, &mut acked).await;
     check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A follower loses power again and again while it writes entries. It never takes a torn write for corruption.
+pub async fn torn_writes(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    let follower = (cluster.wait_leader(None).await + 1) % 3;
+    put_many(&cluster, 0..5, &mut acked).await;
+    for round in 1..=8 {
+        cluster.converge().await;
+        cluster.crash_in_disk_call(follower, CrashPolicy::KeepSubset);
+        put_without(&cluster, follower, round * 5..(round + 1) * 5, &mut acked).await;
+        madsim::time::sleep(Duration::from_millis(100)).await;
+        cluster.restart(follower);
+    }
+    check_everything(&cluster, &trace, &acked).await;
+    assert!(!probe::take().contains_key(&Probe::CorruptEntryFound), "a power loss left a corrupt entry");
 }

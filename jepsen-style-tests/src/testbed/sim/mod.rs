@@ -25,17 +25,19 @@ mod seed_sweep;
 mod testbed;
 mod trace;
 mod upgrade;
+mod watches;
 
 pub use bootstrap::{interrupted_bootstrap, lost_initial_member};
 pub use changes::interrupted_membership_change;
 pub use cluster::{ClusterOptions, SimCluster};
 pub use corruption::{CorruptionTime, leader_with_corrupt_log, only_whole_copy_is_down};
-pub use disks::hung_disk;
+pub use disks::{hung_disk, torn_writes};
 pub use scenarios::{catch_up, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
 pub use upgrade::{initial_feature_level, rolling_upgrade};
+pub use watches::watch_on_lagging_member;
 
 use std::collections::BTreeMap;
 use std::future::Future;
