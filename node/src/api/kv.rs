@@ -21,7 +21,7 @@ use super::shutdown::TerminationSignal;
 use super::{ApiOptions, range_stream, transport};
 use crate::auth::{self, Caller, KeyRequest};
 use crate::metrics::RpcKind::{ServerStream, Unary};
-use crate::mvcc;
+use crate::mvcc::PageCounts;
 use crate::ops::read_kind;
 use crate::state::{command, read_txn, validate};
 use crate::storage::{CountedView, View};
@@ -35,6 +35,7 @@ type Convert<A, T> = fn(A, &CountedView<'_>) -> Result<T, Status>;
 pub struct KvService {
     context: RpcContext,
     proxy: Arc<Proxy>,
+    page_counts: Arc<PageCounts>,
     stopping: TerminationSignal,
     range: RpcMethod,
     range_stream: RpcMethod,
@@ -49,6 +50,7 @@ impl KvService {
         Self {
             context: context.clone(),
             proxy: Arc::clone(proxy),
+            page_counts: Arc::default(),
             stopping: TerminationSignal::new(context, options),
             range: context.rpc(Unary, SERVICE, "Range").require_role(RequiredRole::User),
             range_stream: context.rpc(ServerStream, SERVICE, "RangeStream").require_role(RequiredRole::User),
@@ -83,15 +85,15 @@ impl KvService {
             // Loading the auth state would take as long as the read.
             let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&caller);
             let engine = ops.store().engine();
-            let mut response = read_range(&*engine.view(), &request, caller_to_authorize)?;
+            let mut response = read_range(&*engine.view(), &self.page_counts, &request, caller_to_authorize)?;
             self.context.complete_header(&mut response.header);
             return Ok(response.into());
         }
         // Pages of one range differ in their first key.
         let kind = read_kind((&request.range_end, request.limit, request.sort_target, request.count_only));
-        let context = self.context.clone();
+        let (context, page_counts) = (self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
-            let mut response = read_range(view, &request, Some(&caller))?;
+            let mut response = read_range(view, &page_counts, &request, Some(&caller))?;
             context.complete_header(&mut response.header);
             convert(response, view)
         };
@@ -238,13 +240,14 @@ impl KvService {
 /// disabled. A read that waits for a thread cannot know that.
 fn read_range(
     view: &dyn View,
+    page_counts: &PageCounts,
     request: &RangeRequest,
     caller_to_authorize: Option<&Caller>,
 ) -> Result<RangeResponse, Status> {
     if let Some(caller) = caller_to_authorize {
         authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))?;
     }
-    Ok(mvcc::range(view, request)?)
+    Ok(page_counts.range(view, request)?)
 }
 
 /// Read-only transactions are not replicated. Guards can be checked only in apply.

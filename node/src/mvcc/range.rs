@@ -18,7 +18,7 @@ pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, R
     range_within(view, &RevisionBounds::load(view)?, request)
 }
 
-/// For transactions, where `horizon` is newer than that of `view`.
+/// For transactions, where `bounds` is newer than that of `view`.
 ///
 /// Reads values only for the returned keys, and only if requested.
 pub fn range_within(
@@ -26,12 +26,23 @@ pub fn range_within(
     bounds: &RevisionBounds,
     request: &RangeRequest,
 ) -> Result<RangeResponse, ReadError> {
+    select(view, bounds, request, i64::MAX)
+}
+
+/// The response if the range ended after `keys_max` keys.
+pub(super) fn select(
+    view: &dyn View,
+    bounds: &RevisionBounds,
+    request: &RangeRequest,
+    keys_max: i64,
+) -> Result<RangeResponse, ReadError> {
     let at = bounds.resolve(Revision(request.revision))?;
     let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-    let mut selection = KeySelector::new(request);
+    let (mut selection, mut keys_left) = (KeySelector::new(request), keys_max);
     scan_keys(view, &keys, at, &mut |key, meta| {
         selection.add(view, key, meta)?;
-        Ok::<_, ReadError>(ControlFlow::Continue(()))
+        keys_left -= 1;
+        Ok::<_, ReadError>(if keys_left > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     let selected = selection.finish();
     let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate));

@@ -50,11 +50,7 @@ impl<'r> KeySelector<'r> {
             limit if limit > 0 => usize::try_from(limit).unwrap_or(usize::MAX),
             _ => usize::MAX,
         };
-        let has_filters = request.max_mod_revision != 0
-            || request.min_mod_revision != 0
-            || request.max_create_revision != 0
-            || request.min_create_revision != 0;
-        let truncates_before_sort = request.sort_order == SortOrder::None as i32 && !has_filters;
+        let truncates_before_sort = request.sort_order == SortOrder::None as i32 && !has_filters(request);
         Self {
             request,
             order: Order::of(request),
@@ -64,6 +60,12 @@ impl<'r> KeySelector<'r> {
             count: 0,
             matched: 0,
         }
+    }
+
+    /// Whether the response has the first keys of the range, up to a limit.
+    pub fn is_page(&self) -> bool {
+        let request = self.request;
+        request.limit > 0 && !request.count_only && !has_filters(request) && self.order.is_by_key_ascending()
     }
 
     /// Keys must be offered in order.
@@ -112,6 +114,13 @@ impl<'r> KeySelector<'r> {
             && (request.max_create_revision == 0 || created <= request.max_create_revision)
             && (request.min_create_revision == 0 || created >= request.min_create_revision)
     }
+}
+
+fn has_filters(request: &RangeRequest) -> bool {
+    request.max_mod_revision != 0
+        || request.min_mod_revision != 0
+        || request.max_create_revision != 0
+        || request.min_create_revision != 0
 }
 
 /// Equal keys are sorted by key, ascending in both directions.

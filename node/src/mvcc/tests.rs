@@ -3,6 +3,7 @@
 mod check_current;
 mod chunk_hash;
 mod cost;
+mod pages;
 mod past;
 
 use std::cell::Cell;
