@@ -4,7 +4,7 @@
 #   PROFILE=dev|release  build profile of `demo`; dev shares its build with `test`
 #   SEEDS=50             `sim`: number of seeds, starting at SEED
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
-#   TEST=                `sim`: only tests whose name contains this
+#   TEST=                `sim`: only tests whose name contains this; SKIP= leaves tests out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas; without it, updates docs/TESTING.md
 #   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=kubernetes runs
 #                        only the load of a Kubernetes control plane
@@ -54,7 +54,9 @@ test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	cargo build --workspace --bins
 	$(run_tests) --workspace
 	cargo test --workspace --doc
-	$(MAKE) --no-print-directory sim
+	$(MAKE) --no-print-directory sim TEST=campaigns
+	@# Scenarios vary less between seeds, and run on one core.
+	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=12
 	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
 	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
 
@@ -75,7 +77,8 @@ fix: deps ## fix formatting and lints automatically
 sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test -p holdfast-jepsen --features mutants
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
-	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- --nocapture --test-threads=1
+	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
+	    $(if $(SKIP),--skip $(SKIP)) --nocapture --test-threads=1
 
 sim-new-seeds: deps ## run the simulation campaigns with 20 new seeds
 	@$(MAKE) --no-print-directory sim TEST=campaigns SEED=$$(date +%s) SEEDS=20

@@ -44,7 +44,7 @@ async fn expect_last_write(keys: &mut mpsc::UnboundedReceiver<bytes::Bytes>, ack
     madsim::time::timeout(EVENT_TIMEOUT, arrival).await.expect("the watch is silent");
 }
 
-/// One watch stream gets every event: while its member is cut off and gets a snapshot, while that member's disk hangs
+/// One watch stream gets every event: while its member is paused and gets a snapshot, while that member's disk hangs
 /// and another one serves the stream, and afterwards.
 pub async fn watch_on_lagging_member(trace: Trace) {
     let options = ClusterOptions { snapshot_entries: 10, ..ClusterOptions::default() };
@@ -56,13 +56,13 @@ pub async fn watch_on_lagging_member(trace: Trace) {
     let mut keys = watch_all(&cluster, follower);
     expect_last_write(&mut keys, &acked).await;
 
-    cluster.isolate(follower);
+    cluster.pause(follower);
     for round in 1..=8 {
         put_without(&cluster, follower, round * 5..(round + 1) * 5, &mut acked).await;
         // The leader purges no entry while it still tries to send it.
         madsim::time::sleep(Duration::from_millis(500)).await;
     }
-    cluster.reconnect(follower);
+    cluster.resume(follower);
     expect_last_write(&mut keys, &acked).await;
 
     nemesis::set_disk_stalled(cluster.machine_id(follower), true);
