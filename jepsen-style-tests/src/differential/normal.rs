@@ -54,7 +54,7 @@ impl Names {
                 self.learner = added.member.as_ref().map_or(0, |member| member.id);
             }
             (Request::LeaseGrant(requested), Reply::LeaseGrant(granted)) if requested.id == 0 => {
-                self.chosen_lease = granted.id
+                self.chosen_lease = granted.id;
             }
             (Request::Authenticate(requested), Reply::Authenticate(given)) => {
                 self.tokens.insert(requested.name.clone(), given.token.clone());
