@@ -19,7 +19,7 @@ use holdfast_proto::log::{Command, outcome};
 
 use crate::config::{CompatMode, Sources, resolve};
 use crate::node::Node;
-use crate::node::io::Io;
+use crate::node::supervision_tests::start_ready;
 use crate::ops::Deadline;
 use crate::state::command;
 use crate::types::{FeatureLevel, LeaseId};
@@ -46,8 +46,7 @@ async fn start(data_dir: &Path, log: WalOptions) -> Node {
     let sources = Sources::gather(CompatMode::Holdfast, &flags, &BTreeMap::new(), None).unwrap();
     let mut settings = resolve(&sources, |_| false).unwrap().settings;
     settings.log = log;
-    let node = Node::start(settings, Io::real()).await.unwrap();
-    node.ready().await;
+    let node = start_ready(settings).await;
     node.ops().read_barrier(Deadline::after_ms(20_000)).await.unwrap();
     node
 }

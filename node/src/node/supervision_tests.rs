@@ -18,15 +18,18 @@ use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
 use holdfast_proto::log::outcome;
+use parking_lot::Mutex;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::config::{CompatMode, Sources, resolve};
 use crate::node::Node;
 use crate::node::io::{EXIT_HALTED, Io};
+use crate::node::settings::Settings;
 use crate::ops::Deadline;
 use crate::rt;
 use crate::state::command;
+use crate::storage::Store;
 use crate::types::MemberId;
 
 /// Environment variable that selects the task to panic in the child process.
@@ -58,7 +61,15 @@ async fn start(folder: &Path) -> Node {
         ("listen-peer-urls", format!("http://{free}")),
     ];
     let sources = Sources::gather(CompatMode::Holdfast, &flags, &BTreeMap::new(), None).unwrap();
-    let node = Node::start(resolve(&sources, |_| false).unwrap().settings, Io::real()).await.unwrap();
+    start_ready(resolve(&sources, |_| false).unwrap().settings).await
+}
+
+/// Its state is never closed: the node's last thread would do that while the process exits and frees RocksDB's globals,
+/// which aborts.
+pub(super) async fn start_ready(settings: Settings) -> Node {
+    static KEPT_OPEN: Mutex<Vec<Arc<Store>>> = Mutex::new(Vec::new());
+    let node = Node::start(settings, Io::real()).await.unwrap();
+    KEPT_OPEN.lock().push(Arc::clone(node.ops().store()));
     node.ready().await;
     node
 }

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use holdfast_node::config::{CompatMode, Sources, resolve};
 use holdfast_node::node::Node;
 use holdfast_node::node::io::Io;
+use holdfast_node::storage::Store;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::command::command;
@@ -16,6 +19,9 @@ use crate::web::Web;
 
 /// How long a server may take until it answers.
 const START_LIMIT: Duration = Duration::from_secs(30);
+
+/// Otherwise the node's last thread closes RocksDB while the process exits and frees RocksDB's globals, which aborts.
+static KEPT_OPEN: Mutex<Vec<Arc<Store>>> = Mutex::new(Vec::new());
 
 /// A node in this process.
 pub struct Server {
@@ -45,6 +51,7 @@ pub async fn start_unready(more: &[(&'static str, &str)]) -> Server {
     flags.push(("listen-peer-urls", format!("http://{}", free_address())));
     let sources = Sources::gather(CompatMode::Holdfast, &flags, &BTreeMap::new(), None).unwrap();
     let node = Node::start(resolve(&sources, |_| false).unwrap().settings, Io::real()).await.unwrap();
+    KEPT_OPEN.lock().push(Arc::clone(node.ops().store()));
     let address = node.client_addresses()[0];
     Server { node, web: Web { address }, _folder: folder }
 }
