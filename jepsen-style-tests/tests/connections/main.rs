@@ -8,13 +8,11 @@ mod incomplete_requests;
 mod network;
 
 use std::fmt::Write as _;
-use std::io::{Read, Write as _};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::holdfast_bin;
+use holdfast_jepsen::testbed::process::{holdfast_bin, try_http_get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_do_not_stop_writes_when_the_soft_limit_is_low() {
@@ -58,16 +56,7 @@ fn server_behind(folder: &Path, command: &str) -> PathBuf {
 
 /// `series` is the metric's name with labels.
 fn metric(endpoint: &str, series: &str) -> Result<f64, String> {
-    let address = endpoint.trim_start_matches("http://");
-    let query = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
-    };
-    let answer = query().map_err(|error| error.to_string())?;
+    let (_, answer) = try_http_get(endpoint, "/metrics", Duration::from_secs(5)).map_err(|error| error.to_string())?;
     let value = answer.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.and_then(|value| value.parse().ok()).ok_or_else(|| format!("{series} is missing"))
 }

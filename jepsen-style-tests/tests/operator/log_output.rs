@@ -2,13 +2,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{PipeReader, Read as _, Write as _, pipe};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{
-    NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, until,
+    NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, try_http_get, until,
 };
 
 /// The node with the broken log.
@@ -46,13 +46,8 @@ fn break_log(cluster: &mut ProcessCluster, fault: OutputFault) -> Option<PipeRea
 }
 
 fn lines_lost(cluster: &ProcessCluster) -> Result<u64, String> {
-    let address = cluster.endpoint(BROKEN).replace("http://", "");
-    let mut answer = String::new();
-    let response = TcpStream::connect(&address).and_then(|mut stream| {
-        write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-        stream.read_to_string(&mut answer)
-    });
-    response.map_err(|error| error.to_string())?;
+    let (_, answer) =
+        try_http_get(&cluster.endpoint(BROKEN), "/metrics", WAIT_TIMEOUT).map_err(|error| error.to_string())?;
     let line = answer.lines().find_map(|line| line.strip_prefix("holdfast_log_lines_lost_total "));
     line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| "the metric is missing".to_owned())
 }

@@ -1,12 +1,10 @@
 //! Disks that fill up: a shortage on one member only affects that member, a shortage on a quorum the whole cluster.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use holdfast_client::Client;
 use holdfast_jepsen::testbed::process::{
-    ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, holdfastctl_bin, run, until,
+    ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, holdfastctl_bin, http_get, run, until,
 };
 
 /// Two log segments, the state, and the 384 MiB that a member keeps free.
@@ -86,18 +84,6 @@ impl SmallDiskCluster {
     }
 }
 
-/// The answer to a probe, with its head.
-fn readiness(endpoint: &str) -> String {
-    let address = endpoint.strip_prefix("http://").expect("a plain endpoint");
-    let mut stream = TcpStream::connect(address).expect("the client port takes connections");
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
-    let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("a request can be sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer is text");
-    answer
-}
-
 /// As reported by the others.
 async fn health(client: &Client, name: &str) -> Option<String> {
     let topology = client.topology().await.ok()?;
@@ -137,8 +123,8 @@ pub async fn one_member() {
         async move { health(&client, &name).await.as_deref() == Some("paused(space)") }
     };
     fixture.put_until("the pause", paused).await;
-    let readiness = readiness(&fixture.cluster.endpoint(0));
-    assert!(readiness.contains(" 503 ") && readiness.contains("[-]disk failed: disk almost full"), "{readiness}");
+    let (status, readiness) = http_get(&fixture.cluster.endpoint(0), "/readyz");
+    assert!(status == 503 && readiness.contains("[-]disk failed: disk almost full"), "{status} {readiness}");
     fixture.put(100).await;
     fixture.expect_no_alarm().await;
     assert!(fixture.cluster.is_running(0), "{}", fixture.cluster.log_text(0));

@@ -2,6 +2,13 @@
 
 use std::time::Duration;
 
+pub const TIMEOUT_HEADER: &str = "grpc-timeout";
+
+/// The timeout of a request. `None` if it has none, or an invalid one.
+pub fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(TIMEOUT_HEADER)?.as_bytes())
+}
+
 /// Parses up to eight digits and a unit. `None` if invalid.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;

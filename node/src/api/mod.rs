@@ -74,7 +74,7 @@ use tower_service::Service as _;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
-pub use grpc_timeout::parse_timeout;
+pub use grpc_timeout::{TIMEOUT_HEADER, parse_timeout, timeout_of};
 pub use large_response::large_body;
 pub use proxy::InboundCalls;
 pub use snapshot_stream::remove_leftover_checkpoints;

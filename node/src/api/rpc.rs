@@ -18,7 +18,7 @@ use tracing::Instrument;
 
 use super::audit::AuditLog;
 use super::authenticator::{Authenticator, Credentials};
-use super::grpc_timeout::parse_timeout;
+use super::grpc_timeout::timeout_of;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::{grpc_status, proxy, shutdown};
@@ -303,7 +303,8 @@ impl RpcMethod {
     /// the stream.
     pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
         let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());
-        let mut call_record = self.start(String::new(), proxy::client_address(request.extensions()));
+        let remote = proxy::client_address(extensions);
+        let mut call_record = self.start(String::new(), remote);
         let credentials = Credentials::from_request(metadata, extensions);
         shutdown::delay_if_removed(self.context.ops()).await;
         let admitted = self.check_learner_policy(self.learner_policy).and_then(|()| {
@@ -314,10 +315,7 @@ impl RpcMethod {
             Err(status) => Err(status),
         };
         match identified {
-            Ok(_) => Ok((
-                call_record,
-                StreamCaller { rpc: self.clone(), credentials, remote: proxy::client_address(request.extensions()) },
-            )),
+            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, remote })),
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)
@@ -386,7 +384,7 @@ impl RpcMethod {
 
     fn call(&self, metadata: &MetadataMap, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
-        let client_timeout = metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.as_encoded_bytes()));
+        let client_timeout = timeout_of(metadata.as_ref());
         CallContext {
             caller: Caller::Anonymous,
             deadline: Deadline::after(client_timeout.unwrap_or(usual).min(DEADLINE_MAX)),

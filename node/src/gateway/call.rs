@@ -22,13 +22,12 @@ use super::json;
 use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert};
-use crate::api::{FromGateway, large_body, parse_timeout};
+use crate::api::{FromGateway, TIMEOUT_HEADER, large_body, parse_timeout, timeout_of};
 use crate::ops::{Deadline, OpsError};
 use crate::rt;
 
 /// Prefix of headers for gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-const TIMEOUT: &str = "grpc-timeout";
 /// Prevents overflow of the clock.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 const TOKEN: &str = "token";
@@ -137,7 +136,7 @@ struct ClientTimeout(Option<Deadline>);
 
 impl ClientTimeout {
     fn of(metadata: &MetadataMap) -> Self {
-        let timeout = metadata.get(TIMEOUT).and_then(|value| parse_timeout(value.as_encoded_bytes()));
+        let timeout = timeout_of(metadata.as_ref());
         Self(timeout.map(|timeout| Deadline::after(timeout.min(TIMEOUT_MAX) * 9 / 10)))
     }
 
@@ -232,12 +231,12 @@ fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {
             }
         } else if name == header::AUTHORIZATION {
             metadata.append("authorization", value);
-        } else if name == TIMEOUT {
+        } else if name == TIMEOUT_HEADER {
             if parse_timeout(value.as_encoded_bytes()).is_none() {
                 let given = String::from_utf8_lossy(value.as_encoded_bytes()).into_owned();
                 return Err(HttpError::new(Code::InvalidArgument, format!("invalid grpc-timeout: {given}")));
             }
-            metadata.insert(TIMEOUT, value);
+            metadata.insert(TIMEOUT_HEADER, value);
         }
     }
     if let Some(token) = metadata.get("authorization").map(token).filter(|_| !metadata.contains_key(TOKEN)) {

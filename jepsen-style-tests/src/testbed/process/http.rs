@@ -1,7 +1,8 @@
 //! Plain HTTP requests, for metrics and probes.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use super::wait::WAIT_TIMEOUT;
 
@@ -10,17 +11,23 @@ use super::wait::WAIT_TIMEOUT;
 /// # Panics
 /// If there is no valid answer.
 pub fn http_get(endpoint: &str, path: &str) -> (u16, String) {
-    let address = endpoint.strip_prefix("http://").expect("a plain endpoint");
-    let mut stream = TcpStream::connect(address).expect("the client port takes connections");
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout can be set");
+    try_http_get(endpoint, path, WAIT_TIMEOUT).unwrap_or_else(|error| panic!("GET {endpoint}{path}: {error}"))
+}
+
+/// Returns status and body. Blocks, and fails if the server is silent for `timeout`.
+pub fn try_http_get(endpoint: &str, path: &str, timeout: Duration) -> io::Result<(u16, String)> {
+    let address = endpoint.trim_start_matches("http://");
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(timeout))?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("a request can be sent");
+    stream.write_all(request.as_bytes())?;
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer is text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
+    stream.read_to_string(&mut answer)?;
+    let invalid = || io::Error::other(format!("invalid HTTP response: {answer:?}"));
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(invalid)?;
+    let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or_else(invalid)?;
     let is_chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
-    (status, if is_chunked { unchunked(body) } else { body.to_owned() })
+    Ok((status, if is_chunked { unchunked(body) } else { body.to_owned() }))
 }
 
 fn unchunked(mut body: &str) -> String {

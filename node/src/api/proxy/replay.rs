@@ -8,12 +8,11 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use tonic::body::Body;
 
-use crate::api::parse_timeout;
+use crate::api::{TIMEOUT_HEADER, parse_timeout};
 use crate::rt;
 
 /// The prefix of a gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
-const TIMEOUT: &str = "grpc-timeout";
 /// The header has at most eight digits.
 const TIMEOUT_MS_MAX: u128 = 99_999_999;
 
@@ -54,7 +53,7 @@ impl ReplayableRequest {
         let mut head = self.head.clone();
         let spent = rt::elapsed_since(self.received_at);
         if spent.as_millis() > 0
-            && let Some(timeout) = head.headers.get_mut(TIMEOUT)
+            && let Some(timeout) = head.headers.get_mut(TIMEOUT_HEADER)
             && let Some(left_ms) = parse_timeout(timeout.as_bytes()).map(|all| all.saturating_sub(spent).as_millis())
             && left_ms < TIMEOUT_MS_MAX
         {
@@ -80,7 +79,7 @@ mod tests {
     /// One byte in each frame.
     fn request(body: &'static [u8]) -> Request<Body> {
         let frames = body.chunks(1).map(|byte| Ok::<_, tonic::Status>(Frame::data(Bytes::from_static(byte))));
-        Request::builder().header(TIMEOUT, "60S").body(Body::new(StreamBody::new(stream::iter(frames)))).unwrap()
+        Request::builder().header(TIMEOUT_HEADER, "60S").body(Body::new(StreamBody::new(stream::iter(frames)))).unwrap()
     }
 
     #[tokio::test]
@@ -89,7 +88,7 @@ mod tests {
         assert_eq!(read.message().unwrap(), "ab");
         rt::sleep(Duration::from_millis(20)).await;
         let copy = read.to_request();
-        assert!(parse_timeout(copy.headers()[TIMEOUT].as_bytes()).unwrap() < Duration::from_millis(59_990));
+        assert!(parse_timeout(copy.headers()[TIMEOUT_HEADER].as_bytes()).unwrap() < Duration::from_millis(59_990));
         assert_eq!(copy.collect().await.unwrap().to_bytes(), "\0\0\0\0\x02ab");
     }
 

@@ -30,7 +30,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::grpc_timeout::parse_timeout;
+use super::grpc_timeout::timeout_of;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::rpc::{CallContext, RpcContext};
@@ -99,7 +99,7 @@ enum CreatedResources {
 }
 
 pub fn deadline_of(metadata: &MetadataMap) -> Option<Deadline> {
-    metadata.get("grpc-timeout").and_then(|value| parse_timeout(value.as_encoded_bytes())).map(Deadline::after)
+    timeout_of(metadata.as_ref()).map(Deadline::after)
 }
 
 impl LockRecipe {

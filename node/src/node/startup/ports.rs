@@ -89,7 +89,7 @@ async fn wait_until_open(
 }
 
 fn wait_limit(request: &HttpRequest) -> Duration {
-    let client_timeout = request.headers().get("grpc-timeout").and_then(|value| api::parse_timeout(value.as_bytes()));
+    let client_timeout = api::timeout_of(request.headers());
     client_timeout.map_or(STARTUP_WAIT_MAX, |requested| (requested / STARTUP_WAIT_DIVISOR).min(STARTUP_WAIT_MAX))
 }
 
