@@ -42,7 +42,7 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 step() { printf '\n== %s\n' "$*"; }
-say() { printf '   %s\n' "$*"; }
+info() { printf '   %s\n' "$*"; }
 indent() { sed 's/^/   | /'; }
 
 fail() {
@@ -182,20 +182,20 @@ everyone=$(urls_without none)
 step "1. Starting three nodes, each in its own availability zone"
 for i in 0 1 2; do
     start_node "$i"
-    say "${names[i]} in zone ${zones[i]}: clients at $(client_url "$i"), peers at $(peer_url "$i"), pid ${pids[i]}"
+    info "${names[i]} in zone ${zones[i]}: clients at $(client_url "$i"), peers at $(peer_url "$i"), pid ${pids[i]}"
 done
 for i in 0 1 2; do wait_ready "$i"; done
 lead=$(wait_leader)
-say "All three are ready; ${names[lead]} leads."
+info "All three are ready; ${names[lead]} leads."
 
 step "2. Zones: does the cluster tolerate the loss of any zone?"
 topology
 
 step "3. $keys_before writes, each on a quorum's disks before it is acknowledged"
 put_all 1 "$keys_before" "$everyone"
-say "Written: demo/1 to demo/$keys_before."
+info "Written: demo/1 to demo/$keys_before."
 if command -v etcdctl >/dev/null 2>&1; then
-    say "The same store through etcd's own client:"
+    info "The same store through etcd's own client:"
     ETCDCTL_API=3 etcdctl --endpoints "$(client_url 0)" put demo/etcdctl hello | indent
     ETCDCTL_API=3 etcdctl --endpoints "$(client_url 1)" get demo/etcdctl | indent
 fi
@@ -212,27 +212,27 @@ until attempts=$((attempts + 1)); "$ctl" --endpoints "$survivors" --command-time
 done
 outage_ms=$(($(now_ms) - died_ms))
 pids[lead]=""
-say "The first write after the kill was acknowledged $outage_ms ms later (attempt $attempts)."
+info "The first write after the kill was acknowledged $outage_ms ms later (attempt $attempts)."
 new_lead=$(wait_leader)
-say "${names[new_lead]} in zone ${zones[new_lead]} leads now, without manual action."
+info "${names[new_lead]} in zone ${zones[new_lead]} leads now, without manual action."
 
 step "5. More writes on two nodes of three"
 put_all $((keys_before + 1)) $((keys_before + keys_after)) "$survivors"
-say "Written: demo/$((keys_before + 1)) to demo/$((keys_before + keys_after))."
+info "Written: demo/$((keys_before + 1)) to demo/$((keys_before + keys_after))."
 
 step "6. Reading all keys"
 check_all $((keys_before + keys_after)) "$survivors"
-say "All $((keys_before + keys_after)) acknowledged writes have the right value."
+info "All $((keys_before + keys_after)) acknowledged writes have the right value."
 
 step "7. ${names[lead]} restarts with its old data"
 start_node "$lead"
 wait_ready "$lead"
-say "It is ready again (pid ${pids[lead]}) and fetches the missing writes."
+info "It is ready again (pid ${pids[lead]}) and fetches the missing writes."
 
 step "8. Comparing the three replicas: hash of all keys, values and revisions"
 wait_equal_hashes
 check_all $((keys_before + keys_after)) "$(client_url "$lead")"
-say "All are equal, and the restarted node has every key."
+info "All are equal, and the restarted node has every key."
 topology
 
 step "Done: the leader was killed, writes succeeded again after $outage_ms ms, and no acknowledged write was lost."

@@ -354,7 +354,7 @@ impl ClientCore {
         }
     }
 
-    /// Looks for the leader, if there is a choice.
+    /// Searches for the leader, if there is a choice.
     pub(crate) fn start_leader_search(self: &Arc<Self>) {
         if self.endpoints.has_several() {
             self.search_in_background();

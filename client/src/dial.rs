@@ -137,12 +137,12 @@ mod tests {
     #[tokio::test]
     async fn preface_is_sent_once_and_first_bytes_are_kept() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
-        theirs.write_all(b"first").await.expect("room");
+        theirs.write_all(b"first").await.expect("buffer space");
         let mut greeted = PrefacedStream::new(ours).await.expect("answered");
         // As the library sends it: in several writes, followed by more data.
         greeted.write_all(&HTTP2_PREFACE[..10]).await.expect("sent");
         greeted.write_all(&[&HTTP2_PREFACE[10..], b"more"].concat()).await.expect("sent");
-        theirs.write_all(b" second").await.expect("room");
+        theirs.write_all(b" second").await.expect("buffer space");
         let mut heard = [0; 12];
         greeted.read_exact(&mut heard).await.expect("all of it");
         assert_eq!(&heard, b"first second");
@@ -167,7 +167,7 @@ mod tests {
             [(TLS_ALERT, "https://"), (in_words.as_slice(), "https://"), (other.as_slice(), "HTTP/1")]
         {
             let (ours, mut theirs) = tokio::io::duplex(1024);
-            theirs.write_all(first).await.expect("room");
+            theirs.write_all(first).await.expect("buffer space");
             let error = PrefacedStream::new(ours).await.expect_err("no HTTP/2").to_string();
             assert!(error.contains(expected), "{error}");
         }

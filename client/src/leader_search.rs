@@ -30,7 +30,7 @@ impl LeaderSearch {
         self.finished_at >= begun
     }
 
-    /// Empty if there is a leader, or if no endpoint answered: then the failure of the request says enough.
+    /// Empty if there is a leader, or if no endpoint answered: then the failure of the request is sufficient.
     pub(crate) fn missing_leader(&self) -> String {
         if self.has_leader || self.answered.is_empty() {
             return String::new();

@@ -21,7 +21,7 @@ pub struct Compare(pub(crate) pb::Compare);
 
 /// The compared property of a key, still without operator and operand. `V` is [`Number`] or [`Value`].
 #[derive(Clone, Debug)]
-#[must_use = "say what it is compared to"]
+#[must_use = "a comparison needs an operator and an operand"]
 pub struct CompareBuilder<V> {
     key: Bytes,
     range_end: Bytes,

@@ -29,7 +29,7 @@ enum Reaction {
 enum Reachability {
     Well,
     Rejected,
-    /// Refused the first time; later attempts get no answer.
+    /// Connection refused the first time; later attempts get no answer.
     RejectedThenSilent,
 }
 

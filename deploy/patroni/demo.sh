@@ -80,7 +80,7 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 step() { printf '\n== %s\n' "$*"; }
-say() { printf '   %s\n' "$*"; }
+info() { printf '   %s\n' "$*"; }
 fail() {
     printf '\nFAILED: %s\n' "$*" >&2
     tail -n 5 "$folder"/*.log >&2
@@ -183,7 +183,7 @@ if [ ! -x "$venv/bin/patroni" ]; then
     "$venv/bin/pip" install -q 'patroni[etcd3]' psycopg2-binary >>"$folder/venv.log" 2>&1 ||
         skip "Patroni cannot be installed"
 fi
-say "$("$venv/bin/patroni" --version), $("$pg_bin/postgres" --version), $("$bin/holdfast" --version | grep -im1 holdfast || true)"
+info "$("$venv/bin/patroni" --version), $("$pg_bin/postgres" --version), $("$bin/holdfast" --version | grep -im1 holdfast || true)"
 
 step "Three Holdfast nodes; then two PostgreSQL hosts"
 for i in 0 1 2; do start_holdfast "$i"; done
@@ -194,7 +194,7 @@ start_host 0
 until_true "primary" is_primary 0
 start_host 1
 until_true "synchronous replica" is_sync 1
-say "${pg_names[0]} is the primary, ${pg_names[1]} its synchronous replica"
+info "${pg_names[0]} is the primary, ${pg_names[1]} its synchronous replica"
 
 step "A writer that writes to both, and notes what each takes"
 PGPASSWORD=postgres "$pg_bin/psql" -qh 127.0.0.1 -p "$(pg_port 0)" -U postgres \
@@ -206,20 +206,20 @@ sleep 3
 
 step "Switchover"
 "$venv/bin/patronictl" -c "$folder/alpha/patroni.yml" switchover demo --leader alpha --candidate beta --force >"$folder/switchover.log" 2>&1 ||
-    fail "patronictl refused the switchover: $(tail -3 "$folder/switchover.log")"
+    fail "patronictl rejected the switchover: $(tail -3 "$folder/switchover.log")"
 until_true "primary on beta" is_primary 1
 until_true "synchronous replica on alpha" is_sync 0
-say "beta is the primary"
+info "beta is the primary"
 sleep 3
 
 step "The primary's host dies"
 begun=$SECONDS
 kill_host 1
 until_true "primary on alpha" is_primary 0
-say "alpha is the primary after $((SECONDS - begun)) s"
+info "alpha is the primary after $((SECONDS - begun)) s"
 start_host 1
 until_true "synchronous replica on beta" is_sync 1
-say "beta is back as its replica"
+info "beta is back as its replica"
 sleep 3
 
 step "The primary's host and the Holdfast leader die at once"
@@ -229,7 +229,7 @@ kill -9 "${holdfast_pids[$leader]}"
 disown "${holdfast_pids[$leader]}" 2>/dev/null || true
 kill_host 0
 until_true "primary on beta" is_primary 1
-say "n$leader led; beta is the primary after $((SECONDS - begun)) s"
+info "n$leader led; beta is the primary after $((SECONDS - begun)) s"
 start_holdfast "$leader"
 start_host 0
 until_true "synchronous replica on alpha" is_sync 0

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A seed that also fails without the mutant does not count, and is listed. A seed that hangs detects nothing, and its
-//! process is killed. Problems that the simulator itself detects, such as a cluster that spins while time stands still,
+//! process is killed. Problems that the simulator itself detects, such as a cluster that spins while time is frozen,
 //! count as detected, and so does a crash of the process.
 //!
 //! Variables: HOLDFAST_MUTANT (default: all), HOLDFAST_MUTANTS_SEEDS (for each mutant), HOLDFAST_SIM_SEED (the

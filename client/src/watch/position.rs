@@ -159,7 +159,7 @@ mod tests {
     fn watch_resumes_after_last_event_not_header_revision() {
         let mut position = WatchPosition::new(3);
         assert_eq!(take(&mut position, events(&[3, 3, 5])), [3, 3, 5]);
-        assert_eq!(position.next_revision(), Some(6), "the header said 100");
+        assert_eq!(position.next_revision(), Some(6), "the header had revision 100");
     }
 
     #[test]

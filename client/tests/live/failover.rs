@@ -105,7 +105,7 @@ async fn the_leader_is_killed_under_writers_a_watch_and_a_lease() {
         assert_eq!(stored.get(key), Some(revision), "acknowledged and lost: {key}");
     }
     for key in stored.keys().filter(|key| !acknowledged.contains_key(*key) && *key != "w/end") {
-        assert!(unknown.contains(key), "{key} was said not to have been executed");
+        assert!(unknown.contains(key), "{key} was reported as not executed");
     }
     assert!(seen.windows(2).all(|pair| pair[0].1 < pair[1].1), "the watch is out of order or repeats itself");
     let watched: BTreeMap<String, i64> = seen.iter().cloned().collect();

@@ -175,7 +175,7 @@ impl BenchCluster {
         for member in &self.members {
             let at = member.get(b"ready", Consistency::Serializable).await?.revision;
             if at < revision {
-                return Err(member.failed("settle", format!("at revision {at}, behind {revision}")));
+                return Err(member.failed("catch up", format!("at revision {at}, behind {revision}")));
             }
         }
         Ok(ReplicatedState { leader: self.leader().await?, revision })

@@ -157,10 +157,10 @@ mod tests {
     #[test]
     fn exited_process_error_has_log_tail() {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut process = sleeper(folder.path(), "echo no room >&2; exit 3");
+        let mut process = sleeper(folder.path(), "echo no space >&2; exit 3");
         process.child.wait().expect("it ends");
         let error = process.check().expect_err("it has ended").to_string();
-        assert!(error.contains("exit status: 3") && error.contains("no room"), "{error}");
+        assert!(error.contains("exit status: 3") && error.contains("no space"), "{error}");
     }
 
     #[test]

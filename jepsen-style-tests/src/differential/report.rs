@@ -38,7 +38,7 @@ impl DiffReport {
 
 impl fmt::Display for DiffReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{:<18}{:>9}{:>9}", "request", "asked", "refused")?;
+        writeln!(f, "{:<18}{:>9}{:>9}", "request", "sent", "rejected")?;
         for (name, count) in &self.steps {
             writeln!(f, "{name:<18}{:>9}{:>9}", count.requests, count.rejected)?;
         }

@@ -49,7 +49,7 @@ pub enum Phase {
     Unknown,
 }
 
-/// As far as the caller can tell.
+/// As observed by the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
     Ok,

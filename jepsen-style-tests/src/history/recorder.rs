@@ -159,7 +159,7 @@ mod tests {
         let one = recorder.begin(Process(1), "put");
         let two = recorder.begin(Process(2), "get");
         two.ok("get 5");
-        one.failed("refused");
+        one.failed("rejected");
         recorder.begin(Process(2), "put").unknown("no answer");
         let open = recorder.begin(Process(1), "get");
         let history = recorder.history();

@@ -255,7 +255,7 @@ impl fmt::Display for Action {
                 write!(out, "if {expected} put {new}: at {at}")
             }
             Self::Cas { expected, new, answer: Some(CasResult::Rejected(read)) } => {
-                write!(out, "if {expected} put {new}: refused, {read}")
+                write!(out, "if {expected} put {new}: rejected, {read}")
             }
         }
     }
@@ -331,7 +331,10 @@ mod tests {
         let cas = |expected, answer| Action::Cas { expected, new: 9, answer: Some(answer) };
         assert!(!all_ok(vec![put(1, 5), cas(Expected::Value(2), CasResult::Done { at: 6 })]), "not what was expected");
         let read = ReadResult { found: Some(Found { value: 1, version: 1, created: 5, modified: 5 }), revision: 6 };
-        assert!(!all_ok(vec![put(1, 5), cas(Expected::Modified(5), CasResult::Rejected(read))]), "refused for nothing");
+        assert!(
+            !all_ok(vec![put(1, 5), cas(Expected::Modified(5), CasResult::Rejected(read))]),
+            "rejected without cause"
+        );
     }
 
     #[test]

@@ -130,7 +130,7 @@ mod tests {
         assert!(active.is_down(0) && !active.is_down(2));
         active.begin(&down);
         active.end(&down);
-        assert!(active.is_down(1), "the second of two equal faults still stands");
+        assert!(active.is_down(1), "the second of two equal faults is still active");
         assert_eq!(active.end_all().len(), 4);
         assert_eq!(active.links(), LinkFaults::default());
     }

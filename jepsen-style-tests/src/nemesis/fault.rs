@@ -227,7 +227,7 @@ impl fmt::Display for Fault {
             Self::ClockJump { node, ms } => write!(out, "wall clock of {} jumps by {ms} ms", name(*node)),
             Self::SlowDisk { node, longest } => write!(out, "disk of {} takes up to {longest:?}", name(*node)),
             Self::HungDisk { node } => write!(out, "disk of {} hangs", name(*node)),
-            Self::FailWrites { node } => write!(out, "disk of {} refuses writes", name(*node)),
+            Self::FailWrites { node } => write!(out, "disk of {} fails writes", name(*node)),
             Self::FailSync { node, when } => write!(out, "disk of {} fails to sync, {when:?}", name(*node)),
             Self::FullDisk { node } => write!(out, "disk of {} is full", name(*node)),
             Self::MemberAdd { zone } => write!(out, "a voter joins in zone {zone}"),

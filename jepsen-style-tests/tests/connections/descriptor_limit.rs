@@ -85,7 +85,7 @@ fn watch(address: &str) -> TcpStream {
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout can be set");
     let length = KEY.len();
     write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{KEY}").expect("a request");
-    assert!(stream.read(&mut [0; 1024]).expect("an answer") > 0, "the watch is refused");
+    assert!(stream.read(&mut [0; 1024]).expect("an answer") > 0, "the watch is rejected");
     stream
 }
 

@@ -39,11 +39,11 @@ pub fn command_lines() {
     for (args, code, text) in INVALID_COMMAND_LINES {
         let ran = ours(args);
         assert_eq!(ran.code, Some(code), "{args:?}: {}", ran.combined_output());
-        assert!(ran.err().contains(text), "{args:?} should say {text:?}: {}", ran.combined_output());
+        assert!(ran.err().contains(text), "{args:?} should print {text:?}: {}", ran.combined_output());
         if let Some(etcd) = &etcd {
             let ran = run(etcd, &words(args), "", LIMIT);
             assert_eq!(ran.code, Some(code), "etcd {args:?}: {}", ran.combined_output());
-            assert!(ran.err().contains(text), "etcd {args:?} says {text:?}: {}", ran.combined_output());
+            assert!(ran.err().contains(text), "etcd {args:?} reports {text:?}: {}", ran.combined_output());
         }
     }
 }
@@ -61,7 +61,7 @@ pub fn unsupported_features() {
     for (args, text) in table {
         let ran = ours(args);
         assert_eq!(ran.code, Some(1), "{args:?}: {}", ran.combined_output());
-        assert!(ran.err().contains(text), "{args:?} should say {text:?}: {}", ran.combined_output());
+        assert!(ran.err().contains(text), "{args:?} should print {text:?}: {}", ran.combined_output());
     }
 }
 
@@ -124,7 +124,7 @@ fn rows() -> Vec<(String, String)> {
     page.lines().filter_map(cells).filter(|(flag, _)| !flag.contains(' ') && !flag.contains('*')).collect()
 }
 
-/// Flags must be accepted unless their row says `missing`, and each flag of the installed etcd must have a row.
+/// Flags must be accepted unless their row has `missing`, and each flag of the installed etcd must have a row.
 pub fn table_of_flags() {
     let rows = rows();
     assert!(rows.len() > 90, "the table was not found");

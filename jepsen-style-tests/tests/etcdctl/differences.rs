@@ -20,7 +20,10 @@ pub const VARYING: [VolatileFields; 5] = [
         names: &["dbSize", "DBSize", "dbSizeInUse", "DBSizeInUse"],
         reason: "the bytes of another storage engine",
     },
-    VolatileFields { names: &["version", "Version", "storageVersion"], reason: "the server says which version it is" },
+    VolatileFields {
+        names: &["version", "Version", "storageVersion"],
+        reason: "the server reports which version it is",
+    },
     VolatileFields { names: &["Took", "took"], reason: "how long it took" },
 ];
 
@@ -42,8 +45,8 @@ const DIFFERENCES: [Difference; 4] = [
     },
     Difference {
         command: "member add n5 --peer-urls=http://127.0.0.9:2390",
-        reason: "etcd makes ids of URLs and the second: asked twice in one it says `member ID already exist`, else \
-                 what Holdfast always says, `Peer URLs already exists`",
+        reason: "etcd makes ids of URLs and the second: a repeat within it gets `member ID already exist`, else \
+                 what Holdfast always reports, `Peer URLs already exists`",
     },
     Difference {
         command: "member list -w simple",

@@ -221,7 +221,7 @@ pub async fn rejects_with_reason() {
     expect(&bump("--bump-revision=5"), "--mark-compacted");
     expect(&bump("--mark-compacted"), "--bump-revision");
     expect(&bump("--name=n9"), "n9");
-    assert!(!data_dir.exists(), "a refused restore left something");
+    assert!(!data_dir.exists(), "a rejected restore left something");
 
     std::fs::create_dir_all(&data_dir).expect("a directory");
     std::fs::write(data_dir.join("precious"), "1").expect("a file");

@@ -103,14 +103,14 @@ async fn campaign(client: &Client, value: &str) -> Result<Leadership, Error> {
 pub async fn elections() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     let client = cluster.client();
-    assert_eq!(client.leader("chief").await.expect("asked"), None);
+    assert_eq!(client.leader("chief").await.expect("the query succeeds"), None);
     let mut leaders = client.observe("chief");
     let first = campaign(&client, "one").await.expect("elected");
     let candidate = client.clone();
     let waiting = tokio::spawn(async move { campaign(&candidate, "two").await });
     queue_of(&client, "chief", 2).await;
     first.proclaim("one a").await.expect("it leads");
-    assert_eq!(client.leader("chief").await.expect("asked").expect("a leader").value, "one a");
+    assert_eq!(client.leader("chief").await.expect("the query succeeds").expect("a leader").value, "one a");
     first.resign().await.expect("resigned");
     let second = waiting.await.expect("no panic").expect("the leadership passes on");
     let mut reported = Vec::new();

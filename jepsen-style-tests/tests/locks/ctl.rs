@@ -100,7 +100,7 @@ pub async fn signals() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client();
     let tool = Tool { program: holdfastctl_bin(), endpoint: cluster.endpoint(0) };
-    let script = "trap 'echo told; exit 0' TERM; echo $HOLDFAST_FENCING_TOKEN; while :; do sleep 0.05; done";
+    let script = "trap 'echo terminated; exit 0' TERM; echo $HOLDFAST_FENCING_TOKEN; while :; do sleep 0.05; done";
     let mut child = tool.command(&["lock", "jobs", "sh", "-c", script]).spawn().expect("starts");
     let token = lines(&mut child, 1).remove(0);
     let held = client.get("jobs/").prefix().await.expect("read").kvs.remove(0);
@@ -116,6 +116,6 @@ pub async fn signals() {
     assert!(child.wait().expect("ends").success(), "the command ended well");
     let mut rest = String::new();
     child.stdout.as_mut().expect("piped").read_to_string(&mut rest).expect("text");
-    assert_eq!(rest, "told\n");
+    assert_eq!(rest, "terminated\n");
     queue_of(&client, "jobs", 0).await;
 }

@@ -1,5 +1,5 @@
 //! Two of three members lose their disks and restart with the flags that bootstrapped the cluster; the third has the
-//! data. If they reach it, they do not bootstrap. If not, the third refuses to serve beside the new cluster.
+//! data. If they reach it, they do not bootstrap. If not, the third does not serve beside the new cluster.
 
 use std::time::Duration;
 

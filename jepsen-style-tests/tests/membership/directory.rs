@@ -17,11 +17,7 @@ pub async fn in_use(cluster: ProcessCluster) {
     assert_ne!(ran.code, Some(0));
     let data_dir = cluster.data_dir(0).display().to_string();
     for word in [data_dir.as_str(), "data directory locked", "--data-dir"] {
-        assert!(
-            ran.combined_output().contains(word),
-            "it should have said {word:?}, and said:\n{}",
-            ran.combined_output()
-        );
+        assert!(ran.combined_output().contains(word), "expected {word:?} in the output:\n{}", ran.combined_output());
     }
     assert!(!ran.combined_output().contains("raft log"), "the log was opened:\n{}", ran.combined_output());
 

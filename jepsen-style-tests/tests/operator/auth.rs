@@ -62,7 +62,7 @@ async fn put(cluster: &ProcessCluster, node: usize, key: &'static str, token: Op
 }
 
 pub fn error_message(result: Result<impl std::fmt::Debug, Status>) -> String {
-    result.expect_err("it is refused").message().to_owned()
+    result.expect_err("it is rejected").message().to_owned()
 }
 
 pub async fn set_up(cluster: &ProcessCluster) -> Client {
@@ -188,7 +188,7 @@ async fn watches(cluster: &ProcessCluster, root: &Client) {
     watch.next().await.expect("goes on").expect("an event");
     root.role_revoke_permission("r", PermittedKeys::prefix("p/")).await.expect("root may");
     root.put("p/b", "not for ann").await.expect("root may");
-    match tokio::time::timeout(Duration::from_secs(10), watch.next()).await.expect("the watch is told") {
+    match tokio::time::timeout(Duration::from_secs(10), watch.next()).await.expect("the watch gets a response") {
         Some(Err(Error::WatchCanceled { reason })) => assert!(reason.contains("permission denied"), "{reason}"),
         other => panic!("ann sees {other:?}"),
     }
@@ -215,7 +215,7 @@ async fn audit(cluster: &ProcessCluster, token: &str) {
     for node in 0..cluster.len() {
         let lines = cluster.log_text(node);
         for secret in [ROOTS_PASSWORD, ANNS_PASSWORD, ANNS_NEXT_PASSWORD, token, "$2a$", "not for ann"] {
-            assert!(!lines.contains(secret), "node {node} said {secret}");
+            assert!(!lines.contains(secret), "node {node} logged {secret}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! After changes of its files, a node must recover, or refuse to start with a clear message.
+//! After changes of its files, a node must recover, or fail to start with a clear message.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

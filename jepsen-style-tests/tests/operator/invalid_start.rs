@@ -17,9 +17,9 @@ pub fn serve(args: &[&str]) -> CommandOutput {
 /// The command must have failed.
 pub fn expect_words(ran: &CommandOutput, words: &[&str]) {
     let output = ran.combined_output();
-    assert_ne!(ran.code, Some(0), "it should have failed, and said:\n{output}");
+    assert_ne!(ran.code, Some(0), "expected a failure; output:\n{output}");
     for word in words {
-        assert!(output.contains(word), "it should have said {word:?}, and said:\n{output}");
+        assert!(output.contains(word), "expected {word:?} in the output:\n{output}");
     }
 }
 
@@ -40,7 +40,7 @@ pub fn wrong_settings() {
         expect_words(&ran, words);
         assert_eq!(ran.code, Some(EXIT_USAGE), "{args:?}: {}", ran.combined_output());
     }
-    assert!(!folder.path().join("data").exists(), "a refused start leaves nothing behind");
+    assert!(!folder.path().join("data").exists(), "a rejected start leaves nothing behind");
 }
 
 pub fn unknown_key() {
@@ -90,5 +90,5 @@ pub async fn too_large() {
     let rejected = large.expect_err("a request over the limit").to_string();
     assert!(rejected.contains("etcdserver: request is too large"), "{rejected}");
     client.put("small", "x").await.expect("the next one is served");
-    assert_eq!(client.get("large").await.expect("a read").count, 0, "a refused write leaves nothing");
+    assert_eq!(client.get("large").await.expect("a read").count, 0, "a rejected write leaves nothing");
 }

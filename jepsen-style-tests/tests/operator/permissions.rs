@@ -56,5 +56,5 @@ pub async fn unreadable_data_dir(mut cluster: ProcessCluster) {
     mode(&identity, 0o644);
     cluster.restart(0).await;
     let all = cluster.client().get("key/").prefix().await.expect("a read");
-    assert_eq!(all.count, 3, "a refused start took something away");
+    assert_eq!(all.count, 3, "a rejected start took something away");
 }

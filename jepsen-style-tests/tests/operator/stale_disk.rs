@@ -1,4 +1,4 @@
-//! A member with an older copy of its data directory, as after restoring a virtual machine's disk, must refuse to start
+//! A member with an older copy of its data directory, as after restoring a virtual machine's disk, must fail to start
 //! with a clear message; the others must report it, and writes continue.
 
 use std::path::{Path, PathBuf};

@@ -24,7 +24,7 @@ fn ctl(endpoints: &[String], words: &str) -> CommandOutput {
 
 /// An election may be in progress. The first line must begin with `begin`.
 async fn expect_topology(endpoints: &[String], code: i32, begin: &str) -> CommandOutput {
-    until(WAIT_TIMEOUT, &format!("topology that says {begin:?}"), || async {
+    until(WAIT_TIMEOUT, &format!("topology that reports {begin:?}"), || async {
         let ran = ctl(endpoints, "topology");
         if ran.code == Some(code) && ran.out().starts_with(begin) { Ok(ran) } else { Err(ran.combined_output()) }
     })

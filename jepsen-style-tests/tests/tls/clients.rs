@@ -31,7 +31,7 @@ pub async fn only_good_ones() {
         (fixture.tls_as(&gone), "CertificateRevoked", "Revoked"),
     ];
     for (tls, reported, logged) in rows {
-        let rejected = put_as(&cluster, tls.clone()).await.expect_err("it is refused");
+        let rejected = put_as(&cluster, tls.clone()).await.expect_err("it is rejected");
         assert_eq!(rejected.execution_status(), ExecutionStatus::NotExecuted, "{tls:?}: {rejected}");
         assert!(rejected.to_string().contains(reported), "{tls:?}: {rejected}");
         cluster.wait_for_log(0, logged).await;
@@ -66,7 +66,7 @@ pub async fn only_allowed_hosts() {
     cluster.add_flag(0, "--client-cert-allowed-hostname=backup.example");
     start(&mut cluster).await;
     put_as(&cluster, fixture.tls_as(&good)).await.expect("an allowed host is let in");
-    put_as(&cluster, fixture.tls_as(&other)).await.expect_err("another host is refused");
+    put_as(&cluster, fixture.tls_as(&other)).await.expect_err("another host is rejected");
     cluster.wait_for_log(0, "certificate name not allowed").await;
 }
 

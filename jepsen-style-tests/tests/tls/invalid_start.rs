@@ -57,10 +57,10 @@ pub fn invalid_files_are_reported() {
         for word in words {
             assert!(
                 ran.combined_output().contains(word),
-                "it should have said {word:?}, and said:\n{}",
+                "expected {word:?} in the output:\n{}",
                 ran.combined_output()
             );
         }
     }
-    assert!(!fixture.path("data").exists(), "a refused start leaves nothing behind");
+    assert!(!fixture.path("data").exists(), "a rejected start leaves nothing behind");
 }

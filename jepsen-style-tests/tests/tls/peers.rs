@@ -63,7 +63,7 @@ pub async fn only_allowed_names() {
     let version = async |pair| http_get(connect(&url, &roots, pair, rustls::ALL_VERSIONS).await, "/version").await;
     let answer = version(Some(&allowed)).await.expect("an allowed name is let in");
     assert!(answer.contains("etcdserver"), "{answer}");
-    let rejected = version(Some(&other)).await.expect_err("another name is refused");
+    let rejected = version(Some(&other)).await.expect_err("another name is rejected");
     assert!(rejected.to_string().contains("alert"), "{rejected}");
     cluster.wait_for_log(0, "certificate name not allowed").await;
     version(None).await.expect_err("without a certificate no client is accepted");

@@ -75,7 +75,7 @@ pub async fn with_the_trial_authority() {
     assert_ne!(query(&holdfastctl_bin(), "bob", &["get", "key"]).code, Some(0), "bob is revoked");
 
     let Some(etcdctl) = find(Program::Etcdctl) else {
-        eprintln!("etcdctl is not installed: only holdfastctl was asked");
+        eprintln!("etcdctl is not installed: only holdfastctl was tested");
         return;
     };
     let got = query(&etcdctl, "alice", &["get", "key"]);

@@ -56,7 +56,7 @@ pub async fn silent_clients() {
     let mut silent: Vec<TcpStream> = silent.into_iter().map(|stream| stream.expect("accepted")).collect();
     let requested_at = Instant::now();
     put_as(&cluster, fixture.tls()).await.expect("who speaks is served");
-    assert!(requested_at.elapsed() < AT_ONCE, "it took {:?} past those who say nothing", requested_at.elapsed());
+    assert!(requested_at.elapsed() < AT_ONCE, "it took {:?} beside idle connections", requested_at.elapsed());
     // The first is closed because there are too many, the last because of its timeout.
     let mut last = silent.pop().expect("some");
     let mut nothing = [0; 1];

@@ -69,7 +69,7 @@ impl CommitIndex {
         *self.end.borrow_watched() > entry.index
     }
 
-    /// Makes the worker look again, because entries that it could not apply were repaired or replaced.
+    /// Makes the worker check again, because entries that it could not apply were repaired or replaced.
     pub fn recheck(&self) {
         self.end.send_if_modified(|_| true);
     }

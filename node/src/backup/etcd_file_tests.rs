@@ -20,7 +20,7 @@ fn read(file: &[u8], page: u64, into: &mut Bucket) {
     let at = page as usize * PAGE_BYTES;
     let u32_at = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap()) as usize;
     let u64_at = |at: usize| u64::from_le_bytes(file[at..at + 8].try_into().unwrap());
-    assert_eq!(u64_at(at), page, "a page stands where it says");
+    assert_eq!(u64_at(at), page, "a page's id matches its position");
     let elements = usize::from(u16::from_le_bytes([file[at + 10], file[at + 11]]));
     for element in (0..elements).map(|number| at + 16 + 16 * number) {
         if file[at + 8] == 1 {
@@ -34,7 +34,7 @@ fn read(file: &[u8], page: u64, into: &mut Bucket) {
                 (element + u32_at(element + 4), u32_at(element + 8), u32_at(element + 12));
             let value = key + key_bytes;
             let replaced = into.insert(file[key..value].to_vec(), file[value..value + value_bytes].to_vec());
-            assert_eq!(replaced, None, "a key stands once");
+            assert_eq!(replaced, None, "keys are unique");
         }
     }
 }

@@ -28,7 +28,7 @@ fn with(flags: &[(&'static str, &str)]) -> Config {
 }
 
 fn rejection(flags: &[(&'static str, &str)]) -> String {
-    resolved(flags, &[], None).expect_err("should have been refused").to_string()
+    resolved(flags, &[], None).expect_err("should have been rejected").to_string()
 }
 
 #[test]

@@ -315,7 +315,7 @@ mod tests {
         let lost = output.lost();
         assert!(lost > 0, "the queue is bounded");
         output.push(b"why it ends\n", Priority::High);
-        assert_eq!(output.lost(), lost, "an error finds room when others do not");
+        assert_eq!(output.lost(), lost, "an error finds space when others do not");
 
         let started = rt::now();
         output.flush(started + Duration::from_millis(50));

@@ -28,7 +28,7 @@ pub fn read(text: &[u8], kind: &MessageDescriptor) -> Result<DynamicMessage, Jso
     }
 }
 
-/// Finds the end of the first value in a text that grows. Looks at each byte once.
+/// Finds the end of the first value in a text that grows. Reads each byte once.
 #[derive(Debug, Default)]
 pub struct ValueScanner {
     scanned: usize,

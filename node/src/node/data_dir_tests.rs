@@ -104,7 +104,7 @@ fn commands(round: usize) -> Vec<Command> {
 #[ignore = "writes a new directory; see node/tests/data-dirs/README.md"]
 async fn make_data_dir() {
     let target = PathBuf::from(DIRS).join(std::env::var(NEW_DIR).expect("the name of the new directory"));
-    assert!(!target.exists(), "never change an old directory: it stands for those of users");
+    assert!(!target.exists(), "never change an old directory: it represents those of users");
     let folder = tempfile::tempdir().unwrap();
     // Small segments, because they are preallocated.
     let log = WalOptions { slots: 64, data_bytes: 8 * 1024, ..WalOptions::default() };

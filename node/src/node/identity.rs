@@ -174,7 +174,7 @@ mod tests {
         let dir = Path::new("/data");
         disk.create_dir_all(dir).unwrap();
         let file = disk.open(&dir.join(FILE), OpenMode::CreateNew).unwrap();
-        file.write_all_at(b"HFIDENT2 and whatever that version says", 0).unwrap();
+        file.write_all_at(b"HFIDENT2 and whatever that version stores", 0).unwrap();
         let error = NodeIdentity::load(&disk, dir).unwrap_err();
         assert!(error.to_string().contains("unsupported format version"), "{error}");
         assert_eq!(NodeIdentity::decode(b"HFIDENT0 and more"), Decoded::Corrupt);

@@ -69,6 +69,6 @@ pub struct Settings {
     pub auth: AuthSettings,
     pub audit: AuditSettings,
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which
-    /// the node stands for an earlier or later version.
+    /// the node represents an earlier or later version.
     pub feature_level: FeatureLevel,
 }

@@ -194,7 +194,7 @@ fn remaining_in(table: &LeaseTable, id: LeaseId, now: Duration) -> Result<Option
     Ok(table.granted_ttl(id).map(ttl))
 }
 
-/// Leadership may be lost right after it was confirmed. Without deadlines, every lease would look expired.
+/// Leadership may be lost right after it was confirmed. Without deadlines, every lease would appear expired.
 fn check_promoted(table: &LeaseTable) -> Result<(), OpsError> {
     if table.is_promoted() { Ok(()) } else { Err(OpsError::NotLeader { leader: None }) }
 }

@@ -557,7 +557,7 @@ mod tests {
         let leader = Acknowledged::in_memory(1);
         leader.record(OTHER, DIR, at(3, 3, 9));
         assert!(!leader.has_lost(OTHER, DIR, 3, 10), "it never had that entry");
-        assert!(!leader.has_lost(OTHER, DIR, 4, 9), "a new leader looks for the common entry");
+        assert!(!leader.has_lost(OTHER, DIR, 4, 9), "a new leader searches for the common entry");
         assert!(!leader.has_lost(OTHER, DIR + 1, 3, 9), "it was admitted with an empty disk");
         assert_eq!(leader.stale_disk(MemberId(OTHER)), None);
         assert!(leader.has_lost(OTHER, DIR, 3, 9));

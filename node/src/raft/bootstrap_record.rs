@@ -251,7 +251,7 @@ mod tests {
         assert!(has_not_participated(MEMBER, at(0, 0), None, vote(0, 1, true)));
         assert!(has_not_participated(MEMBER, None, at(0, 0), None), "it was restored");
         assert!(!has_not_participated(MEMBER, at(1, 1), at(0, 0), None));
-        assert!(has_not_participated(MEMBER, at(0, 0), None, vote(3, 1, false)), "it stands for election in vain");
+        assert!(has_not_participated(MEMBER, at(0, 0), None, vote(3, 1, false)), "it campaigns without success");
         assert!(!has_not_participated(MEMBER, at(0, 0), None, vote(1, 2, false)));
         assert!(!has_not_participated(MEMBER, at(0, 0), None, vote(1, 1, true)), "it was elected");
         assert!(!has_not_participated(MEMBER, at(1, 1), None, vote(0, 1, true)));

@@ -211,7 +211,7 @@ mod tests {
         assert!((MIB..2 * MIB).contains(&rate.window_bytes()), "{rate:?}");
         let before = rate.bytes_per_s;
         rate.measure(100, Duration::from_secs(1));
-        assert_eq!(rate.bytes_per_s, before, "a small message says nothing of the rate");
+        assert_eq!(rate.bytes_per_s, before, "a small message does not change the rate");
     }
 
     #[test]

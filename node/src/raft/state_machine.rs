@@ -88,7 +88,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
-        // openraft asks again after the next entries.
+        // openraft retries after the next entries.
         let is_near =
             || self.committed.covers(&self.applier) && self.committed.lag(&self.applier) <= CHECKPOINT_LAG_MAX;
         let may_build = || is_near() && self.checkpoints.may_make();

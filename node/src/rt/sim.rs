@@ -188,7 +188,7 @@ fn check_livelock(second: u64) {
         clock_reads.set((second, count));
         assert!(
             count < CLOCK_READS_PER_SECOND_MAX,
-            "livelock: time stands still, {count} clock reads in second {second}"
+            "livelock: time does not advance, {count} clock reads in second {second}"
         );
     });
 }

@@ -362,7 +362,7 @@ fn checkpoint_during_writes_is_consistent_and_independent() {
                 let held = common_number(&*copy.view()).unwrap();
                 assert!(held >= before, "the checkpoint holds {held}, {before} was written before it");
                 let position = made.meta.get(Column::Meta, b"number").unwrap().unwrap();
-                assert_eq!(position, held.to_string(), "it says another position than it has");
+                assert_eq!(position, held.to_string(), "the reported position differs from the stored one");
                 copy.write(batch_in_all_columns(u64::MAX)).unwrap();
                 copy.flush().unwrap();
             }

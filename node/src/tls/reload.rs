@@ -217,7 +217,7 @@ mod tests {
         assert!(!debounce.is_due(half));
         assert!(!debounce.is_due(new), "it is still changing");
         assert!(debounce.is_due(new));
-        assert!(!debounce.is_due(new), "judged once");
+        assert!(!debounce.is_due(new), "reported once");
         assert!(!debounce.is_due(half));
         assert!(!debounce.is_due(new), "and back again is nothing new");
         assert!(!debounce.is_due(half), "it was away in between");

@@ -43,7 +43,7 @@ pub enum WalOpenError {
         first: u64,
         last: u64,
         bounds: String,
-        /// The entry after `last`. With it, other members can tell the lost terms.
+        /// The entry after `last`. With it, other members can determine the lost terms.
         next: Option<LogId>,
     },
 }

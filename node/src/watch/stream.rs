@@ -137,7 +137,7 @@ impl fmt::Debug for WatchStream {
 
 impl WatchStream {
     pub(super) fn new(hub: Arc<WatchHub>, id: StreamId, queues: Arc<StreamQueues>, options: StreamOptions) -> Self {
-        assert!(options.step_bytes_max > 0, "a step without room gets nowhere");
+        assert!(options.step_bytes_max > 0, "step_bytes_max must be positive");
         let progress_interval = options.progress_interval.max(PROGRESS_INTERVAL_MIN);
         Self {
             hub,

@@ -119,7 +119,7 @@ pub enum Action {
         to: usize,
     },
     Inquire(usize),
-    /// Saves the vote that `to` asks for.
+    /// Saves the vote that `to` requests.
     Promise {
         from: usize,
         to: usize,

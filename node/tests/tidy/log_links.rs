@@ -10,7 +10,8 @@ const WHY: &str = "an operator who sees the line should not have to search: add 
 
 const MACROS: [&str; 2] = ["tracing::warn!(", "tracing::error!("];
 /// Messages without a link, and why.
-const EXCEPTIONS: [(&str, &str); 1] = [("configuration warning", "each has another subject, and says what to change")];
+const EXCEPTIONS: [(&str, &str); 1] =
+    [("configuration warning", "each has another subject, and states what to change")];
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
     let page = std::fs::read_to_string(root.join(PAGE)).expect("the page is there");
@@ -66,7 +67,7 @@ mod tests {
 
     #[test]
     fn an_explained_line_without_a_link_is_found() {
-        let page = "the log says `disk slow`, then `disk full, node waiting`";
+        let page = "the log has `disk slow`, then `disk full, node waiting`";
         let found = |text: &str| check_source(&Source::new("node/src/wal/log.rs", text), page).len();
         assert_eq!(found("tracing::warn!(took = f(\"doc\"), \"disk slow\");"), 1);
         assert_eq!(found("tracing::error!(\n    %error,\n    \"disk full\"\n);"), 1);

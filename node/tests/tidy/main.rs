@@ -4,7 +4,7 @@
 //! ```text
 //! layers     a module of the node imports only lower layers
 //! importers  which external crate may be used where
-//! places     where cfg(madsim) is allowed
+//! simulator_cfg  where cfg(madsim) is allowed
 //! marks      planted bugs and rare code paths: one syntax, and each name is used
 //! tasks      which tasks may run without supervision
 //! lengths    maximum length of files, functions and lines

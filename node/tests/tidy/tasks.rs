@@ -1,7 +1,7 @@
 //! Which tasks may run without supervision.
 //!
 //! A panic in a task is only noticed by the code that awaits it. Without supervision, the node could lose its lease
-//! expiry and still look healthy. So tasks that run as long as the node are started by `Halt::supervise`. All other
+//! expiry and still appear healthy. So tasks that run as long as the node are started by `Halt::supervise`. All other
 //! tasks are listed here, with the reason why their failure is harmless.
 
 use crate::finding::Finding;

@@ -24,7 +24,7 @@ const UNDECIDED: u8 = 2;
 Exit code:
   0  every history is linearizable
   1  at least one is not
-  2  none is known not to be, but one is undecided or cannot be read (stderr says which line); also wrong arguments")]
+  2  none is known not to be, but one is undecided or cannot be read (stderr names the line); also wrong arguments")]
 pub struct Check {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,

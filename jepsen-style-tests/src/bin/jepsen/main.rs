@@ -13,7 +13,7 @@ use holdfast_jepsen::corruption::{self, CorruptionArgs};
 use holdfast_jepsen::failover::{self, FailoverArgs};
 
 #[derive(Parser)]
-#[command(name = "jepsen", about = "Judges histories, anyone's and those of its own runs, and measures failovers")]
+#[command(name = "jepsen", about = "Checks recorded histories, runs fault campaigns, and measures failovers")]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -29,7 +29,7 @@ time), the log of each node, and a picture of each history that is wrong.
 The seed decides what strikes when, and not which process is faster: the same seed strikes the same way, and may end in
 another way.
 
-Exit code: 0 nothing was violated, 1 something was (or no verdict was reached), 2 it could not run"
+Exit code: 0 nothing was violated, 1 something was (or a check was undecided), 2 it could not run"
 )]
 pub struct Run {
     /// First seed [default: drawn, and printed]

@@ -101,7 +101,7 @@ impl ProcessCluster {
 pub(super) enum ChangeError {
     #[error("member list failed for {0:?}: {1}")]
     Unlisted(Duration, String),
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Rejected(String),
 }
 

@@ -122,7 +122,7 @@ impl ProcessCluster {
     /// If the node does not run, or this is not Linux.
     pub fn resident_bytes(&self, index: NodeIndex) -> u64 {
         let path = format!("/proc/{}/status", self.nodes[index].pid().expect("the node runs"));
-        let status = std::fs::read_to_string(path).expect("Linux tells about a process");
+        let status = std::fs::read_to_string(path).expect("the process status is readable");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of KiB") * 1024
     }

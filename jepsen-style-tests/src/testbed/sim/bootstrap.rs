@@ -77,7 +77,7 @@ pub async fn lost_initial_member(trace: Trace) {
     let found = cluster.wait_leader(None).await;
     assert_eq!(found, leader, "only the old leader has everything");
     madsim::time::sleep(A_WHILE).await;
-    let rejected = cluster.take_halted(lost).expect("it is refused");
+    let rejected = cluster.take_halted(lost).expect("it is rejected");
     assert!(rejected.contains("has already been bootstrapped"), "{rejected}");
     for (key, value) in &acked {
         let read = super::scenarios::read(&cluster, behind, key.clone()).await;

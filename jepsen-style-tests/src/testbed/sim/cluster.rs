@@ -47,7 +47,7 @@ pub struct ClusterOptions {
     pub zones: Vec<String>,
     pub snapshot_entries: u64,
     pub log: WalOptions,
-    /// Nodes that stand for another version.
+    /// Nodes that represent another version.
     pub feature_levels: BTreeMap<NodeIndex, FeatureLevel>,
 }
 
@@ -397,7 +397,7 @@ impl SimCluster {
     /// Waits for the graceful stop.
     pub async fn stop_gracefully(&self, index: NodeIndex) {
         let Some(server) = self.server(index) else { return };
-        self.trace.log(format!("{} is asked to stop", name(index)));
+        self.trace.log(format!("{} begins to shut down", name(index)));
         let stopping = self.machine(index).handle.spawn(async move { server.stop().await });
         // A disconnected node, or one with a hung disk, is killed later.
         let _in_time = madsim::time::timeout(STOP_TIMEOUT, stopping).await;

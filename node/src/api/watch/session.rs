@@ -173,7 +173,7 @@ impl Session {
         }
         let _permit = ops.acquire_history_permit().await;
         let (engine, now) = (ops.store().engine(), rt::elapsed_since(self.epoch));
-        let mut watchers = self.watchers.take().expect("looked at just now");
+        let mut watchers = self.watchers.take().expect("checked above");
         let read = rt::reads().run_step(move || {
             let step = watchers.next(&engine, now);
             (watchers, step)

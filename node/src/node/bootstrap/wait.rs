@@ -1,7 +1,7 @@
 //! Decides when an initial member may start for the first time.
 //!
 //! An empty disk means either a new cluster or a lost disk. A member that lost its disk must not vote: it could vote
-//! twice in a term. Only the other initial members can tell, so they are queried until one of these holds:
+//! twice in a term. Only the other initial members know, so they are queried until one of these holds:
 //!
 //! - **A quorum, including this member, had not taken part in the cluster when it recorded this incarnation.** So this
 //!   member was in no quorum before, and has lost nothing.
@@ -208,7 +208,7 @@ fn describe_silent(settings: &Settings, failed: &[(String, String)]) -> String {
 }
 
 /// Returns when this initial member may start: true if it bootstraps the cluster, false if the cluster exists. `status`
-/// tells clients and probes why it waits.
+/// reports to clients and probes why it waits.
 pub async fn wait_for_bootstrap_quorum(
     settings: &Settings,
     tls: &rt::PeerTls,

@@ -1,7 +1,7 @@
 //! Compares the data of all members, to find what no checksum can: a lost write, or a row that is valid but wrong.
 //!
 //! ```text
-//!   leader, daily, or a member asked by an operator (pass.rs)
+//!   leader, daily, or a member on an operator's request (pass.rs)
 //!     for each 16 MiB of keys:   one member after the other: hash this range, of the history at <compaction, revision>
 //!                                (chunk.rs, mvcc/chunk_hash.rs)
 //!                                equal to a majority of the voters?  (compare.rs)

@@ -382,7 +382,7 @@ mod tests {
             ("sCe", Raise, "dead with a full disk, or for long: no space"),
             ("sSe", Raise, "dead, and short when it was last heard of"),
             ("EEs", Unchanged, "no quorum: nothing can be written"),
-            ("e??", Unchanged, "a new leader does not end what it has not looked into"),
+            ("e??", Unchanged, "a new leader does not end what it has not checked"),
             ("s??", Unchanged, "nor raises it"),
             ("ccc", Raise, "all full"),
             ("ssseeee", Clear, "three of seven"),

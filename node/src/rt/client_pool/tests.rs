@@ -19,7 +19,7 @@ async fn within_10_s<T>(work: impl Future<Output = T>) -> T {
     rt::timeout(Duration::from_secs(10), work).await.expect("it is waiting")
 }
 
-/// A read that ends only when told, and shows when it can no longer be moved to another queue.
+/// A read that ends only on a signal, and shows when it can no longer be moved to another queue.
 #[derive(Clone, Default)]
 struct EndlessRead {
     is_whole: Arc<AtomicBool>,

@@ -11,7 +11,7 @@
 //! - If all connections have active calls or streams, the oldest of the [`RESERVE_MAX`] newest ones is closed. Older
 //!   streams continue, and an operator's request is served even if streams use all slots. Connections leave this
 //!   reserve when older ones end.
-//! - A call is not cut off in its first second, because its client could not tell whether it was executed. If this
+//! - A call is not cut off in its first second, because its client would not know whether it was executed. If this
 //!   leaves no connection to close, the new one is rejected.
 //! - A connection counts until its descriptor is closed.
 

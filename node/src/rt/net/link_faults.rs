@@ -2,7 +2,7 @@
 //!
 //! gRPC hides single packets, so only their effects are simulated. Lost packets are retransmitted with exponential
 //! backoff, until the connection is dead. Messages stay in order within a stream, but not between calls. A duplicate
-//! stands for a retry by a lower layer, which Raft's own messages must tolerate.
+//! models a retry by a lower layer, which Raft's own messages must tolerate.
 //!
 //! Links to clients are tested with partitions and lost responses instead.
 

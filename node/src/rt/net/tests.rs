@@ -68,7 +68,7 @@ fn server(
 }
 
 async fn client_name(certificate: Option<Extension<ClientCertificate>>) -> String {
-    certificate.map_or_else(|| "nobody".to_owned(), |Extension(certificate)| certificate.common_name)
+    certificate.map_or_else(|| "anonymous".to_owned(), |Extension(certificate)| certificate.common_name)
 }
 
 /// The response to one request, with or without TLS.
@@ -114,8 +114,8 @@ async fn request_has_the_verified_client_name_if_configured() {
     let authority = authority();
     let named = server(&authority, Some(|_| "alice".to_owned()));
     assert_eq!(serve_and_request(Some((&authority, named))).await, "alice");
-    assert_eq!(serve_and_request(Some((&authority, server(&authority, None)))).await, "nobody");
-    assert_eq!(serve_and_request(None).await, "nobody");
+    assert_eq!(serve_and_request(Some((&authority, server(&authority, None)))).await, "anonymous");
+    assert_eq!(serve_and_request(None).await, "anonymous");
 }
 
 /// Answers `/` at once, never finishes the response to `/open`, and never begins one to `/wait`.
@@ -267,7 +267,7 @@ async fn requests_are_served_while_streams_use_all_connections() {
         streams.push(server.connect_and_get("/open").await);
     }
     for number in 0..8 {
-        get_on(&mut server.connect().await, "/").await.unwrap_or_else(|| panic!("request {number} is refused"));
+        get_on(&mut server.connect().await, "/").await.unwrap_or_else(|| panic!("request {number} is rejected"));
     }
     for (number, stream) in streams.iter_mut().enumerate().take(12) {
         assert!(!is_closed(stream).await, "stream {number} is older than the reserve");

@@ -253,7 +253,7 @@ impl Flusher {
 
     fn wake(&self) {
         if let Some(frozen) = &self.frozen {
-            // A full channel means that it will look again.
+            // A full channel means that it will check again.
             let _is_awake = frozen.try_send(());
         }
     }

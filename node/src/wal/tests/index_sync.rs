@@ -1,5 +1,5 @@
 //! When index records are durable. Each test loses power and then corrupts an acknowledged entry: only its index record
-//! tells it from a torn write.
+//! distinguishes it from a torn write.
 
 use super::fixture::{Corruption, Part, WalFixture};
 use super::*;

@@ -382,7 +382,7 @@ impl Run {
             let watcher = self.clients[at].watchers.remove(&id).expect("a live watcher");
             let oldest = self.fixture.revision_bounds().oldest().0;
             assert_eq!(response.compact_revision, oldest);
-            assert!(watcher.through + 1 < oldest, "canceled at {oldest}, but told through {}", watcher.through);
+            assert!(watcher.through + 1 < oldest, "canceled at {oldest}, but notified through {}", watcher.through);
             self.seen.add("canceled by compaction", 1);
         } else if id == -1 {
             let revision = header_revision(&response);
@@ -446,7 +446,7 @@ impl Run {
     /// reports progress.
     fn check_progress(&mut self, at: usize, id: i64, revision: i64) {
         let watcher = &self.clients[at].watchers[&id];
-        assert_eq!(watcher.received, self.wanted(watcher, revision), "watch {id} told through {revision}");
+        assert_eq!(watcher.received, self.wanted(watcher, revision), "watch {id} notified through {revision}");
         assert!(revision >= watcher.through, "a bookmark goes back");
         assert!(revision <= self.fixture.revision_bounds().revision.0, "a bookmark of the future");
         self.clients[at].watchers.get_mut(&id).expect("it is there").through = revision;

@@ -221,7 +221,7 @@ fn limits(words: &[&str]) -> Limits {
 
 fn changes(text: &str) -> Vec<Change> {
     let change = |words: Vec<&str>| match words[..] {
-        // `x*1000` stands for a value of 1000 times `x`.
+        // `x*1000` means a value of 1000 times `x`.
         ["put", key, value] => match value.split_once('*') {
             Some((text, times)) => put(key.to_owned(), text.repeat(times.parse().unwrap())),
             None => put(key.to_owned(), value.to_owned()),

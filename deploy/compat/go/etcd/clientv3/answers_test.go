@@ -84,7 +84,7 @@ func lineOf(lines []string, i int) string {
 	return "(nothing)"
 }
 
-func (a *answers) say(format string, args ...any) {
+func (a *answers) log(format string, args ...any) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.lines = append(a.lines, strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", `\n`))
@@ -94,14 +94,14 @@ func (a *answers) say(format string, args ...any) {
 func (a *answers) to(call string) func(any, error) {
 	return func(answer any, err error) {
 		if err != nil {
-			a.say("%s: %s", call, words(err))
+			a.log("%s: %s", call, words(err))
 			return
 		}
-		a.say("%s: %s", call, a.text(answer))
+		a.log("%s: %s", call, a.text(answer))
 	}
 }
 
-func (a *answers) done(call string, err error) { a.say("%s: %s", call, words(err)) }
+func (a *answers) done(call string, err error) { a.log("%s: %s", call, words(err)) }
 
 // must ends the running test if the call failed.
 func must[T any](answer T, err error) T {

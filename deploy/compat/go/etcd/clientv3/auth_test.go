@@ -58,12 +58,12 @@ func TestAuth(t *testing.T) {
 	_, err = ann.AlarmList(ctx)
 	a.done("ann lists alarms", err)
 	_, err = ann.Status(ctx, ann.Endpoints()[0])
-	a.done("ann asks for the status", err)
+	a.done("ann requests the status", err)
 	_, err = ann.Compact(ctx, 2)
 	a.done("ann compacts", err)
-	a.say("ann watches:")
+	a.log("ann watches:")
 	a.events(ann.Watch(ctx, "a/", clientv3.WithPrefix(), clientv3.WithRev(2)), 1)
-	a.say("ann watches elsewhere:")
+	a.log("ann watches elsewhere:")
 	a.end(ann.Watch(ctx, "b"))
 
 	_, err = clientv3.New(clientv3.Config{Endpoints: cluster.endpoints(), Username: "ann", Password: "wrong",
@@ -88,15 +88,15 @@ func TestAuth(t *testing.T) {
 func (a *answers) authStatus(ctx context.Context, c *clientv3.Client) {
 	a.t.Helper()
 	status := must(c.AuthStatus(ctx))
-	a.say("authentication is on: %t, revision %d", status.Enabled, status.AuthRevision)
+	a.log("authentication is on: %t, revision %d", status.Enabled, status.AuthRevision)
 }
 
 func (a *answers) describe(ctx context.Context, root *clientv3.Client) {
 	a.t.Helper()
-	a.say("users %q, roles %q", must(root.UserList(ctx)).Users, must(root.RoleList(ctx)).Roles)
-	a.say("roles of ben %q", must(root.UserGet(ctx, "ben")).Roles)
+	a.log("users %q, roles %q", must(root.UserList(ctx)).Users, must(root.RoleList(ctx)).Roles)
+	a.log("roles of ben %q", must(root.UserGet(ctx, "ben")).Roles)
 	for _, permission := range must(root.RoleGet(ctx, "writer")).Perm {
-		a.say("writer: %s %q to %q", permission.PermType, permission.Key, permission.RangeEnd)
+		a.log("writer: %s %q to %q", permission.PermType, permission.Key, permission.RangeEnd)
 	}
 	_, err := root.UserGet(ctx, "absent")
 	a.done("an absent user", err)

@@ -183,8 +183,8 @@ func (c *cluster) leader(ctx context.Context, client *clientv3.Client) (int, boo
 		if m.process == nil {
 			continue
 		}
-		asked, cancel := context.WithTimeout(ctx, 2*time.Second)
-		status, err := client.Status(asked, m.client)
+		limited, cancel := context.WithTimeout(ctx, 2*time.Second)
+		status, err := client.Status(limited, m.client)
 		cancel()
 		if err != nil || status.Leader == 0 || (named != 0 && named != status.Leader) {
 			return -1, false

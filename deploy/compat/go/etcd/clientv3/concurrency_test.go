@@ -57,7 +57,7 @@ func TestMutex(t *testing.T) {
 	}
 	all.Wait()
 	sum := must(c.Get(ctx, "counter"))
-	a.say("sum %s", sum.Kvs[0].Value)
+	a.log("sum %s", sum.Kvs[0].Value)
 }
 
 func (a *answers) addOne(ctx context.Context, c *clientv3.Client) {
@@ -106,7 +106,7 @@ func TestElection(t *testing.T) {
 func (a *answers) leader(seen <-chan *clientv3.GetResponse) {
 	a.t.Helper()
 	answer, _ := next(a.t, seen)
-	a.say("  observed %q", answer.Kvs[0].Value)
+	a.log("  observed %q", answer.Kvs[0].Value)
 }
 
 // TestSTM moves money between accounts at each isolation level that prevents lost updates.
@@ -135,7 +135,7 @@ func TestSTM(t *testing.T) {
 			held, _ := strconv.Atoi(string(must(c.Get(ctx, account(i))).Kvs[0].Value))
 			sum += held
 		}
-		a.say("isolation %d: %d", level, sum)
+		a.log("isolation %d: %d", level, sum)
 	}
 	_, err := concurrency.NewSTM(c, func(stm concurrency.STM) error {
 		stm.Put("never", "v")

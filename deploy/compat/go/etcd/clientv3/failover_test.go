@@ -76,7 +76,7 @@ func (a *answers) sees(ctx context.Context, c *clientv3.Client, watch clientv3.W
 			}
 		}
 	}
-	a.say("the watch saw all %d keys in order", seen)
+	a.log("the watch saw all %d keys in order", seen)
 }
 
 // TestEndpoints: a client that knows one member finds the others, and uses them when that member is gone.
@@ -86,7 +86,7 @@ func TestEndpoints(t *testing.T) {
 	c := cluster.client(at(cluster.members[0].client))
 	a.to("put")(c.Put(ctx, "k", "v"))
 	a.done("sync", c.Sync(ctx))
-	a.say("%d endpoints", len(c.Endpoints()))
+	a.log("%d endpoints", len(c.Endpoints()))
 	cluster.end(0, syscall.SIGTERM)
 	cluster.awaitLeader(cluster.client(at(cluster.members[1].client)))
 	a.to("get")(c.Get(ctx, "k"))
@@ -98,8 +98,8 @@ func TestEndpoints(t *testing.T) {
 	hurried, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_, err := lonely.Get(hurried, "k")
-	a.say("linearizable: answered %t", err == nil)
-	a.say("watch that requires a leader:")
+	a.log("linearizable: answered %t", err == nil)
+	a.log("watch that requires a leader:")
 	a.end(lonely.Watch(clientv3.WithRequireLeader(ctx), "k"))
 	cluster.start(0)
 	cluster.awaitLeader(lonely)

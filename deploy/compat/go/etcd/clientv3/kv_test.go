@@ -73,7 +73,7 @@ func TestRangeStream(t *testing.T) {
 		}
 		pieces, keys, last = pieces+1, keys+len(piece.Kvs), piece
 	}
-	a.say("several pieces: %t, %d keys, then %s, count %d, more %t", pieces > 1, keys, a.revision(last.Header), last.Count,
+	a.log("several pieces: %t, %d keys, then %s, count %d, more %t", pieces > 1, keys, a.revision(last.Header), last.Count,
 		last.More)
 }
 
@@ -126,7 +126,7 @@ func TestKubernetes(t *testing.T) {
 	put := func(name string, expected int64) {
 		answer, err := c.Kubernetes.OptimisticPut(ctx, "/registry/"+name, []byte("v"), expected,
 			kubernetes.PutOptions{GetOnFailure: true})
-		a.say("put %s at %d: %t, revision %d, now %s, %s", name, expected, answer.Succeeded, answer.Revision,
+		a.log("put %s at %d: %t, revision %d, now %s, %s", name, expected, answer.Succeeded, answer.Revision,
 			a.previous(answer.KV), words(err))
 	}
 	put("a", 0)
@@ -135,16 +135,16 @@ func TestKubernetes(t *testing.T) {
 	put("b", 0)
 	put("c", 0)
 	one, err := c.Kubernetes.Get(ctx, "/registry/a", kubernetes.GetOptions{Revision: 2})
-	a.say("get: %s, revision %d, %s", a.previous(one.KV), one.Revision, words(err))
+	a.log("get: %s, revision %d, %s", a.previous(one.KV), one.Revision, words(err))
 	page, err := c.Kubernetes.List(ctx, "/registry/", kubernetes.ListOptions{Limit: 2})
-	a.say("list: %s, %d in all, revision %d, %s", a.keys(page.Kvs), page.Count, page.Revision, words(err))
+	a.log("list: %s, %d in all, revision %d, %s", a.keys(page.Kvs), page.Count, page.Revision, words(err))
 	page, err = c.Kubernetes.List(ctx, "/registry/", kubernetes.ListOptions{
 		Limit: 2, Revision: page.Revision, Continue: string(page.Kvs[1].Key) + "\x00"})
-	a.say("list on: %s, %d in all, revision %d, %s", a.keys(page.Kvs), page.Count, page.Revision, words(err))
+	a.log("list on: %s, %d in all, revision %d, %s", a.keys(page.Kvs), page.Count, page.Revision, words(err))
 	count, err := c.Kubernetes.Count(ctx, "/registry/", kubernetes.CountOptions{})
-	a.say("count: %d, %s", count, words(err))
+	a.log("count: %d, %s", count, words(err))
 	gone, err := c.Kubernetes.OptimisticDelete(ctx, "/registry/a", 2, kubernetes.DeleteOptions{GetOnFailure: true})
-	a.say("delete the old: %t, revision %d, now %s, %s", gone.Succeeded, gone.Revision, a.previous(gone.KV), words(err))
+	a.log("delete the old: %t, revision %d, now %s, %s", gone.Succeeded, gone.Revision, a.previous(gone.KV), words(err))
 	gone, err = c.Kubernetes.OptimisticDelete(ctx, "/registry/a", 3, kubernetes.DeleteOptions{GetOnFailure: true})
-	a.say("delete: %t, revision %d, %s", gone.Succeeded, gone.Revision, words(err))
+	a.log("delete: %t, revision %d, %s", gone.Succeeded, gone.Revision, words(err))
 }

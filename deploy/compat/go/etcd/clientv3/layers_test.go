@@ -27,7 +27,7 @@ func TestNamespace(t *testing.T) {
 	lease := must(c.Grant(ctx, 60))
 	a.to("put with a lease")(kv.Put(ctx, "leased", "v", clientv3.WithLease(lease.ID)))
 	left := must(namespace.NewLease(c, "app/").TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys()))
-	a.say("keys of the lease %q", left.Keys)
+	a.log("keys of the lease %q", left.Keys)
 }
 
 // TestMirror copies 2,500 keys, which are three pages, and then the changes.
@@ -43,7 +43,7 @@ func TestMirror(t *testing.T) {
 	syncer := mirror.NewSyncer(c, "k/", 0)
 	pages, failed := syncer.SyncBase(ctx)
 	for page := range pages {
-		a.say("%d keys from %s, %s", len(page.Kvs), page.Kvs[0].Key, a.revision(page.Header))
+		a.log("%d keys from %s, %s", len(page.Kvs), page.Kvs[0].Key, a.revision(page.Header))
 	}
 	a.done("base", <-failed)
 	must(c.Put(ctx, "k/0000", "changed"))
@@ -89,17 +89,17 @@ func TestLeasing(t *testing.T) {
 		return string(read.Kvs[0].Value)
 	}
 	must(c.Put(ctx, "k", "1"))
-	a.say("read %s, from the cache %s", value(one, "k"), value(one, "k"))
+	a.log("read %s, from the cache %s", value(one, "k"), value(one, "k"))
 	must(two.Put(ctx, "k", "2"))
-	a.say("after another wrote: %s", value(one, "k"))
+	a.log("after another wrote: %s", value(one, "k"))
 	for i := range 10 {
 		must(one.Put(ctx, "k", fmt.Sprint("one ", i)))
 		must(two.Txn(ctx).If(clientv3.Compare(clientv3.Value("k"), "=", fmt.Sprint("one ", i))).
 			Then(clientv3.OpPut("k", fmt.Sprint("two ", i))).Commit())
 	}
-	a.say("after writing by turns: %s, %s", value(one, "k"), value(two, "k"))
+	a.log("after writing by turns: %s, %s", value(one, "k"), value(two, "k"))
 	must(two.Delete(ctx, "k"))
-	a.say("after another deleted it: %s", value(one, "k"))
+	a.log("after another deleted it: %s", value(one, "k"))
 }
 
 // TestNaming registers endpoints of a service, which gRPC's resolver follows.
@@ -114,7 +114,7 @@ func TestNaming(t *testing.T) {
 	for seen := 0; seen < 3; {
 		updates, _ := next(t, changes)
 		for _, update := range updates {
-			a.say("operation %d on %s: %s", update.Op, update.Key, update.Endpoint.Addr)
+			a.log("operation %d on %s: %s", update.Op, update.Key, update.Endpoint.Addr)
 		}
 		seen += len(updates)
 	}
@@ -127,5 +127,5 @@ func (a *answers) endpoints(ctx context.Context, manager endpoints.Manager) {
 	for key, endpoint := range must(manager.List(ctx)) {
 		all = append(all, key+" "+endpoint.Addr)
 	}
-	a.say("registered: %s", strings.Join(all, ", "))
+	a.log("registered: %s", strings.Join(all, ", "))
 }

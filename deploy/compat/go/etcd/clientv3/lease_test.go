@@ -12,19 +12,19 @@ import (
 func TestLease(t *testing.T) {
 	a, c, ctx := begin(t)
 	lease := must(c.Grant(ctx, 60))
-	a.say("granted for %d s", lease.TTL)
+	a.log("granted for %d s", lease.TTL)
 	short := must(c.Grant(ctx, 2))
-	a.say("granted for %d s", short.TTL)
+	a.log("granted for %d s", short.TTL)
 	a.to("put")(c.Put(ctx, "k1", "v", clientv3.WithLease(lease.ID)))
 	a.to("put")(c.Put(ctx, "k2", "v", clientv3.WithLease(lease.ID)))
 	a.to("put")(c.Put(ctx, "short", "v", clientv3.WithLease(short.ID)))
 	a.to("keep the lease")(c.Put(ctx, "k2", "w", clientv3.WithIgnoreLease()))
 	a.to("get")(c.Get(ctx, "k2"))
 	all := must(c.Leases(ctx))
-	a.say("%d leases", len(all.Leases))
+	a.log("%d leases", len(all.Leases))
 
 	expiry := c.Watch(ctx, "short", clientv3.WithFilterPut())
-	a.say("expires:")
+	a.log("expires:")
 	a.events(expiry, 1)
 	a.left("expired", c, short.ID)
 	_, err := c.KeepAliveOnce(ctx, short.ID)
@@ -33,7 +33,7 @@ func TestLease(t *testing.T) {
 	a.done("revoke an expired one", err)
 
 	once := must(c.KeepAliveOnce(ctx, lease.ID))
-	a.say("kept for %d s", once.TTL)
+	a.log("kept for %d s", once.TTL)
 	a.left("of the first", c, lease.ID)
 	_, err = c.Revoke(ctx, lease.ID)
 	a.done("revoke", err)
@@ -46,7 +46,7 @@ func (a *answers) left(what string, c *clientv3.Client, id clientv3.LeaseID) {
 	left := must(c.TimeToLive(a.t.Context(), id, clientv3.WithAttachedKeys()))
 	inRange := left.TTL == -1 || (left.TTL > left.GrantedTTL-answerSeconds && left.TTL <= left.GrantedTTL)
 	slices.SortFunc(left.Keys, bytes.Compare)
-	a.say("time left, %s: granted %d s, in range %t, over %t, keys %q", what, left.GrantedTTL, inRange, left.TTL == -1,
+	a.log("time left, %s: granted %d s, in range %t, over %t, keys %q", what, left.GrantedTTL, inRange, left.TTL == -1,
 		left.Keys)
 }
 

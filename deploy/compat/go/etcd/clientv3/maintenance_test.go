@@ -19,24 +19,24 @@ func TestMaintenance(t *testing.T) {
 		must(c.Put(ctx, "k", "v"))
 	}
 	status := must(c.Status(ctx, c.Endpoints()[0]))
-	a.say("errors %q, learner %t, quota %d, %s, downgrade %t", status.Errors, status.IsLearner, status.DbSizeQuota,
+	a.log("errors %q, learner %t, quota %d, %s, downgrade %t", status.Errors, status.IsLearner, status.DbSizeQuota,
 		a.revision(status.Header), status.DowngradeInfo.GetEnabled())
-	a.say("sizes known %t, log applied %t", status.DbSize >= status.DbSizeInUse && status.DbSizeInUse > 0,
+	a.log("sizes known %t, log applied %t", status.DbSize >= status.DbSizeInUse && status.DbSizeInUse > 0,
 		status.RaftAppliedIndex > 0 && status.RaftAppliedIndex <= status.RaftIndex)
 
 	hashes := map[uint32]bool{}
 	for _, endpoint := range c.Endpoints() {
 		hash := must(c.HashKV(ctx, endpoint, 8))
-		a.say("hash at %s, compacted %d", a.relative(hash.HashRevision), hash.CompactRevision)
+		a.log("hash at %s, compacted %d", a.relative(hash.HashRevision), hash.CompactRevision)
 		hashes[hash.Hash] = true
 		_, err := c.Defragment(ctx, endpoint)
 		a.done("defragment", err)
 	}
-	a.say("different hashes: %d", len(hashes))
+	a.log("different hashes: %d", len(hashes))
 
 	snapshot := must(c.SnapshotWithVersion(ctx))
 	copied := must(io.ReadAll(snapshot.Snapshot))
-	a.say("snapshot of %s, with a digest behind it: %t", a.revision(snapshot.Header), len(copied)%512 == sha256.Size)
+	a.log("snapshot of %s, with a digest behind it: %t", a.revision(snapshot.Header), len(copied)%512 == sha256.Size)
 
 	for _, version := range []string{"3.2", "4.0", "three", "3.2.0"} {
 		_, err := c.Downgrade(ctx, clientv3.DowngradeValidate, version)
@@ -60,7 +60,7 @@ func TestMembers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a.say("%d members, learner %t", len(learner.Members), learner.Member.IsLearner)
+	a.log("%d members, learner %t", len(learner.Members), learner.Member.IsLearner)
 	_, err = c.MemberPromote(ctx, learner.Member.ID)
 	a.done("promote one that never started", err)
 	_, err = c.MemberAddAsLearner(ctx, []string{"http://127.0.0.1:2"})
@@ -70,8 +70,8 @@ func TestMembers(t *testing.T) {
 	_, err = c.MemberAdd(ctx, []string{"http://127.0.0.1:1"})
 	a.done("the same address", err)
 	updated := must(c.MemberUpdate(ctx, learner.Member.ID, []string{"http://127.0.0.1:3"}))
-	a.say("%d members after an update", len(updated.Members))
-	a.say("%d members after the removal", len(must(c.MemberRemove(ctx, learner.Member.ID)).Members))
+	a.log("%d members after an update", len(updated.Members))
+	a.log("%d members after the removal", len(must(c.MemberRemove(ctx, learner.Member.ID)).Members))
 	_, err = c.MemberRemove(ctx, learner.Member.ID)
 	a.done("remove again", err)
 
@@ -79,12 +79,12 @@ func TestMembers(t *testing.T) {
 	target := must(c.Status(ctx, cluster.members[(leader+1)%3].client)).Header.MemberId
 	_, err = cluster.client(at(cluster.members[leader].client)).MoveLeader(ctx, target)
 	a.done("move the leader", err)
-	a.say("moved: %t", cluster.awaitLeader(c) == (leader+1)%3)
+	a.log("moved: %t", cluster.awaitLeader(c) == (leader+1)%3)
 	_, err = cluster.client(at(cluster.members[leader].client)).MoveLeader(ctx, target)
 	a.done("move it from a follower", err)
 }
 
-// TestVersion: the client refuses servers that are more than one release behind, with RejectOldCluster.
+// TestVersion: the client rejects servers that are more than one release behind, with RejectOldCluster.
 func TestVersion(t *testing.T) {
 	cluster := startCluster(t, 1, nil)
 	a, _ := record(t)

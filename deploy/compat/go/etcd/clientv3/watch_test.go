@@ -31,7 +31,7 @@ func (a *answers) events(watch clientv3.WatchChan, count int) {
 			a.t.Fatalf("the watch ended after %d of %d events: %v", seen, count, answer.Err())
 		}
 		for _, event := range answer.Events {
-			a.say("  %s", a.event(event))
+			a.log("  %s", a.event(event))
 		}
 		seen += len(answer.Events)
 	}
@@ -42,11 +42,11 @@ func (a *answers) end(watch clientv3.WatchChan) {
 	for {
 		answer, open := next(a.t, watch)
 		if !open {
-			a.say("  closed")
+			a.log("  closed")
 			return
 		}
 		if err := answer.Err(); err != nil {
-			a.say("  ended: %s, compacted %s", words(err), a.relative(answer.CompactRevision))
+			a.log("  ended: %s, compacted %s", words(err), a.relative(answer.CompactRevision))
 		}
 	}
 }
@@ -55,57 +55,57 @@ func TestWatch(t *testing.T) {
 	a, c, ctx := begin(t)
 	now := c.Watch(ctx, "k", clientv3.WithPrefix(), clientv3.WithCreatedNotify(), clientv3.WithPrevKV())
 	created, _ := next(t, now)
-	a.say("created: %t, %s", created.Created, a.revision(created.Header))
+	a.log("created: %t, %s", created.Created, a.revision(created.Header))
 
 	a.to("put")(c.Put(ctx, "k1", "1"))
 	a.to("put")(c.Put(ctx, "k1", "2"))
 	a.to("txn")(c.Txn(ctx).Then(clientv3.OpPut("k2", "3"), clientv3.OpPut("k3", "4"), clientv3.OpPut("x", "5")).Commit())
 	a.to("delete")(c.Delete(ctx, "k", clientv3.WithPrefix()))
-	a.say("watched with previous values:")
+	a.log("watched with previous values:")
 	a.events(now, 7)
-	a.say("watched from the past:")
+	a.log("watched from the past:")
 	a.events(c.Watch(ctx, "", clientv3.WithPrefix(), clientv3.WithRev(2)), 8)
-	a.say("only deletions:")
+	a.log("only deletions:")
 	a.events(c.Watch(ctx, "k1", clientv3.WithRev(2), clientv3.WithFilterPut()), 1)
-	a.say("from a key on, without deletions:")
+	a.log("from a key on, without deletions:")
 	a.events(c.Watch(ctx, "k2", clientv3.WithFromKey(), clientv3.WithRev(2), clientv3.WithFilterDelete()), 3)
 
 	later := c.Watch(ctx, "later", clientv3.WithRev(8))
 	a.to("put before the watch begins")(c.Put(ctx, "later", "6"))
 	a.to("put")(c.Put(ctx, "later", "7"))
 	a.to("put")(c.Put(ctx, "later", "8"))
-	a.say("watched from the future:")
+	a.log("watched from the future:")
 	a.events(later, 1)
 
 	a.to("compact")(c.Compact(ctx, 5))
-	a.say("watched from compacted history:")
+	a.log("watched from compacted history:")
 	a.end(c.Watch(ctx, "k", clientv3.WithRev(3)))
 	canceled, cancel := context.WithCancel(ctx)
 	watch := c.Watch(canceled, "k")
 	cancel()
-	a.say("canceled by the client:")
+	a.log("canceled by the client:")
 	a.end(watch)
 }
 
 // TestWatchProgress: once a progress answer names a revision, every event up to it has arrived.
 func TestWatchProgress(t *testing.T) {
 	a, c, ctx := begin(t)
-	asked := c.Watch(ctx, "k", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
-	next(t, asked)
+	onRequest := c.Watch(ctx, "k", clientv3.WithPrefix(), clientv3.WithCreatedNotify())
+	next(t, onRequest)
 	for range 5 {
 		must(c.Put(ctx, "elsewhere", "v"))
 	}
-	a.done("ask for progress", c.RequestProgress(ctx))
-	a.progress(asked)
+	a.done("request progress", c.RequestProgress(ctx))
+	a.progress(onRequest)
 	must(c.Put(ctx, "k", "v"))
-	a.done("ask for progress", c.RequestProgress(ctx))
-	a.events(asked, 1)
-	a.progress(asked)
+	a.done("request progress", c.RequestProgress(ctx))
+	a.events(onRequest, 1)
+	a.progress(onRequest)
 
 	timed := c.Watch(ctx, "quiet", clientv3.WithProgressNotify())
-	a.say("without being asked:")
+	a.log("without a request:")
 	a.progress(timed)
-	a.say("as a new watch of the past:")
+	a.log("as a new watch of the past:")
 	must(c.Put(ctx, "elsewhere", "v"))
 	a.progress(c.Watch(ctx, "quiet", clientv3.WithProgressNotify(), clientv3.WithRev(2)))
 }
@@ -113,7 +113,7 @@ func TestWatchProgress(t *testing.T) {
 func (a *answers) progress(watch clientv3.WatchChan) {
 	a.t.Helper()
 	answer, open := next(a.t, watch)
-	a.say("  progress %t, %s", open && answer.IsProgressNotify(), a.revision(answer.Header))
+	a.log("  progress %t, %s", open && answer.IsProgressNotify(), a.revision(answer.Header))
 }
 
 // TestWatchFragments: one revision that is larger than a message arrives whole.
@@ -149,7 +149,7 @@ func TestWatchers(t *testing.T) {
 			right++
 		}
 	}
-	a.say("%d of %d", right, count)
+	a.log("%d of %d", right, count)
 }
 
 func key(i int) string { return "k" + string(rune('a'+i/26)) + string(rune('a'+i%26)) }

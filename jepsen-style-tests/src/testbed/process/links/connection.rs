@@ -66,7 +66,7 @@ impl Ends {
         [self.out.borrow().resets, self.back.borrow().resets]
     }
 
-    /// Waits while a direction is held. False if the link refuses or is reset.
+    /// Waits while a direction is held. False if the link refuses connections or is reset.
     async fn open(&mut self) -> bool {
         let before = self.resets();
         loop {
@@ -83,7 +83,7 @@ impl Ends {
         }
     }
 
-    /// Waits until a direction refuses or is reset.
+    /// Waits until a direction refuses connections or is reset.
     async fn wait_reset(&mut self, before: [u64; 2]) {
         loop {
             let passages = [self.out.borrow_and_update().mode, self.back.borrow_and_update().mode];

@@ -21,7 +21,7 @@
 //! (connections are reset), delay or throttle it, simulate lost segments, and reset all connections once. TCP never
 //! loses, duplicates or reorders the data that a program reads, so neither does the proxy.
 //!
-//! A proxy listens only while its node does, so that clients of a stopped node can tell that nothing was sent. Unlike
+//! A proxy listens only while its node does, so that clients of a stopped node know that nothing was sent. Unlike
 //! with lost packets, a connection over a held link is established, but stays silent: the kernel completes the
 //! handshake before the proxy sees the connection.
 
