@@ -17,7 +17,7 @@
 //! ```
 //!
 //! A full disk does not stop a member. The log allocates segments before using them and keeps a spare one
-//! (`wal/preallocate.rs`), so entries are written completely or rejected (`raft/intake.rs`). Committed entries that
+//! (`wal/preallocate.rs`), so entries are written completely or rejected (`raft/entry_admission.rs`). Committed entries that
 //! cannot be applied wait for space (`raft/state_machine.rs`).
 //!
 //! A file system without free files (inodes) is critical too, and one on which apply waits for another reason, such as
@@ -57,7 +57,7 @@ pub use level::{SpaceLevel, SpaceStatus};
 use super::{Deadline, Ops, OpsError};
 use crate::env::Disk;
 use crate::mvcc;
-use crate::raft::{IntakeMode, PeerPool};
+use crate::raft::{AdmissionMode, PeerPool};
 use crate::rt;
 use crate::state;
 use crate::storage::EngineError;
@@ -158,11 +158,13 @@ impl Ops {
         self.inner.space.record_pause_permission(self.peers(), request);
     }
 
-    fn intake_mode(&self, level: SpaceLevel) -> IntakeMode {
+    fn admission_mode(&self, level: SpaceLevel) -> AdmissionMode {
         match level {
-            SpaceLevel::Enough | SpaceLevel::Short => IntakeMode::All,
-            SpaceLevel::Critical if self.inner.space.can_pause() && !self.replica().is_leader() => IntakeMode::Paused,
-            SpaceLevel::Critical => IntakeMode::FromReserve,
+            SpaceLevel::Enough | SpaceLevel::Short => AdmissionMode::All,
+            SpaceLevel::Critical if self.inner.space.can_pause() && !self.replica().is_leader() => {
+                AdmissionMode::Paused
+            }
+            SpaceLevel::Critical => AdmissionMode::FromReserve,
         }
     }
 }
@@ -209,16 +211,16 @@ pub async fn run(ops: Ops) {
         if ops.inner.apply_needs_space.load(Ordering::Relaxed) && now.level != SpaceLevel::Critical {
             now = SpaceStatus { dir: ops.inner.data_dir.clone(), ..now }.lacking("no space or quota for the state");
         }
-        let (level, mode) = (now.level, ops.intake_mode(now.level));
+        let (level, mode) = (now.level, ops.admission_mode(now.level));
         ops.inner.space.has_alarm.store(ops.has_space_alarm(), Ordering::Relaxed);
         if level != before {
             log_change(before, &now);
         }
-        let mode_before = ops.replica().intake().mode();
-        ops.replica().set_intake(mode);
-        *ops.inner.space.status.lock() = SpaceStatus { is_full: ops.replica().intake().is_full(), ..now };
-        if (mode == IntakeMode::Paused) != (mode_before == IntakeMode::Paused) {
-            if mode == IntakeMode::Paused {
+        let mode_before = ops.replica().admission().mode();
+        ops.replica().set_admission_mode(mode);
+        *ops.inner.space.status.lock() = SpaceStatus { is_full: ops.replica().admission().is_full(), ..now };
+        if (mode == AdmissionMode::Paused) != (mode_before == AdmissionMode::Paused) {
+            if mode == AdmissionMode::Paused {
                 tracing::warn!(reason = "disk almost full", doc = "docs/OPERATIONS.md#disk-full", "replication paused");
             } else {
                 tracing::warn!("replication resumed");

@@ -69,7 +69,7 @@ use crate::env::{Disk, DiskLock, Halt};
 use crate::lease::LeaseTable;
 use crate::metrics::{ReplicationMetrics, SpaceMetrics, StateMetrics};
 use crate::mvcc;
-use crate::raft::{BootstrapRecord, IntakeMode, MemberList, PeerPool, RaftStatus, Replica, Timing};
+use crate::raft::{AdmissionMode, BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Timing};
 use crate::rt;
 use crate::storage::{EngineError, Store, Usage};
 use crate::types::{Limits, LogId, MemberId, Revision};
@@ -382,7 +382,7 @@ impl Ops {
         if self.store().damage().is_some() {
             return NodeState::StateCorrupt;
         }
-        if self.replica().intake().mode() == IntakeMode::Paused {
+        if self.replica().admission().mode() == AdmissionMode::Paused {
             return NodeState::PausedForSpace;
         }
         if self.space().is_full {

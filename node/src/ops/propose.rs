@@ -30,7 +30,7 @@ use super::proposal_queue::{Answer, CommandBatch, PendingProposal, ProposalOrigi
 use super::{Deadline, Ops, OpsError};
 use crate::apply::PartOutcome;
 use crate::env::{mutant_active, sometimes};
-use crate::raft::{EncodedBatch, IntakeMode, Leadership, WriteError};
+use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
 use crate::rt;
 use crate::types::MemberId;
 
@@ -296,7 +296,7 @@ fn known_answer(outcome: Option<PartOutcome>, leaders: Answer) -> Answer {
 
 /// Whether this member applies entries, and so finds outcomes itself.
 fn is_applying(ops: &Ops) -> bool {
-    ops.inner.corrupt_entries.is_empty() && ops.replica().intake().mode() != IntakeMode::Paused
+    ops.inner.corrupt_entries.is_empty() && ops.replica().admission().mode() != AdmissionMode::Paused
 }
 
 /// Sets the `grpc-timeout` header.

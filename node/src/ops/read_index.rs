@@ -9,7 +9,7 @@ use tonic::Code;
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
-use crate::raft::{IntakeMode, REMOVED};
+use crate::raft::{AdmissionMode, REMOVED};
 use crate::rt;
 use crate::types::LogId;
 use holdfast_proto::peer;
@@ -139,7 +139,7 @@ async fn run_round(ops: &Ops, until: Deadline) -> Result<(), OpsError> {
         sometimes!(ReadOnFollower);
         index_from_leader(ops, deadline).await?
     };
-    if ops.replica().intake().mode() == IntakeMode::Paused && ops.replica().applied().index < position.index {
+    if ops.replica().admission().mode() == AdmissionMode::Paused && ops.replica().applied().index < position.index {
         return Err(OpsError::Paused);
     }
     // Do not request a new index on timeout: it would only be higher.

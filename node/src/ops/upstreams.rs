@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::{Deadline, Ops};
-use crate::raft::{IntakeMode, MemberEntry};
+use crate::raft::{AdmissionMode, MemberEntry};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::types::MemberId;
@@ -61,7 +61,7 @@ impl Ops {
     /// Whether answers from this member's state may fail, be wrong or be late.
     pub fn is_degraded(&self) -> bool {
         self.inner.apply_lag.is_lagging()
-            || self.replica().intake().mode() == IntakeMode::Paused
+            || self.replica().admission().mode() == AdmissionMode::Paused
             || !self.inner.corrupt_entries.is_empty()
             || self.store().damage().is_some()
     }

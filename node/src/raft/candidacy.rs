@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::intake::{Intake, IntakeMode};
+use super::entry_admission::{AdmissionMode, EntryAdmission};
 use crate::apply::CorruptEntries;
 
 /// Cheap to clone; clones share the state.
@@ -21,7 +21,7 @@ use crate::apply::CorruptEntries;
 pub struct Candidacy {
     corrupt_entries: CorruptEntries,
     is_apply_blocked: Arc<AtomicBool>,
-    intake: Intake,
+    admission: EntryAdmission,
     /// Whether openraft has missed a membership change.
     is_membership_outdated: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Locked during the call of `elect`, so that concurrent updates cannot leave an outdated value.
@@ -34,14 +34,14 @@ impl Candidacy {
     pub fn new(
         corrupt_entries: CorruptEntries,
         is_apply_blocked: Arc<AtomicBool>,
-        intake: Intake,
+        admission: EntryAdmission,
         is_membership_outdated: impl Fn() -> bool + Send + Sync + 'static,
         elect: impl Fn(bool) + Send + Sync + 'static,
     ) -> Self {
         Self {
             corrupt_entries,
             is_apply_blocked,
-            intake,
+            admission,
             is_membership_outdated: Arc::new(is_membership_outdated),
             is_stopping: Arc::default(),
             set_elections_enabled: Arc::new(elect),
@@ -53,11 +53,11 @@ impl Candidacy {
         self.corrupt_entries.is_empty() && (self.is_membership_outdated)()
     }
 
-    /// Call after each change of `corrupt_entries`, `is_apply_blocked` or `intake`.
+    /// Call after each change of `corrupt_entries`, `is_apply_blocked` or `admission`.
     pub fn update(&self) {
         let is_stopping = self.is_stopping.lock();
         let can_apply = self.corrupt_entries.is_empty() && !self.is_apply_blocked.load(Ordering::SeqCst);
-        let may_lead = can_apply && self.intake.mode() != IntakeMode::Paused && !(self.is_membership_outdated)();
+        let may_lead = can_apply && self.admission.mode() != AdmissionMode::Paused && !(self.is_membership_outdated)();
         (self.set_elections_enabled)(!*is_stopping && may_lead);
     }
 
@@ -89,8 +89,8 @@ mod tests {
         let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
         let disk = Arc::new(FaultyDisk::new(1));
         let log = Wal::open(disk, Path::new("/log"), WalOptions::default(), identity).unwrap().0;
-        let (corrupt_entries, intake) =
-            (CorruptEntries::new(vec![LogId { term: 1, index: 7 }]), Intake::new(Arc::new(log)));
+        let (corrupt_entries, admission) =
+            (CorruptEntries::new(vec![LogId { term: 1, index: 7 }]), EntryAdmission::new(Arc::new(log)));
         let (is_enabled, is_blocked) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let switch = Arc::clone(&is_enabled);
         let elect = move |is_on| switch.store(is_on, Ordering::Relaxed);
@@ -99,7 +99,7 @@ mod tests {
         let candidacy = Candidacy::new(
             corrupt_entries.clone(),
             Arc::clone(&is_blocked),
-            intake.clone(),
+            admission.clone(),
             move || outdated.load(Ordering::Relaxed),
             elect,
         );
@@ -108,10 +108,10 @@ mod tests {
             is_enabled.load(Ordering::Relaxed)
         };
         assert!(!updated(), "the log has a corrupt entry");
-        intake.set_mode(IntakeMode::Paused);
+        admission.set_mode(AdmissionMode::Paused);
         corrupt_entries.remove_covered(7);
         assert!(!updated(), "the log is intact, but accepts no entries");
-        intake.set_mode(IntakeMode::FromReserve);
+        admission.set_mode(AdmissionMode::FromReserve);
         assert!(updated());
         is_blocked.store(true, Ordering::Relaxed);
         assert!(!updated(), "a damaged state takes no entries");
@@ -122,7 +122,7 @@ mod tests {
         assert!(updated() && !candidacy.needs_restart());
         candidacy.disable();
         assert!(!is_enabled.load(Ordering::Relaxed));
-        intake.set_mode(IntakeMode::All);
+        admission.set_mode(AdmissionMode::All);
         assert!(!updated(), "a stopping member must not campaign, even when its disk has space again");
     }
 }

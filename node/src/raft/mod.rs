@@ -20,6 +20,7 @@ mod checkpoints;
 mod conformance;
 mod convert;
 mod core_monitor;
+mod entry_admission;
 mod entry_copies;
 mod entry_inquiry;
 mod entry_repair;
@@ -29,7 +30,6 @@ mod flow;
 mod flusher;
 mod fsync_monitor;
 mod index_sync;
-mod intake;
 mod invariants;
 mod keep_connected;
 mod leadership;
@@ -65,9 +65,9 @@ use openraft::raft::ReadPolicy;
 pub use acknowledged::{Acknowledged, HistoryMismatch, StaleDisk, run_saving};
 pub use bootstrap_record::{BootstrapRecord, Incarnation};
 pub use convert::{member_from_wire, member_to_wire};
+pub use entry_admission::{AdmissionMode, EntryAdmission};
 pub use entry_copies::{EntryCopy, is_uncommitted};
 pub use fsync_monitor::FsyncMonitor;
-pub use intake::{Intake, IntakeMode};
 pub use leadership::Leadership;
 pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use membership_reconciler::PendingMemberChange;
@@ -200,7 +200,7 @@ pub struct Replica {
     applied: rt::watch::Receiver<LogId>,
     /// With corrupt entries, a member votes and acknowledges, but does not lead.
     corrupt_entries: CorruptEntries,
-    intake: Intake,
+    admission: EntryAdmission,
     candidacy: Candidacy,
     started_transfer: StartedTransfer,
     snapshot_fallback: SnapshotFallback,
@@ -236,7 +236,7 @@ impl Replica {
     /// Proposes a batch if this member is the leader of `term`, and waits until it is committed. `apply/` has the
     /// results. The caller sets a deadline.
     pub async fn write(&self, batch: EncodedBatch, term: u64) -> Result<(), WriteError> {
-        if self.is_leader() && !self.intake.admits_proposal(batch.0.len() as u64) {
+        if self.is_leader() && !self.admission.admits_proposal(batch.0.len() as u64) {
             return Err(WriteError::NoSpace);
         }
         let (responder, committed) = ProgressResponder::complete_only();
@@ -326,15 +326,15 @@ impl Replica {
     }
 
     /// Which entries this member accepts.
-    pub fn intake(&self) -> &Intake {
-        &self.intake
+    pub fn admission(&self) -> &EntryAdmission {
+        &self.admission
     }
 
     /// Sets which entries this member accepts. A paused one cannot lead, as leaders must write.
-    pub fn set_intake(&self, mode: IntakeMode) {
-        let before = self.intake.mode();
-        self.intake.set_mode(mode);
-        if (before == IntakeMode::Paused) != (mode == IntakeMode::Paused) {
+    pub fn set_admission_mode(&self, mode: AdmissionMode) {
+        let before = self.admission.mode();
+        self.admission.set_mode(mode);
+        if (before == AdmissionMode::Paused) != (mode == AdmissionMode::Paused) {
             self.candidacy.update();
         }
     }
@@ -399,7 +399,7 @@ impl Replica {
     /// Rejects further messages from peers, then stops Raft.
     pub async fn shutdown(&self) {
         // By itself, openraft ends the leader's stream only at the next entry.
-        self.intake.close();
+        self.admission.close();
         rt::sleep(ANSWER_TIME).await;
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft shutdown failed");

@@ -27,8 +27,8 @@ use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
 use super::convert;
+use super::entry_admission;
 use super::flow::{Flow, Flows};
-use super::intake;
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
 use super::receivers::Receivers;
@@ -205,7 +205,7 @@ impl PeerConnection {
     /// Records the end of an append stream by an error. `status` is what the member sent, if it did.
     fn record_stream_end(&mut self, status: Option<Status>, error: &RPCError<TypeConfig>) {
         match status {
-            Some(status) if intake::is_rejection(&status) => {
+            Some(status) if entry_admission::is_rejection(&status) => {
                 // The member is healthy. Wait for its disk.
                 self.reached = false;
                 self.reachability.rejected_for_space(self.target, &self.peers.name_of(MemberId(self.target)));

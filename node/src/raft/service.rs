@@ -17,7 +17,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::checkpoints::Checkpoints;
-use super::intake::{self, Intake};
+use super::entry_admission::{self, EntryAdmission};
 use super::peers::PeerPool;
 use super::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use super::types::{OpenraftVote, TypeConfig};
@@ -41,7 +41,7 @@ pub struct RaftService {
     log: Arc<Wal>,
     applied: rt::watch::Receiver<LogId>,
     corrupt_entries: CorruptEntries,
-    intake: Intake,
+    admission: EntryAdmission,
     metrics: PeerMetrics,
 }
 
@@ -56,7 +56,7 @@ impl RaftService {
             log: Arc::clone(&replica.log),
             applied: replica.applied.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
-            intake: replica.intake.clone(),
+            admission: replica.admission.clone(),
             metrics: replica.peer_metrics.clone(),
         }
     }
@@ -67,7 +67,7 @@ impl RaftService {
 
     /// Rejects messages for other members, and all messages during shutdown: openraft would log an error for each.
     fn admit(&self, envelope: Option<&peer::Envelope>) -> Result<(), Status> {
-        self.intake.check_open()?;
+        self.admission.check_open()?;
         self.peers.check(envelope)
     }
 
@@ -128,13 +128,13 @@ impl RaftApi for RaftService {
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
-        self.intake.check_open()?;
+        self.admission.check_open()?;
         let (peers, metrics) = (self.peers.clone(), self.metrics.clone());
         let data_dir_id = self.data_dir_id();
         let (rejection_sender, rejection) = tokio::sync::oneshot::channel();
         let mut rejected = Some(rejection_sender);
         // An invalid message ends the stream with an error, after the responses to earlier ones.
-        let messages = request.into_inner().take_until(self.intake.clone().closed()).map(move |message| {
+        let messages = request.into_inner().take_until(self.admission.clone().closed()).map(move |message| {
             let message = message?;
             peers.check(message.envelope.as_ref())?;
             let bytes = message.encoded_len();
@@ -144,12 +144,12 @@ impl RaftApi for RaftService {
             }
             convert::append_from_wire(message).map(|request| (request, bytes)).map_err(invalid_message)
         });
-        let intake = self.intake.clone();
+        let admission = self.admission.clone();
         let messages = messages.then(move |message| {
-            let intake = intake.clone();
+            let admission = admission.clone();
             async move {
                 let (request, bytes) = message?;
-                intake.admit_append(request.entries.len(), bytes).await?;
+                admission.admit_append(request.entries.len(), bytes).await?;
                 Ok::<AppendEntriesRequest<TypeConfig>, Status>(request)
             }
         });
@@ -181,7 +181,7 @@ impl RaftApi for RaftService {
         let bytes = message.encoded_len();
         self.peers.acknowledged().merge(self.peers.member_id(), &message.acknowledged);
         let request = convert::append_from_wire(message).map_err(invalid_message)?;
-        self.intake.admit_append(request.entries.len(), bytes).await?;
+        self.admission.admit_append(request.entries.len(), bytes).await?;
         let response = self.raft.append_entries(request).await.map_err(stopped)?;
         let data_dir_id = self.data_dir_id();
         Ok(Response::new(peer::AppendResponse { data_dir_id, ..convert::append_response_to_wire(&response) }))
@@ -255,7 +255,7 @@ impl RaftApi for RaftService {
             sometimes!(StaleSnapshotRejected);
             return Ok(Response::new(peer::SnapshotMissing { higher_vote: Some(higher), ..Default::default() }));
         }
-        self.intake.admit_snapshot().await?;
+        self.admission.admit_snapshot().await?;
         // Optional: saves sending files that exist here.
         let own_checkpoint = self.raft.get_snapshot().await.ok().flatten().map(|snapshot| snapshot.snapshot);
         let snapshot_receiver = self.snapshot_receiver.clone();
@@ -268,7 +268,7 @@ impl RaftApi for RaftService {
         .await
         .and_then(|begun| begun);
         if accepted.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
-            intake::delay_rejection().await;
+            entry_admission::delay_rejection().await;
         }
         let (transfer, wanted) = accepted.map_err(disk_failed)?;
         sometimes!(SnapshotOffered);

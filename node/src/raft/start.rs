@@ -7,7 +7,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::candidacy::Candidacy;
 use super::checkpoints::{self, Checkpoints};
-use super::intake::Intake;
+use super::entry_admission::EntryAdmission;
 use super::log_store::LogStore;
 use super::network::PeerNetwork;
 use super::snapshot::SnapshotReceiver;
@@ -80,12 +80,12 @@ fn membership_check(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>) -> impl
     }
 }
 
-fn candidacy(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>, intake: &Intake) -> Candidacy {
+fn candidacy(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>, admission: &EntryAdmission) -> Candidacy {
     let elections = raft.clone();
     Candidacy::new(
         applier.corrupt_entries.clone(),
         Arc::clone(&applier.stops.is_blocked),
-        intake.clone(),
+        admission.clone(),
         membership_check(raft, log, applier),
         move |is_on| elections.runtime_config().elect(is_on),
     )
@@ -120,7 +120,7 @@ impl Replica {
             RaftStopped(format!("invalid timing: {error}; correct --election-timeout and --heartbeat-interval"))
         })?;
         let snapshot_fallback = SnapshotFallback::new(parts.applied.clone(), corrupt_entries.clone());
-        let intake = Intake::new(Arc::clone(&parts.log));
+        let admission = EntryAdmission::new(Arc::clone(&parts.log));
         let checkpoints = Checkpoints::new(&parts, snapshot_fallback.clone());
         let wal = Arc::clone(&parts.log);
         let (log, committed) = start_log_and_apply(&parts, &snapshot_fallback)?;
@@ -146,7 +146,7 @@ impl Replica {
         }
         let sending_snapshots = snapshot_fallback::run_snapshot_fallback(raft.clone(), snapshot_fallback.clone());
         halt.supervise("unreadable-entries", sending_snapshots);
-        let candidacy = candidacy(&raft, &wal, &parts.applier, &intake);
+        let candidacy = candidacy(&raft, &wal, &parts.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&parts.disk), parts.incoming_dir).await?;
         let repair = StateRepair {
@@ -174,7 +174,7 @@ impl Replica {
             log: wal,
             applied: parts.applied,
             corrupt_entries,
-            intake,
+            admission,
             candidacy,
             snapshot_fallback,
             active_changes: membership_reconciler::ActiveChanges::default(),

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Which entries a member accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum IntakeMode {
+pub enum AdmissionMode {
     #[default]
     All,
     /// The disk is almost full: only entries that fit into allocated blocks.
@@ -33,14 +33,14 @@ pub enum IntakeMode {
 
 /// Cheap to clone; clones share the mode.
 #[derive(Clone, Debug)]
-pub struct Intake {
+pub struct EntryAdmission {
     log: Arc<Wal>,
     mode: Arc<AtomicU8>,
     reserve: Arc<Reserve>,
     end: Arc<End>,
 }
 
-/// What the log's reserve does not take, in [`IntakeMode::FromReserve`].
+/// What the log's reserve does not take, in [`AdmissionMode::FromReserve`].
 #[derive(Debug, Default)]
 struct Reserve {
     /// Number and bytes of the entries that were rejected last, until others are accepted.
@@ -54,28 +54,33 @@ struct End {
     reached: Notify,
 }
 
-impl Intake {
+impl EntryAdmission {
     pub fn new(log: Arc<Wal>) -> Self {
-        Self { log, mode: Arc::new(AtomicU8::new(IntakeMode::All as u8)), reserve: Arc::default(), end: Arc::default() }
+        Self {
+            log,
+            mode: Arc::new(AtomicU8::new(AdmissionMode::All as u8)),
+            reserve: Arc::default(),
+            end: Arc::default(),
+        }
     }
 
-    pub fn mode(&self) -> IntakeMode {
+    pub fn mode(&self) -> AdmissionMode {
         match self.mode.load(Ordering::Relaxed) {
-            0 => IntakeMode::All,
-            1 => IntakeMode::FromReserve,
-            _ => IntakeMode::Paused,
+            0 => AdmissionMode::All,
+            1 => AdmissionMode::FromReserve,
+            _ => AdmissionMode::Paused,
         }
     }
 
     /// Call it regularly: it also checks the reserve.
-    pub fn set_mode(&self, mode: IntakeMode) {
+    pub fn set_mode(&self, mode: AdmissionMode) {
         self.mode.store(mode as u8, Ordering::Relaxed);
         let mut rejected = self.reserve.rejected.lock();
-        if mode != IntakeMode::FromReserve {
+        if mode != AdmissionMode::FromReserve {
             *rejected = None;
         }
         let (entries, bytes) = rejected.unwrap_or((1, 0));
-        let is_used_up = mode == IntakeMode::FromReserve && !self.log.has_reserve_for(entries, bytes);
+        let is_used_up = mode == AdmissionMode::FromReserve && !self.log.has_reserve_for(entries, bytes);
         self.reserve.is_used_up.store(is_used_up, Ordering::Relaxed);
     }
 
@@ -111,19 +116,19 @@ impl Intake {
 
     /// For the leader's own entries. Ignores `Paused`, because a leader must write.
     pub fn admits_proposal(&self, bytes: u64) -> bool {
-        self.mode() == IntakeMode::All || self.log.has_reserve_for(1, bytes)
+        self.mode() == AdmissionMode::All || self.log.has_reserve_for(1, bytes)
     }
 
     /// For entries from the leader.
     fn admits_append(&self, entries: u64, bytes: u64) -> bool {
         match self.mode() {
-            IntakeMode::All => true,
-            IntakeMode::FromReserve => {
+            AdmissionMode::All => true,
+            AdmissionMode::FromReserve => {
                 let fits = self.log.has_reserve_for(entries, bytes);
                 *self.reserve.rejected.lock() = (!fits).then_some((entries, bytes));
                 fits
             }
-            IntakeMode::Paused => false,
+            AdmissionMode::Paused => false,
         }
     }
 
@@ -145,7 +150,7 @@ impl Intake {
 
     /// Rejects snapshots while paused, after the same delay.
     pub async fn admit_snapshot(&self) -> Result<(), Status> {
-        if self.mode() != IntakeMode::Paused {
+        if self.mode() != AdmissionMode::Paused {
             return Ok(());
         }
         delay_rejection().await;
@@ -190,27 +195,27 @@ mod tests {
         let disk = Arc::new(FaultyDisk::new(1));
         disk.set_free_bytes(Path::new("/log"), 1024);
         let log = Arc::new(Wal::open(disk, Path::new("/log"), options, identity).unwrap().0);
-        let intake = Intake::new(Arc::clone(&log));
-        assert!(intake.admits_append(9, u64::MAX));
-        intake.set_mode(IntakeMode::FromReserve);
-        assert!(!intake.admits_append(1, 100), "no segment exists yet");
-        assert!(intake.is_full());
+        let admission = EntryAdmission::new(Arc::clone(&log));
+        assert!(admission.admits_append(9, u64::MAX));
+        admission.set_mode(AdmissionMode::FromReserve);
+        assert!(!admission.admits_append(1, 100), "no segment exists yet");
+        assert!(admission.is_full());
         let first = RawEntry { log_id: LogId { term: 1, index: 0 }, kind: 1, payload: Bytes::from_static(b"x") };
         log.append(&[first]).unwrap();
         log.sync().unwrap();
-        assert!(intake.admits_append(1, 100) && intake.admits_proposal(100));
-        assert!(!intake.admits_append(1, 155_000) && !intake.admits_append(155, 1), "a sixteenth is kept");
-        assert!(!intake.admits_append(1, u64::MAX));
-        intake.set_mode(IntakeMode::FromReserve);
-        assert!(intake.is_full(), "smaller entries would fit, but these come first");
-        assert!(intake.admits_append(1, 100));
-        intake.set_mode(IntakeMode::FromReserve);
-        assert!(!intake.is_full());
-        intake.set_mode(IntakeMode::Paused);
-        assert!(!intake.admits_append(1, 1) && intake.admits_proposal(100));
+        assert!(admission.admits_append(1, 100) && admission.admits_proposal(100));
+        assert!(!admission.admits_append(1, 155_000) && !admission.admits_append(155, 1), "a sixteenth is kept");
+        assert!(!admission.admits_append(1, u64::MAX));
+        admission.set_mode(AdmissionMode::FromReserve);
+        assert!(admission.is_full(), "smaller entries would fit, but these come first");
+        assert!(admission.admits_append(1, 100));
+        admission.set_mode(AdmissionMode::FromReserve);
+        assert!(!admission.is_full());
+        admission.set_mode(AdmissionMode::Paused);
+        assert!(!admission.admits_append(1, 1) && admission.admits_proposal(100));
         Rt::run(async {
-            assert!(intake.admit_append(0, 0).await.is_ok(), "a heartbeat");
-            assert!(intake.admit_append(1, 1).await.is_err() && intake.admit_snapshot().await.is_err());
+            assert!(admission.admit_append(0, 0).await.is_ok(), "a heartbeat");
+            assert!(admission.admit_append(1, 1).await.is_err() && admission.admit_snapshot().await.is_err());
         });
     }
 }
