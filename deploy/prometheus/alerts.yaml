@@ -35,7 +35,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} in zone {{ $labels.zone }} lacks {{ $value }} bytes of disk space"
       - alert: HoldfastDiskFull
-        expr: holdfast_node_state{state=~"paused.space.|full.space."} == 1
+        expr: holdfast_node_state{state=~"space-paused|disk-full"} == 1
         annotations:
           summary: "{{ $labels.instance }} accepts no entries until there is disk space, or free files"
       - alert: HoldfastWalCorrupt

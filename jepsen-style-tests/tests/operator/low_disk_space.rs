@@ -120,7 +120,7 @@ pub async fn one_member() {
     fixture.disks[0].fill(0);
     let paused = |client: Client| {
         let name = name.clone();
-        async move { health(&client, &name).await.as_deref() == Some("paused(space)") }
+        async move { health(&client, &name).await.as_deref() == Some("space-paused") }
     };
     fixture.put_until("the pause", paused).await;
     let (status, readiness) = http_get(&fixture.cluster.endpoint(0), "/readyz");
@@ -155,7 +155,7 @@ pub async fn needed_by_the_quorum() {
     fixture.disks[0].fill(0);
     let paused = |client: Client| {
         let name = name.clone();
-        async move { health(&client, &name).await.as_deref() == Some("paused(space)") }
+        async move { health(&client, &name).await.as_deref() == Some("space-paused") }
     };
     fixture.put_until("the pause", paused).await;
     for _ in 0..150 {

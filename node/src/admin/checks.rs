@@ -79,8 +79,8 @@ impl Check {
 /// Fails while the member falls behind because of its disk: its clients would wait for their own writes.
 fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
     match state {
-        NodeState::PausedForSpace => Err(format!("disk almost full, replication paused: {space}")),
-        NodeState::Full => Err(format!("disk full, no entries accepted: {space}")),
+        NodeState::SpacePaused => Err(format!("disk almost full, replication paused: {space}")),
+        NodeState::DiskFull => Err(format!("disk full, no entries accepted: {space}")),
         NodeState::DiskStalled => Err("disk stalled: writes to the raft log hang".to_owned()),
         NodeState::Ok
         | NodeState::Removed
@@ -133,10 +133,10 @@ mod tests {
     #[test]
     fn member_that_falls_behind_because_of_its_disk_is_not_ready() {
         let space = SpaceStatus { dir: "/data".into(), free_bytes: 5_000_000, ..SpaceStatus::default() };
-        let reason = check_disk(&NodeState::PausedForSpace, &space).unwrap_err();
+        let reason = check_disk(&NodeState::SpacePaused, &space).unwrap_err();
         assert!(reason.starts_with("disk almost full") && reason.contains("5.0 MB free in /data"), "{reason}");
         assert!(check_disk(&NodeState::DiskStalled, &space).is_err());
-        assert!(check_disk(&NodeState::Full, &space).is_err());
+        assert!(check_disk(&NodeState::DiskFull, &space).is_err());
         for state in [NodeState::Ok, NodeState::LowSpace, NodeState::NoSpace] {
             assert_eq!(check_disk(&state, &space), Ok(()), "{state:?}: it keeps up");
         }

@@ -58,8 +58,8 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
         | NodeState::DiskStalled
-        | NodeState::PausedForSpace
-        | NodeState::Full => false,
+        | NodeState::SpacePaused
+        | NodeState::DiskFull => false,
     };
     if is_whole && ops.replica().live_leader().is_some() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

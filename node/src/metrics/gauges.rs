@@ -13,11 +13,11 @@ pub const STATE_NAMES: [&str; 10] = [
     "log-corrupt",
     "state-corrupt",
     "disk-stalled",
-    "paused(space)",
-    "full(space)",
+    "space-paused",
+    "disk-full",
     "lagging",
     "no-space",
-    "short(space)",
+    "low-space",
     "removed",
 ];
 

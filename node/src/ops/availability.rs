@@ -1,12 +1,12 @@
 //! Computes the cluster's availability, now and without any one zone, from the voters that are up.
 //!
 //! ```text
-//!   state of a voter   ok, no-space, short(space)   log-corrupt, state-corrupt   any other, unreachable
+//!   state of a voter   ok, no-space, low-space      log-corrupt, state-corrupt   any other, unreachable
 //!   acknowledges       yes                          yes                          no
 //!   can lead           yes                          no                           no
 //! ```
 //!
-//! A voter in the state full(space) or paused(space) would acknowledge if its disk had space.
+//! A voter in the state disk-full or space-paused would acknowledge if its disk had space.
 //!
 //! Pure functions; [`super::topology`] queries the members.
 
@@ -72,7 +72,7 @@ impl Voter<'_> {
         let can_lead = LEADER_CAPABLE_STATES.contains(&state) || state == NodeState::Lagging.name();
         let repairing = [NodeState::LogCorrupt { corrupt_entries: Vec::new() }, NodeState::StateCorrupt];
         let is_repairing = repairing.iter().any(|repairing| state == repairing.name());
-        let needs_space = [NodeState::Full, NodeState::PausedForSpace].iter().any(|full| state == full.name());
+        let needs_space = [NodeState::DiskFull, NodeState::SpacePaused].iter().any(|full| state == full.name());
         Voter { id: member.entry.id, member, acknowledges: can_lead || is_repairing, can_lead, needs_space }
     }
 
@@ -254,12 +254,12 @@ mod tests {
     #[test]
     fn full_disk_that_the_quorum_needs_is_named() {
         let availability = |layout| assessed(layout).availability;
-        assert_eq!(availability("a:ok* b:full(space) c:?"), Availability::NoSpace);
-        assert_eq!(availability("a:ok* b:paused(space) c:?"), Availability::NoSpace);
-        assert_eq!(availability("a:full(space)*"), Availability::NoSpace);
-        assert_eq!(availability("a:ok* b:full(space) c:ok"), Availability::Available);
-        assert_eq!(availability("a:full(space) b:? c:?"), Availability::NoQuorum);
-        let mut members = members("a:ok* b:full(space) c:?");
+        assert_eq!(availability("a:ok* b:disk-full c:?"), Availability::NoSpace);
+        assert_eq!(availability("a:ok* b:space-paused c:?"), Availability::NoSpace);
+        assert_eq!(availability("a:disk-full*"), Availability::NoSpace);
+        assert_eq!(availability("a:ok* b:disk-full c:ok"), Availability::Available);
+        assert_eq!(availability("a:disk-full b:? c:?"), Availability::NoQuorum);
+        let mut members = members("a:ok* b:disk-full c:?");
         members[1].space =
             Some(SpaceStatus { dir: "/data".into(), missing_bytes: 5_000_000, ..SpaceStatus::default() });
         let found = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None);

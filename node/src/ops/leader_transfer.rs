@@ -19,7 +19,7 @@ const STALLED_STATUS_TIMEOUT_MS: u64 = 300;
 /// Entries that the target may lack. It must receive them within an election timeout.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1000;
 /// States in which a member can lead.
-pub(super) const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "short(space)"];
+pub(super) const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TransferCandidate {
@@ -246,9 +246,9 @@ mod tests {
         assert_eq!(successor(&all, 5000), Some(MemberId(3)));
         assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], 5000), Some(MemberId(2)));
         assert_eq!(successor(&[corrupt, lagging], 5000), None);
-        let short = TransferCandidate { space: SpaceLevel::Short, ..candidate(5, "short(space)", 5000) };
+        let short = TransferCandidate { space: SpaceLevel::Short, ..candidate(5, "low-space", 5000) };
         assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], 5000), Some(MemberId(2)));
         assert_eq!(successor(&[short], 5000), Some(MemberId(5)), "better than an election");
-        assert_eq!(successor(&[candidate(6, "paused(space)", 5000)], 5000), None);
+        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], 5000), None);
     }
 }

@@ -90,9 +90,9 @@ pub enum NodeState {
     /// The log's disk does not respond. Nothing is acknowledged, and leadership is transferred if possible.
     DiskStalled,
     /// The disk is nearly full and the others have a quorum. Votes, but accepts no entries.
-    PausedForSpace,
+    SpacePaused,
     /// The disk is full, and the log's reserve used up. Votes, but accepts no entries, even if the quorum needs it.
-    Full,
+    DiskFull,
     /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
     Lagging,
     /// The NOSPACE alarm is raised: the cluster rejects growing writes.
@@ -109,11 +109,11 @@ impl NodeState {
             NodeState::LogCorrupt { .. } => "log-corrupt",
             NodeState::StateCorrupt => "state-corrupt",
             NodeState::DiskStalled => "disk-stalled",
-            NodeState::PausedForSpace => "paused(space)",
-            NodeState::Full => "full(space)",
+            NodeState::SpacePaused => "space-paused",
+            NodeState::DiskFull => "disk-full",
             NodeState::Lagging => "lagging",
             NodeState::NoSpace => "no-space",
-            NodeState::LowSpace => "short(space)",
+            NodeState::LowSpace => "low-space",
         }
     }
 }
@@ -383,10 +383,10 @@ impl Ops {
             return NodeState::StateCorrupt;
         }
         if self.replica().admission().mode() == AdmissionMode::Paused {
-            return NodeState::PausedForSpace;
+            return NodeState::SpacePaused;
         }
         if self.space().is_full {
-            return NodeState::Full;
+            return NodeState::DiskFull;
         }
         if self.is_disk_stalled() {
             return NodeState::DiskStalled;

@@ -328,7 +328,7 @@ impl SimTestbed {
     fn is_short_of_space(&self) -> bool {
         let short = |server: Arc<Node>| {
             let state = server.ops().node_state();
-            let short = [NodeState::PausedForSpace, NodeState::Full, NodeState::NoSpace, NodeState::LowSpace];
+            let short = [NodeState::SpacePaused, NodeState::DiskFull, NodeState::NoSpace, NodeState::LowSpace];
             short.contains(&state)
         };
         (0..self.cluster.len()).filter_map(|node| self.cluster.server(node)).any(short)
