@@ -19,7 +19,6 @@ use madsim::net::NetSim;
 use parking_lot::Mutex;
 
 use super::cluster::{ClusterOptions, SimCluster, state_hash};
-use super::members;
 use super::trace::Trace;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
@@ -280,8 +279,7 @@ impl SimTestbed {
             }
             Fault::MemberAdd { zone } | Fault::LearnerAdd { zone } => self.add_member(fault, zone).await,
             Fault::MemberRemove { node } => {
-                if !members::remove(&self.cluster, self.member_indexes(), *node).await {
-                    self.state.lock().perhaps_removed.insert(*node);
+                if !self.remove_member(self.member_indexes(), *node).await {
                     return FaultResult::Unsupported;
                 }
                 self.state.lock().members.remove(node);
