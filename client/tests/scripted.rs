@@ -155,7 +155,7 @@ fn options() -> Options {
 }
 
 #[tokio::test]
-async fn a_write_whose_connection_breaks_is_not_sent_again() {
+async fn write_on_broken_connection_is_not_retried() {
     let (client, log) = ScriptedCluster::new().with("a", &[Reaction::Break, Reaction::Answer]).client(options());
     let error = client.put("k", "v").await.expect_err("the outcome is unknown");
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
@@ -184,7 +184,7 @@ async fn write_with_proposal_timeout_has_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn a_write_moves_on_from_an_endpoint_that_cannot_be_reached() {
+async fn write_fails_over_from_unreachable_endpoint() {
     let (client, log) =
         ScriptedCluster::new().unreachable("a").unreachable("b").with("c", &[Reaction::Answer]).client(options());
     client.put("k", "v").await.expect("c takes it");
@@ -192,7 +192,7 @@ async fn a_write_moves_on_from_an_endpoint_that_cannot_be_reached() {
 }
 
 #[tokio::test]
-async fn a_write_moves_on_from_a_member_without_a_leader() {
+async fn write_fails_over_from_leaderless_member() {
     let no_leader = Reaction::Fail(Code::Unavailable, "etcdserver: no leader");
     let (client, log) = ScriptedCluster::new()
         .with("a", std::slice::from_ref(&no_leader))

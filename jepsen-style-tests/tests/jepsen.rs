@@ -14,7 +14,7 @@ use holdfast_jepsen::workload::WorkloadKind;
 
 /// etcd returns corrupt values, so this shows that these tests can fail.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bit_that_flips_on_the_disk_of_an_etcd_is_seen() {
+async fn bit_flip_on_etcd_disk_is_detected() {
     if find(Program::Etcd).is_none() {
         println!("SKIPPED: etcd is not installed");
         return;

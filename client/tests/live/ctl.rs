@@ -218,7 +218,7 @@ fn sorted(text: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn members_come_and_go_as_with_etcdctl() {
+async fn member_commands_match_etcdctl() {
     for format in ["simple", "json"] {
         let Some(cluster) = Cluster::start(1).await else { return };
         let endpoint = &cluster.members[0].endpoint;
@@ -247,7 +247,7 @@ async fn members_come_and_go_as_with_etcdctl() {
 }
 
 #[tokio::test]
-async fn a_watch_is_shown_like_etcdctl_does() {
+async fn watch_output_matches_etcdctl() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let endpoint = &cluster.members[0].endpoint;
     let Some(theirs) = etcdctl(endpoint) else { return };
@@ -315,7 +315,7 @@ async fn holdfastctl_failures_match_etcdctl_exit_codes() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_saved_whole() {
+async fn snapshot_save_writes_a_complete_file() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let endpoint = &cluster.members[0].endpoint;
     let folder = tempfile::tempdir().expect("a folder");

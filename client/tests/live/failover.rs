@@ -57,7 +57,7 @@ async fn collect(mut watch: holdfast_client::Watch, last: &str) -> Vec<(String, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_is_killed_under_writers_a_watch_and_a_lease() {
+async fn writes_watch_and_lease_survive_leader_kill() {
     let Some(mut cluster) = Cluster::start(3).await else { return };
     let client = cluster.client(Options::default());
     let leader = cluster.leader(&client).await;
@@ -121,7 +121,7 @@ async fn the_leader_is_killed_under_writers_a_watch_and_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_hangs_is_left_for_another() {
+async fn client_fails_over_from_hung_member() {
     let Some(cluster) = Cluster::start(3).await else { return };
     let observer = cluster.client(Options::default());
     let leader = cluster.leader(&observer).await;

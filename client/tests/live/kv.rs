@@ -116,7 +116,7 @@ async fn members_status_and_the_snapshot() {
 
 /// A member that forwarded a write to the leader applies it before it answers, as in etcd.
 #[tokio::test]
-async fn what_was_written_through_a_member_is_in_its_state() {
+async fn acknowledged_write_is_visible_on_its_member() {
     let Some(cluster) = Cluster::start(3).await else { return };
     for member in &cluster.members {
         let client = Client::connect([&member.endpoint], Options::default()).expect("options");

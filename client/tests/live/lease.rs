@@ -7,7 +7,7 @@ use holdfast_client::{AttachedKeys, Code, Error, Options};
 use crate::cluster::Cluster;
 
 #[tokio::test]
-async fn a_lease_from_grant_to_revocation() {
+async fn lease_lifecycle_from_grant_to_revoke() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client(Options::default());
     let lease = client.lease_grant_with_id(0x1234, 60).await.expect("grant");

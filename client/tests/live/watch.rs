@@ -17,7 +17,7 @@ async fn next_events(watch: &mut Watch) -> Vec<Event> {
 }
 
 #[tokio::test]
-async fn a_watch_from_now_delivers_what_comes_after_it_was_created() {
+async fn watch_without_revision_delivers_later_events() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client(Options::default());
     let before = client.put("k/0", "old").await.expect("put").header.expect("header").revision;
@@ -53,7 +53,7 @@ async fn a_watch_from_now_delivers_what_comes_after_it_was_created() {
 }
 
 #[tokio::test]
-async fn a_watch_from_the_past_and_its_filters() {
+async fn watch_from_old_revision_applies_filters() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client(Options::default());
     let first = client.put("k", "1").await.expect("put").header.expect("header").revision;
@@ -107,7 +107,7 @@ async fn watch_progress_can_be_requested() {
 }
 
 #[tokio::test]
-async fn a_revision_too_large_for_one_message_arrives_whole() {
+async fn fragmented_revision_is_reassembled() {
     let Some(cluster) = Cluster::start(1).await else { return };
     let client = cluster.client(Options::default());
     for n in 0..40 {

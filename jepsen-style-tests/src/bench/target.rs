@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_version_wins_by_number() {
+    fn newest_version_is_chosen_numerically() {
         let newest = ["3.9.1", "3.10.0-rc.0", "3.4.23"].into_iter().max_by_key(|version| numbers(version));
         assert_eq!(newest, Some("3.10.0-rc.0"));
     }

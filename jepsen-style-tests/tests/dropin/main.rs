@@ -136,7 +136,7 @@ async fn end_to_end_tests_start_one() {
 
 /// Other settings are ignored if there is a file.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_of_etcds_is_read() {
+async fn etcd_config_file_is_read() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let ports = Ports::take();
     let file = folder.path().join("etcd.conf.yml");
@@ -189,7 +189,7 @@ async fn systemd_is_notified() {
 }
 
 #[test]
-fn nothing_given_is_default_etcd() {
+fn data_dir_defaults_to_default_etcd() {
     command_line::default_data_dir();
 }
 
@@ -204,7 +204,7 @@ fn unsupported_features_are_rejected_with_alternative() {
 }
 
 #[test]
-fn the_data_of_an_etcd_is_left_alone() {
+fn etcd_data_dir_is_not_modified() {
     command_line::data_of_etcd();
 }
 
@@ -215,7 +215,7 @@ fn version_and_help_are_shown() {
 
 /// The table in `docs/COMPATIBILITY.md`.
 #[test]
-fn the_table_of_flags_is_true() {
+fn flag_table_matches_binary() {
     command_line::table_of_flags();
 }
 

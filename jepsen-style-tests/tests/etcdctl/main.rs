@@ -126,18 +126,18 @@ async fn another_etcdctl_gets_the_same_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_becomes_a_holdfast() {
+async fn snapshot_restores_into_holdfast() {
     restored::becomes_a_holdfast().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcds_snapshot_becomes_a_holdfast() {
-    restored::an_etcds(installed()).await;
+async fn etcd_snapshot_restores_into_holdfast() {
+    restored::from_etcd_snapshot(installed()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_snapshot_of_another_etcd_becomes_a_holdfast() {
-    restored::an_etcds(second()).await;
+async fn other_etcd_snapshot_restores_into_holdfast() {
+    restored::from_etcd_snapshot(second()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,22 +151,22 @@ async fn invalid_restore_is_rejected_and_deletes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_becomes_an_etcd() {
+async fn snapshot_restores_into_etcd() {
     snapshot::becomes_an_etcd(installed()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_becomes_another_etcd() {
+async fn snapshot_restores_into_other_etcd() {
     snapshot::becomes_an_etcd(second()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_checks_get_through() {
+async fn etcdctl_checks_complete() {
     checks(installed()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_checks_of_another_etcdctl_get_through() {
+async fn other_etcdctl_checks_complete() {
     checks(second()).await;
 }
 

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_hash_is_a_hash() {
+    fn short_hash_is_normalized() {
         let step = &crate::script::steps("endpoint hashkv")[0];
         assert_eq!(hashes(step, "a:1, 7\nb:1, 7\nc:1, 12"), "a:1, <hash-0>\nb:1, <hash-0>\nc:1, <hash-1>");
         assert_eq!(hashes(step, r#"{"hash":7,"x":7},{"hash":9}"#), r#"{"hash":<hash-0>,"x":7},{"hash":<hash-1>}"#);

@@ -138,7 +138,7 @@ pub async fn becomes_a_holdfast() {
     is_all_there(&file, lease, everything(&client, revision).await, revision).await;
 }
 
-pub async fn an_etcds(pair: Option<Pair>) {
+pub async fn from_etcd_snapshot(pair: Option<Pair>) {
     let Some(Pair { etcd, etcdctl }) = pair else { return };
     let cluster = ProcessCluster::start(&ProcessClusterSpec::etcd(1).program(etcd)).await;
     let client = cluster.client();

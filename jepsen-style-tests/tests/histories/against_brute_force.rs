@@ -59,7 +59,7 @@ fn some_order(operations: &[Operation<RegisterAction>], left: u32, state: Conten
 }
 
 #[test]
-fn the_search_agrees_with_trying_every_order() {
+fn search_agrees_with_brute_force() {
     let mut counts = [0_u64; 2];
     for seed in 0..HISTORIES {
         let operations = history(seed);
@@ -104,7 +104,7 @@ fn explained(operations: &[Operation<RegisterAction>], explanation: &Explanation
 }
 
 #[test]
-fn what_does_not_fit_the_budget_is_undecided() {
+fn history_over_budget_is_undecided() {
     let mut operations = history(1);
     for operation in &mut operations {
         operation.action = RegisterAction::Write(Some(1));

@@ -48,7 +48,7 @@ fn each_file_has_its_line_and_all_together_an_exit_code() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_with_its_line() {
+fn parse_error_names_its_line() {
     let stderr = |file: &str| text(&jepsen(&[&histories_dir().join(file).display().to_string()]).stderr);
     assert!(stderr("unreadable/cut_off.txt").contains("cut_off.txt: line 2: "), "{}", stderr("unreadable/cut_off.txt"));
     assert!(stderr("unreadable/answer_without_question.edn").contains("line 2: process 1 ends an operation"));

@@ -18,7 +18,7 @@ async fn is_there(client: &holdfast_client::Client, key: &str) -> bool {
 }
 
 /// Without renewals it expires.
-pub async fn a_renewed_lease_survives(rounds: usize) {
+pub async fn renewed_lease_survives(rounds: usize) {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
     let client = cluster.client();
     let lease = client.lease_grant(TTL_S).await.expect("a lease is granted").id;
@@ -46,7 +46,7 @@ pub async fn a_renewed_lease_survives(rounds: usize) {
 }
 
 /// The new leader does not have the remaining TTL.
-pub async fn a_lease_ends_not_before_its_time(rounds: usize) {
+pub async fn lease_does_not_expire_early(rounds: usize) {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
     let client = cluster.client();
     let mut lived = Vec::new();

@@ -81,12 +81,12 @@ async fn kill_and_restart(what: &str, rounds: usize, choose: impl Fn(NodeIndex, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_is_killed_again_and_again() {
+async fn repeated_leader_kills_lose_nothing() {
     kill_and_restart("leader killed", rounds(), |leader, _| vec![leader]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_is_killed_again_and_again() {
+async fn repeated_follower_kills_lose_nothing() {
     kill_and_restart("follower killed", rounds(), |leader, round| vec![(leader + 1 + round % 2) % 3]).await;
 }
 
@@ -130,7 +130,7 @@ async fn minority_acknowledges_no_write_after_two_nodes_are_killed() {
 
 /// The leader leaves without an election timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_loses_nothing() {
+async fn rolling_restart_loses_nothing() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
     let load = Load::start(&cluster, PREFIX, WRITERS, VALUE_BYTES);
     let leader = cluster.wait_leader(None).await;
@@ -206,7 +206,7 @@ async fn wiped_node_is_rejected_and_rejoins_as_new_member() {
 
 /// After its promotion the node is needed for the quorum.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_node_joins_as_a_learner_and_is_promoted_under_load() {
+async fn learner_joins_and_is_promoted_under_load() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
     let load = Load::start(&cluster, PREFIX, WRITERS, VALUE_BYTES);
     load.wait_writes(200).await;
@@ -228,22 +228,22 @@ async fn a_new_node_joins_as_a_learner_and_is_promoted_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_leader_answers_no_stale_read() {
+async fn paused_leader_serves_no_stale_read() {
     paused::no_stale_read(rounds()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_is_renewed_survives_its_leader() {
-    leases::a_renewed_lease_survives(few_rounds() + 1).await;
+async fn renewed_lease_survives_leader_loss() {
+    leases::renewed_lease_survives(few_rounds() + 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_ends_not_before_its_time() {
-    leases::a_lease_ends_not_before_its_time(few_rounds()).await;
+async fn lease_does_not_expire_early() {
+    leases::lease_does_not_expire_early(few_rounds()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_stopped_in_order_is_not_missed() {
+async fn graceful_leader_stop_causes_no_outage() {
     graceful::stopped(rounds()).await;
 }
 
@@ -253,7 +253,7 @@ async fn leadership_that_is_moved_is_not_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_store_comes_back_and_is_given_on() {
+async fn large_store_recovers_and_is_transferred() {
     if std::env::var_os("HOLDFAST_BIG").is_none() {
         println!("SKIPPED: it takes minutes and gigabytes; HOLDFAST_BIG=1 runs it");
         return;

@@ -14,7 +14,7 @@ mod permissions;
 mod stubs;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_has_one_holder_and_passes_on_in_order() {
+async fn lock_is_exclusive_and_fifo() {
     lock::passes_on().await;
 }
 
@@ -24,7 +24,7 @@ async fn lock_errors_match_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_gives_up_waiting_leaves_the_queue() {
+async fn canceled_waiter_leaves_the_queue() {
     lock::giving_up().await;
 }
 
@@ -34,22 +34,22 @@ async fn repeated_call_keeps_its_queue_position() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_ends_with_its_lease() {
+async fn lock_ends_with_its_lease() {
     lock::ends_with_its_lease().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_does_not_notice_a_new_leader() {
+async fn waiter_survives_leader_change() {
     lock::survives_a_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_wait_for_one_lock() {
+async fn lock_serves_a_thousand_waiters() {
     contention::thousand_waiters().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_election_has_one_leader_that_all_can_see() {
+async fn election_has_one_observable_leader() {
     election::campaigns().await;
 }
 
@@ -59,12 +59,12 @@ async fn election_errors_match_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_for_those_who_may_read_its_queue() {
+async fn lock_requires_read_permission_on_its_queue() {
     permissions::locks().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_election_is_for_those_who_may_read_its_queue() {
+async fn election_requires_read_permission_on_its_queue() {
     permissions::elections().await;
 }
 
@@ -74,7 +74,7 @@ async fn guarded_write_with_stale_token_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guard_in_metadata_works_for_any_client() {
+async fn guard_in_metadata_works_for_any_client() {
     guards::by_metadata().await;
 }
 
@@ -89,7 +89,7 @@ async fn client_lock_reports_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_clients_locks_outlive_a_leader() {
+async fn client_locks_survive_leader_loss() {
     client::locks_over_a_dead_leader().await;
 }
 

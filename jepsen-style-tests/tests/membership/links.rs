@@ -18,7 +18,7 @@ const VALUES: usize = 25;
 const VALUE_BYTES: usize = 1_000_000;
 
 /// It was down while megabytes were written, and must catch up at the speed of the link.
-pub async fn a_follower_behind_a_slow_link() {
+pub async fn follower_behind_a_slow_link() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied_peers(1)).await;
     let leader = cluster.wait_leader(None).await;
     let slow = (leader + 1) % 3;
@@ -41,7 +41,7 @@ pub async fn a_follower_behind_a_slow_link() {
 
 /// Snapshots are made often, and the transfer takes long. The leader must keep the entries that follow the snapshot, so
 /// that the new member needs only one.
-pub async fn a_new_member_behind_a_slow_link() {
+pub async fn new_member_behind_a_slow_link() {
     let shape = ProcessClusterSpec::holdfast(3)
         .proxied_peers(1)
         .flag("--snapshot-count", 100)

@@ -19,18 +19,18 @@ async fn second_process_on_same_directories_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_without_a_quorum_sends_clients_away() {
+async fn member_without_quorum_rejects_clients() {
     leader_transfer::without_a_quorum().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_removed_sends_clients_away() {
-    scale_out::a_removed_member().await;
+async fn removed_member_rejects_clients() {
+    scale_out::removed_member().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_was_removed_ends_its_streams_and_shows_it() {
-    scale_out::a_removed_member_ends_streams().await;
+async fn removed_member_ends_streams_and_reports_its_state() {
+    scale_out::removed_member_ends_streams().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +69,7 @@ async fn member_with_old_data_stops_when_it_reaches_a_cluster_bootstrapped_again
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_renewed_through_a_follower_survives_a_paused_leader() {
+async fn lease_renewed_through_a_follower_survives_a_paused_leader() {
     paused::keep_alives_through_a_follower().await;
 }
 
@@ -79,32 +79,32 @@ async fn calls_through_a_follower_do_not_wait_for_a_paused_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_catches_up_over_a_slow_link() {
-    links::a_follower_behind_a_slow_link().await;
+async fn follower_catches_up_over_a_slow_link() {
+    links::follower_behind_a_slow_link().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_joins_over_a_slow_link_under_load() {
-    links::a_new_member_behind_a_slow_link().await;
+async fn new_member_joins_over_a_slow_link_under_load() {
+    links::new_member_behind_a_slow_link().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_is_elected_while_names_cannot_be_resolved() {
+async fn leader_is_elected_during_dns_outage() {
     links::without_a_name_server().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_while_the_leader_changes_its_address() {
+async fn writes_continue_while_the_leader_changes_its_address() {
     addresses::of_the_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_the_others_cannot_connect_to_is_replaced() {
+async fn leader_with_unreachable_peer_port_is_replaced() {
     addresses::closed_to_the_others().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_restarts_with_outdated_initial_flags() {
+async fn member_restarts_with_outdated_initial_flags() {
     addresses::outdated_flags().await;
 }
 

@@ -63,7 +63,7 @@ pub async fn one_to_two() {
 }
 
 /// It is not notified and receives no more entries. It must reject requests at once, instead of waiting for entries.
-pub async fn a_removed_member() {
+pub async fn removed_member() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     let removed = (leader + 1) % 3;
@@ -80,7 +80,7 @@ pub async fn a_removed_member() {
 }
 
 /// Long calls on a removed member must end with an error that makes clients use another member.
-pub async fn a_removed_member_ends_streams() {
+pub async fn removed_member_ends_streams() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     let removed = (leader + 1) % 3;

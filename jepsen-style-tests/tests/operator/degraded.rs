@@ -174,7 +174,7 @@ async fn stall_apply(cluster: &ProcessCluster, disk: &mut SmallDisk) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_with_a_hung_state_disk_hands_over_and_serves_its_clients() {
+async fn leader_with_hung_state_disk_transfers_leadership_and_serves_clients() {
     let Some((disk, mut cluster)) = cluster_with_disk(OnDisk::State).await else { return };
     // Dropped first: a process that waits for a frozen disk cannot be killed.
     let mut disk = disk;

@@ -53,7 +53,7 @@ fn lines_lost(cluster: &ProcessCluster) -> Result<u64, String> {
 }
 
 /// Each slow phase of a start is logged when it ends, with its duration.
-pub async fn a_restart_in_phases() {
+pub async fn restart_in_phases() {
     let mut cluster = super::stopped_node(20).await;
     cluster.restart(0).await;
     let phases = ["raft log recovered", "state opened", "published local member to cluster through raft"];
@@ -68,7 +68,7 @@ pub async fn a_restart_in_phases() {
 }
 
 /// A follower restarts, a member is added, and the other follower is killed: writes must continue.
-pub async fn the_leader_goes_on(fault: OutputFault) {
+pub async fn leader_keeps_serving(fault: OutputFault) {
     let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     let _kept = break_log(&mut cluster, fault);
     (0..3).for_each(|index| cluster.spawn(index));

@@ -185,7 +185,7 @@ pub async fn needed_by_the_quorum() {
 }
 
 /// Growing writes are rejected until one of the two members has free space again.
-pub async fn a_quorum() {
+pub async fn quorum_without_space() {
     let Some(mut fixture) = SmallDiskCluster::set(2).await else { return };
     fixture.disks.iter().for_each(|disk| disk.fill(SHORT));
     let rejected = until(WAIT_TIMEOUT, "the alarm", || async {
@@ -240,7 +240,7 @@ async fn disk_filled_by_the_raft_log_is_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_leader_hands_over_to_a_member_that_is_only_short() {
+async fn full_leader_transfers_leadership_to_low_space_member() {
     let Some(fixture) = SmallDiskCluster::set(3).await else { return };
     fixture.disks.iter().for_each(|disk| disk.fill(SHORT));
     for node in 0..3 {

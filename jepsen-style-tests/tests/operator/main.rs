@@ -40,8 +40,8 @@ async fn stopped_node(writes: usize) -> ProcessCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_logs_what_takes_time() {
-    log_output::a_restart_in_phases().await;
+async fn restart_logs_its_slow_phases() {
+    log_output::restart_in_phases().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,7 +50,7 @@ async fn auth_token_is_valid_on_every_member_and_secrets_are_not_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_json_web_token_is_good_on_every_member_until_its_time_is_over() {
+async fn jwt_is_valid_on_every_member_until_expiry() {
     jwt::on_every_member().await;
 }
 
@@ -70,12 +70,12 @@ async fn requests_that_cannot_be_read_do_not_fill_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_outlives_calls_given_up_during_a_pause() {
+async fn watch_survives_calls_canceled_during_a_pause() {
     clients::calls_given_up_during_a_pause().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_outlives_keep_alives_that_wait_for_a_leader() {
+async fn watch_survives_keep_alives_waiting_for_a_leader() {
     clients::keep_alives_while_the_leader_is_paused().await;
 }
 
@@ -95,12 +95,12 @@ async fn wrong_settings_name_the_flag_and_what_is_expected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_key_in_the_file_is_named() {
+async fn unknown_config_key_is_reported() {
     invalid_start::unknown_key();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_is_named() {
+async fn port_in_use_is_reported() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a loopback port");
     invalid_start::port_in_use(taken.local_addr().expect("a bound port has an address").port());
 }
@@ -126,7 +126,7 @@ async fn damaged_identity_is_restored_from_its_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_gone_stops_the_start() {
+async fn missing_wal_fails_startup() {
     corruption::log_gone(stopped_node(3).await);
 }
 
@@ -181,7 +181,7 @@ async fn wrong_but_valid_value_is_found_by_comparison_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_that_may_not_be_read_is_named() {
+async fn unreadable_directory_is_reported() {
     permissions::unreadable_data_dir(stopped_node(3).await).await;
 }
 
@@ -196,12 +196,12 @@ async fn wiped_member_with_other_cluster_token_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_adopts_a_member_of_another_harms_neither() {
+async fn adding_a_foreign_member_harms_neither_cluster() {
     foreign_cluster::adopted_by_another_cluster().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_disk_loses_nothing_and_writes_come_back() {
+async fn full_disk_loses_nothing_and_writes_resume() {
     disk_full::writes_resume_without_loss().await;
 }
 
@@ -221,8 +221,8 @@ async fn full_disk_that_the_quorum_needs_is_named_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quorum_without_space_rejects_growth_until_one_has_space() {
-    low_disk_space::a_quorum().await;
+async fn quorum_without_space_rejects_growth_until_one_has_space() {
+    low_disk_space::quorum_without_space().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,33 +231,33 @@ async fn exceeded_quota_rejects_writes_until_space_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_is_logged_though_its_request_timed_out() {
+async fn alarm_is_logged_though_its_request_timed_out() {
     quota::request_without_answer().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_raised_by_hand_ends_by_hand() {
+async fn manual_alarm_needs_manual_disarm() {
     quota::by_hand_stays().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_topology_counts_members_that_are_up() {
+async fn topology_counts_members_that_are_up() {
     tools::topology_counts_the_living().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tools_pass_over_a_frozen_member() {
-    tools::a_frozen_member_costs_a_moment().await;
+async fn tools_skip_frozen_member() {
+    tools::frozen_member_is_skipped().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tools_show_a_member_without_client_url() {
-    tools::an_unstarted_member_is_shown().await;
+async fn tools_show_a_member_without_client_url() {
+    tools::unstarted_member_is_shown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_tools_pass_over_a_starting_member() {
-    tools::a_starting_member_costs_a_moment().await;
+async fn tools_skip_starting_member() {
+    tools::starting_member_is_skipped().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -286,18 +286,18 @@ async fn learner_is_not_promoted_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_log_disk_is_full_goes_on() {
-    log_output::the_leader_goes_on(OutputFault::DiskFull).await;
+async fn leader_survives_full_log_output_disk() {
+    log_output::leader_keeps_serving(OutputFault::DiskFull).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_log_has_no_reader_goes_on() {
-    log_output::the_leader_goes_on(OutputFault::ReaderGone).await;
+async fn leader_survives_closed_log_pipe() {
+    log_output::leader_keeps_serving(OutputFault::ReaderGone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_log_is_not_read_goes_on() {
-    log_output::the_leader_goes_on(OutputFault::ReaderStalled).await;
+async fn leader_survives_blocked_log_pipe() {
+    log_output::leader_keeps_serving(OutputFault::ReaderStalled).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,7 +306,7 @@ async fn rejected_start_keeps_exit_code_without_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tool_ends_quietly_with_its_reader() {
+async fn tool_exits_quietly_on_closed_pipe() {
     log_output::tools_end_with_their_reader().await;
 }
 

@@ -62,7 +62,7 @@ pub async fn topology_counts_the_living() {
 }
 
 /// The kernel accepts connections for a paused process.
-pub async fn a_frozen_member_costs_a_moment() {
+pub async fn frozen_member_is_skipped() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     for frozen in [(leader + 1) % 3, leader] {
@@ -86,7 +86,7 @@ pub async fn a_frozen_member_costs_a_moment() {
 }
 
 /// It was added, and has no client URL yet.
-pub async fn an_unstarted_member_is_shown() {
+pub async fn unstarted_member_is_shown() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let added = cluster.client().member_add(["http://127.0.0.1:9"], JoinAs::Learner).await.expect("an addition");
     let id = added.member.expect("the answer names the member").id;
@@ -104,7 +104,7 @@ pub async fn an_unstarted_member_is_shown() {
 }
 
 /// A starting member rejects requests early enough to repeat them on another one.
-pub async fn a_starting_member_costs_a_moment() {
+pub async fn starting_member_is_skipped() {
     let working = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let mut waiting = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
     waiting.spawn(0);

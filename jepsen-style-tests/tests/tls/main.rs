@@ -18,7 +18,7 @@ async fn only_good_certificates_of_clients_are_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_names_its_user() {
+async fn certificate_names_its_user() {
     users::by_common_name().await;
 }
 
@@ -28,17 +28,17 @@ async fn only_allowed_hosts_are_let_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_does_not_talk_to_a_server_that_it_cannot_verify() {
+async fn client_rejects_unverified_server() {
     clients::strange_servers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_may_show_the_certificate_that_clients_trust() {
+async fn directly_trusted_server_certificate_is_accepted() {
     clients::self_signed_server().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_lines_speak_tls_by_the_script_of_the_handbook() {
+async fn tools_connect_with_documented_tls_setup() {
     tools::with_the_trial_authority().await;
 }
 
@@ -53,7 +53,7 @@ async fn member_presents_configured_client_certificate_to_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_of_revoked_certificates_counts_as_soon_as_it_is_there() {
+async fn new_revocation_list_takes_effect() {
     clients::revoked_while_running().await;
 }
 
@@ -73,12 +73,12 @@ async fn authorities_and_certificates_change_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_waits_for_others_loads_renewed_certificates() {
+async fn bootstrapping_member_reloads_certificates() {
     reload::while_waiting_for_others().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_renewal_changes_nothing_and_is_counted() {
+async fn invalid_renewal_is_ignored_and_counted() {
     reload::broken().await;
 }
 
@@ -98,6 +98,6 @@ async fn silent_connections_do_not_block_tls_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_used_stops_the_start_and_is_named() {
+async fn invalid_tls_settings_fail_startup_with_reason() {
     invalid_start::invalid_files_are_reported();
 }

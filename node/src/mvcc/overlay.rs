@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollback_comes_back_to_the_savepoint_and_no_further() {
+    fn rollback_stops_at_the_savepoint() {
         let empty = crate::mvcc::tests::engine();
         let view = empty.view();
         let mut overlay = Overlay::new(&*view);
@@ -207,7 +207,7 @@ mod tests {
 
     /// Compares with an engine that contains the same random changes.
     #[test]
-    fn a_scan_that_seeks_sees_the_changes_as_if_they_were_written() {
+    fn seeking_scan_sees_pending_changes() {
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);
             let key = |rng: &mut StdRng| vec![rng.random_range(b'a'..b'p')];

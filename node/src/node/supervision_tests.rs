@@ -75,7 +75,7 @@ pub(super) async fn start_ready(settings: Settings) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_ends_although_rafts_core_hangs() {
+async fn shutdown_completes_with_hung_raft_core() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     let (release, held) = std::sync::mpsc::channel::<()>();
@@ -90,7 +90,7 @@ fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_ends_a_watch_that_always_has_events() {
+async fn shutdown_ends_busy_watch() {
     const EVENTS: usize = 160;
     let folder = tempfile::tempdir().unwrap();
     let node = Arc::new(start(folder.path()).await);
@@ -128,7 +128,7 @@ async fn a_stop_ends_a_watch_that_always_has_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_goes_on_after_a_transfer_that_did_not_happen() {
+async fn leader_resumes_after_failed_transfer() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     let term = node.ops().replica().term();

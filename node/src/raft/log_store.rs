@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_entry_of_each_term_is_known_without_reading() {
+    fn last_entry_of_each_term_is_known_without_reading() {
         let disk = FaultyDisk::new(1);
         drop(written(&disk));
         // The last entry of its term, and one in the middle.
@@ -737,7 +737,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_that_cannot_be_ends_the_node() {
+    fn invalid_append_halts_the_node() {
         let store = store_over(open(&FaultyDisk::new(1)), None);
         Rt::run(async move {
             store.buffer_entries(&[entry(1, 0, 8)]).await.unwrap();

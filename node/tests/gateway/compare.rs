@@ -45,7 +45,7 @@ pub fn is_like(text: &str, expected: &str) -> bool {
 }
 
 #[test]
-fn what_a_server_chooses_is_not_compared() {
+fn server_chosen_values_are_not_compared() {
     let header =
         r#"{"cluster_id":"12","member_id":"3","revision":"2","raft_term":"1"},"ID":"77","lease":"7668682366889361456""#;
     let expected = r#"{"cluster_id":"C","member_id":"M","revision":"2","raft_term":"T"},"ID":"77","lease":"I""#;

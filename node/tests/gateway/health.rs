@@ -31,7 +31,7 @@ fn about(service: &str) -> HealthCheckRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ready_node_serves_each_of_its_services() {
+async fn ready_node_serves_each_of_its_services() {
     let server = server::start().await;
     let mut health = HealthClient::new(channel(&server));
     for service in ["", "etcdserverpb.KV", "etcdserverpb.Watch", "holdfast.v1.Topology"] {

@@ -77,7 +77,7 @@ fn merged(pieces: Vec<RangeResponse>) -> RangeResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_in_pieces_is_the_same_range() {
+async fn range_stream_equals_range() {
     let server = server::start().await;
     let mut kv = kv(&server);
     // Some keys with history, one deleted, one larger than a chunk.
@@ -201,7 +201,7 @@ async fn range_stream_rejects_same_requests_as_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_in_pieces_ends_when_its_caller_may_not_read_it_any_more() {
+async fn range_stream_ends_on_lost_permission() {
     let server = server::start_with(&[("bcrypt-cost", "4")]).await;
     let (mut kv, mut auth) = (kv(&server), AuthClient::new(channel(&server)));
     for number in 0..40 {

@@ -158,7 +158,7 @@ fn are_alike(ours: &str, theirs: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_answers_a_transcript_as_etcd_did() {
+async fn transcript_replay_matches_etcd() {
     let Some(path) = std::env::var_os("HOLDFAST_GATEWAY_TRANSCRIPT") else {
         println!("SKIPPED: HOLDFAST_GATEWAY_TRANSCRIPT=<file> replays a transcript of a real etcd");
         return;

@@ -122,7 +122,7 @@ fn scripts() -> Vec<(PathBuf, Vec<Step>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_answers_as_etcd_did() {
+async fn gateway_responses_match_etcd() {
     for (path, steps) in scripts() {
         let server = server::start().await;
         let found = differences(&steps, &answers(&server.web, &steps).await);

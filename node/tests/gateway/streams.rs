@@ -20,7 +20,7 @@ async fn wait_streams(server: &Server, expected: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_hangs_up_ends_its_watch() {
+async fn client_disconnect_ends_its_watch() {
     let server = server::start().await;
     let mut lines = server.web.open("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#).await;
     assert_eq!((lines.status, lines.content_type.as_str()), (200, "application/json"));
@@ -40,7 +40,7 @@ async fn a_client_that_hangs_up_ends_its_watch() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_may_go_on_talking() {
+async fn open_stream_accepts_further_requests() {
     let server = server::start().await;
     server.web.post("/v3/lease/grant", r#"{"ID":7,"TTL":600}"#).await;
     let (sender, lines) = server.web.converse("/v3/lease/keepalive");
@@ -58,7 +58,7 @@ async fn a_client_may_go_on_talking() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_breaks_in_the_middle_of_a_conversation_ends_the_clients_half_of_it() {
+async fn invalid_message_ends_the_request_stream() {
     let server = server::start().await;
     let first = server.web.post("/v3/watch", "bad").await;
     assert_eq!((first.status, first.content_type.as_str()), (400, "application/json"));
@@ -125,7 +125,7 @@ async fn watch_with_timeout_ends_with_deadline_exceeded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_comes_in_pieces_with_its_digest_behind() {
+async fn snapshot_streams_chunks_then_digest() {
     let server = server::start().await;
     server.web.post("/v3/kv/put", r#"{"key":"YQ==","value":"Yg=="}"#).await;
     let mut lines = server.web.open("/v3/maintenance/snapshot", "{}").await;

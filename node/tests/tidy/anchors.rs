@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_without_a_heading_is_found() {
+    fn link_without_a_heading_is_found() {
         let anchors = anchors_of("# Operations\n\n## Exit code 70\n\n### curl, and more\n");
         let found = |text: &str| check_text("a.rs", text, LINK, &anchors).len();
         assert_eq!(found(&format!("doc = \"docs/{LINK}exit-code-70\"")), 0);

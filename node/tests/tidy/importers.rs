@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_only_begins_alike_is_free() {
+    fn name_with_same_prefix_is_allowed() {
         assert!(lines("node/src/wal/log.rs", "use tokiola::x; use self::rand::y;").is_empty());
         assert!(!is_inside("rafter/x.rs", "raft/") && !is_inside("node.rs.rs", "node.rs"));
     }

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_without_a_layer_is_found() {
+    fn module_without_a_layer_is_found() {
         assert_eq!(whats("node/src/misc/mod.rs", ""), ["`misc` is in no layer"]);
         assert_eq!(whats("node/src/raft/mod.rs", "use crate::misc::X;").len(), 1);
     }

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_file_is_found_and_its_tests_are_not_counted() {
+    fn long_file_is_found_and_its_tests_are_not_counted() {
         let long = "x\n".repeat(FILE_LINES_MAX);
         assert!(files(&source("node/src/a.rs", &long)).is_empty());
         assert_eq!(files(&source("node/src/a.rs", &format!("{long}x\n"))).len(), 1);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_function_is_found() {
+    fn long_function_is_found() {
         let body = |lines: usize| format!("fn f(a: [u8; 2])\nwhere X: Y {{\n{}}}\nfn g();\n", "{}\n".repeat(lines));
         assert!(functions(&source("node/src/a.rs", &body(FUNCTION_LINES_MAX - 3))).is_empty());
         let found = functions(&source("node/src/a.rs", &body(FUNCTION_LINES_MAX - 2)));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wide_line_is_found() {
+    fn wide_line_is_found() {
         assert!(lines(&source("node/src/a.rs", &"ä".repeat(120))).is_empty());
         assert_eq!(lines(&source("node/src/a.rs", &format!("\n{}", "x".repeat(121))))[0].line, 2);
     }

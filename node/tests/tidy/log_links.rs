@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_explained_line_without_a_link_is_found() {
+    fn explained_line_without_a_link_is_found() {
         let page = "the log has `disk slow`, then `disk full, node waiting`";
         let found = |text: &str| check_source(&Source::new("node/src/wal/log.rs", text), page).len();
         assert_eq!(found("tracing::warn!(took = f(\"doc\"), \"disk slow\");"), 1);

@@ -47,17 +47,17 @@ fn over_all_files(rule: fn(&Source) -> Vec<Finding>) {
 }
 
 #[test]
-fn a_module_imports_lower_layers_only() {
+fn module_imports_lower_layers_only() {
     over_all_files(layers::check);
 }
 
 #[test]
-fn outside_crates_are_named_where_they_belong() {
+fn external_crates_are_only_in_allowed_files() {
     over_all_files(importers::check);
 }
 
 #[test]
-fn the_simulator_is_named_where_it_belongs() {
+fn simulator_cfg_is_only_in_allowed_files() {
     over_all_files(simulator_cfg::check);
 }
 
@@ -74,22 +74,22 @@ fn long_lived_tasks_are_supervised() {
 }
 
 #[test]
-fn a_file_fits_in_the_head() {
+fn files_are_within_length_limit() {
     over_all_files(lengths::files);
 }
 
 #[test]
-fn a_function_fits_on_a_screen() {
+fn functions_are_within_length_limit() {
     over_all_files(lengths::functions);
 }
 
 #[test]
-fn a_line_fits_its_width() {
+fn lines_are_within_width_limit() {
     over_all_files(lengths::lines);
 }
 
 #[test]
-fn a_file_opens_with_why_it_exists() {
+fn files_begin_with_module_doc() {
     over_all_files(wording::opening);
 }
 
@@ -99,17 +99,17 @@ fn file_names_are_meaningful() {
 }
 
 #[test]
-fn what_ships_does_not_panic_by_habit() {
+fn released_code_has_no_banned_panics() {
     over_all_files(wording::panics);
 }
 
 #[test]
-fn a_select_is_biased() {
+fn select_is_biased() {
     over_all_files(wording::selects);
 }
 
 #[test]
-fn a_mark_names_its_issue() {
+fn mark_names_its_issue() {
     over_all_files(wording::marks);
 }
 
@@ -119,13 +119,13 @@ fn comments_name_the_actor() {
 }
 
 #[test]
-fn crates_know_only_whom_they_may() {
+fn crates_have_only_allowed_dependencies() {
     over_all_files(workspace::crates_in_code);
     report(workspace::crates_in_manifests(&workspace_root()));
 }
 
 #[test]
-fn nothing_names_the_machine_it_was_built_on() {
+fn workspace_has_no_build_machine_traces() {
     report(workspace::machine_traces(&workspace_root()));
 }
 

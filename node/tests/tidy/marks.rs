@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_build_feature_is_found() {
+    fn build_feature_is_found() {
         let requested = "#[cfg(feature = \"fast\")]\nmutant_active!(A); mutant_active!(B); sometimes!(P);";
         assert_eq!(found(requested), ["node/src/wal/log.rs:1 uses a build feature"]);
     }

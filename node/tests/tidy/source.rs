@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_declared_for_tests_is_test_code_in_its_own_file() {
+    fn module_declared_for_tests_is_test_code_in_its_own_file() {
         let mut sources = [
             Source::new("node/src/wal/mod.rs", "#[cfg(test)]\nmod golden;\nmod log;"),
             Source::new("node/src/wal/golden.rs", "x"),

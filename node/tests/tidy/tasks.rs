@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsupervised_task_is_found() {
+    fn unsupervised_task_is_found() {
         assert_eq!(
             lines("node/src/ops/leases.rs", "fn f() {\n rt::spawn(run());\n crate::rt::spawn_thread(x); }"),
             [2, 3]

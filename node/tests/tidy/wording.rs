@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_opening_is_found() {
+    fn missing_module_doc_is_found() {
         assert_eq!(opening(&source("use x;\n//! late")).len(), 1);
         assert_eq!(opening(&source("")).len(), 1);
         assert!(opening(&source("#![cfg(madsim)]\n\n//! Why.")).is_empty());
@@ -141,19 +141,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unfair_select_is_found() {
+    fn unbiased_select_is_found() {
         assert_eq!(selects(&source("tokio::select! {\n a = b => {} }")).len(), 1);
         assert!(selects(&source("tokio::select! {\n biased;\n a = b => {} }")).is_empty());
     }
 
     #[test]
-    fn a_comment_without_an_actor_is_found() {
+    fn comment_without_an_actor_is_found() {
         let planted = format!("// Closed by {} else.\nlet nobody = 1; // by the leader", ACTORLESS[2]);
         assert_eq!(actors(&source(&planted)).iter().map(|finding| finding.line).collect::<Vec<_>>(), [1]);
     }
 
     #[test]
-    fn a_mark_without_an_issue_is_found() {
+    fn mark_without_an_issue_is_found() {
         let planted = format!("// {}: later\n/* {}(#12): fine */\n// {}S are no mark", MARKS[0], MARKS[1], MARKS[2]);
         assert_eq!(marks(&source(&planted)).iter().map(|finding| finding.line).collect::<Vec<_>>(), [1]);
     }

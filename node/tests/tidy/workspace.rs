@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_file_that_names_a_mirror_is_found() {
+    fn lock_file_that_names_a_mirror_is_found() {
         assert!(traces("Cargo.lock", PUBLIC_INDEX).is_empty());
         assert_eq!(traces("Cargo.lock", "source = \"registry+https://mirror.example/index\"").len(), 1);
     }

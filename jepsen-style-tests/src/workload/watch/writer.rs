@@ -22,7 +22,7 @@ pub async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
             0..=5 => put(&mut client).await,
             6..=7 => put_several(&mut client).await,
             8 => delete(&mut client, one_key).await,
-            _ => delete(&mut client, a_folder).await,
+            _ => delete(&mut client, random_folder_delete).await,
         };
         record.lock().written.extend(written);
         client.context().pause_randomly().await;
@@ -70,7 +70,7 @@ fn one_key(client: &Client) -> DeleteRangeRequest {
     DeleteRangeRequest { key: Bytes::from(any_key(client)), prev_kv: true, ..DeleteRangeRequest::default() }
 }
 
-fn a_folder(client: &Client) -> DeleteRangeRequest {
+fn random_folder_delete(client: &Client) -> DeleteRangeRequest {
     let folder = format!("{NAME}/{}", client.below(FOLDERS));
     let range_end = Bytes::from(format!("{folder}0"));
     DeleteRangeRequest { key: Bytes::from(format!("{folder}/")), range_end, prev_kv: true }

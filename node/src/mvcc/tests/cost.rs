@@ -48,7 +48,7 @@ fn one_key_with_many_versions_costs_one_seek_at_any_revision() {
 }
 
 #[test]
-fn a_range_at_an_older_revision_costs_its_keys_and_not_their_versions() {
+fn historical_range_cost_depends_on_keys_not_versions() {
     let engine = engine();
     let newest = fill(&*engine, (0..20_000).map(|number| (format!("key/{:02}", number % 10), Some("v"))));
     let view = engine.view();
@@ -72,7 +72,7 @@ fn range_at_a_recent_revision_costs_as_much_as_at_the_newest() {
 }
 
 #[test]
-fn the_events_of_one_key_are_found_without_reading_the_others() {
+fn single_key_history_reads_no_other_keys() {
     let engine = engine();
     let changes = (0..5000).map(|number| (if number % 1000 == 0 { "rare" } else { "busy" }.to_owned(), Some("v")));
     let newest = fill(&*engine, changes);

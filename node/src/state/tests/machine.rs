@@ -135,7 +135,7 @@ fn put_reads_current_once_and_never_history() {
 }
 
 #[test]
-fn what_only_the_response_needs_is_read_only_for_those_who_wait() {
+fn response_data_is_read_only_for_waiting_callers() {
     let engine = super::engine();
     let keys: Vec<_> = ["a", "b", "c"].map(put).into();
     let first = StateMachine::default().apply(&*engine.view(), &[entry(1, 1, commands(0, keys))]).unwrap();
