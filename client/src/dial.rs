@@ -138,15 +138,15 @@ mod tests {
     async fn preface_is_sent_once_and_first_bytes_are_kept() {
         let (ours, mut theirs) = tokio::io::duplex(1024);
         theirs.write_all(b"first").await.expect("buffer space");
-        let mut greeted = PrefacedStream::new(ours).await.expect("answered");
+        let mut prefaced = PrefacedStream::new(ours).await.expect("answered");
         // As the library sends it: in several writes, followed by more data.
-        greeted.write_all(&HTTP2_PREFACE[..10]).await.expect("sent");
-        greeted.write_all(&[&HTTP2_PREFACE[10..], b"more"].concat()).await.expect("sent");
+        prefaced.write_all(&HTTP2_PREFACE[..10]).await.expect("sent");
+        prefaced.write_all(&[&HTTP2_PREFACE[10..], b"more"].concat()).await.expect("sent");
         theirs.write_all(b" second").await.expect("buffer space");
         let mut heard = [0; 12];
-        greeted.read_exact(&mut heard).await.expect("all of it");
+        prefaced.read_exact(&mut heard).await.expect("all of it");
         assert_eq!(&heard, b"first second");
-        drop(greeted);
+        drop(prefaced);
         let mut arrived = Vec::new();
         theirs.read_to_end(&mut arrived).await.expect("all of it");
         assert_eq!(arrived, [HTTP2_PREFACE, b"more"].concat());

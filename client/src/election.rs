@@ -68,9 +68,9 @@ async fn run_campaign(
     session: Session,
     name: Vec<u8>,
     value: Vec<u8>,
-    ending: SessionOwner,
+    session_owner: SessionOwner,
 ) -> Result<Leadership, Error> {
-    let entered = lock_queue::enqueue(session, name, value.clone(), ending).await?;
+    let entered = lock_queue::enqueue(session, name, value.clone(), session_owner).await?;
     let leadership = Leadership { queued_key: entered.queued_key, header: entered.header };
     if entered.existing.is_some_and(|kv| kv.value != value) {
         leadership.proclaim(value).await?;

@@ -40,8 +40,8 @@ impl Session {
     }
 }
 
-async fn acquire(session: Session, name: Vec<u8>, ending: SessionOwner) -> Result<Lock, Error> {
-    let entered = lock_queue::enqueue(session, name, Vec::new(), ending).await?;
+async fn acquire(session: Session, name: Vec<u8>, session_owner: SessionOwner) -> Result<Lock, Error> {
+    let entered = lock_queue::enqueue(session, name, Vec::new(), session_owner).await?;
     let header = entered.queued_key.wait_until_first().await?;
     Ok(Lock { queued_key: entered.queued_key, header })
 }

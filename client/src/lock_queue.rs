@@ -76,7 +76,7 @@ pub(crate) struct QueuedKey {
     pub(crate) key: Vec<u8>,
     /// The fencing token.
     pub(crate) created: i64,
-    ending: SessionOwner,
+    session_owner: SessionOwner,
     is_released: bool,
 }
 
@@ -97,18 +97,23 @@ pub(crate) async fn enqueue(
     session: Session,
     name: Vec<u8>,
     value: Vec<u8>,
-    ending: SessionOwner,
+    session_owner: SessionOwner,
 ) -> Result<EnqueuedKey, Error> {
     let (answer, answered) = oneshot::channel();
     let id = session.lease();
     // Own task: the request may succeed after the caller gave up; dropping the key then deletes it.
     rt::spawn_detached(async move {
-        let _unwanted = answer.send(create_key(session, &name, value, ending).await);
+        let _unwanted = answer.send(create_key(session, &name, value, session_owner).await);
     });
     answered.await.unwrap_or(Err(Error::LeaseGone { id }))
 }
 
-async fn create_key(session: Session, name: &[u8], value: Vec<u8>, ending: SessionOwner) -> Result<EnqueuedKey, Error> {
+async fn create_key(
+    session: Session,
+    name: &[u8],
+    value: Vec<u8>,
+    session_owner: SessionOwner,
+) -> Result<EnqueuedKey, Error> {
     let queue = queue_prefix(name);
     let key = [queue.as_slice(), format!("{:x}", session.lease()).as_bytes()].concat();
     let txn = Txn::new()
@@ -123,7 +128,7 @@ async fn create_key(session: Session, name: &[u8], value: Vec<u8>, ending: Sessi
         let created = existing.as_ref().map_or(header.revision, |kv| kv.create_revision);
         if session.keys().add_handle(&key, created).await {
             let (session, queue, key) = (session.clone(), queue.clone(), key.clone());
-            let queued_key = QueuedKey { session, queue, key, created, ending, is_released: false };
+            let queued_key = QueuedKey { session, queue, key, created, session_owner, is_released: false };
             // An earlier handle may have deleted an existing key before this one was counted.
             if existing.is_none() || queued_key.exists().await? {
                 return Ok(EnqueuedKey { queued_key, header, existing });
@@ -160,7 +165,7 @@ impl QueuedKey {
         tokio::select! {
             biased;
             why = self.session.lost() => Err(why),
-            turn = self.wait() => turn,
+            waited = self.wait() => waited,
         }
     }
 
@@ -229,9 +234,14 @@ impl QueuedKey {
         if std::mem::replace(&mut self.is_released, true) {
             return None;
         }
-        let Self { session, key, created, ending, .. } = &*self;
+        let Self { session, key, created, session_owner, .. } = &*self;
         let is_last = session.keys().remove_handle(key, *created);
-        is_last.then(|| Deletion { session: session.clone(), key: key.clone(), created: *created, ending: *ending })
+        is_last.then(|| Deletion {
+            session: session.clone(),
+            key: key.clone(),
+            created: *created,
+            session_owner: *session_owner,
+        })
     }
 }
 
@@ -251,13 +261,13 @@ struct Deletion {
     session: Session,
     key: Vec<u8>,
     created: i64,
-    ending: SessionOwner,
+    session_owner: SessionOwner,
 }
 
 impl Deletion {
     async fn run(self) -> Result<(), Error> {
-        let Self { session, key, created, ending } = &self;
-        match ending {
+        let Self { session, key, created, session_owner } = &self;
+        match session_owner {
             SessionOwner::Session => retry_within_session(session, || session.revoke()).await,
             SessionOwner::Key => {
                 // Compares the create revision: another holder may use the same key by now.

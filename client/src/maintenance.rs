@@ -118,7 +118,7 @@ impl Client {
         let stream = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(SnapshotRequest {})).await;
         let mut stream = stream.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?.into_inner();
 
-        let mut intake = SnapshotDigest::default();
+        let mut hasher = SnapshotDigest::default();
         let mut version = String::new();
         loop {
             let piece =
@@ -128,13 +128,13 @@ impl Client {
                 break;
             };
             writer.write_all(&piece.blob).await?;
-            intake.take(&piece.blob);
+            hasher.take(&piece.blob);
             if !piece.version.is_empty() {
                 version = piece.version;
             }
         }
         writer.flush().await?;
-        let (bytes, sha256) = intake.finish()?;
+        let (bytes, sha256) = hasher.finish()?;
         Ok(SavedSnapshot { bytes, sha256, version })
     }
 }
@@ -186,9 +186,9 @@ mod tests {
     fn snapshot_digest_is_independent_of_chunk_size() {
         let all = stream_of(&[7; 100]);
         for piece in [1, 31, 32, 33, 99, 132] {
-            let mut intake = SnapshotDigest::default();
-            all.chunks(piece).for_each(|blob| intake.take(blob));
-            assert_eq!(intake.finish().expect("whole").0, 132, "pieces of {piece}");
+            let mut hasher = SnapshotDigest::default();
+            all.chunks(piece).for_each(|blob| hasher.take(blob));
+            assert_eq!(hasher.finish().expect("whole").0, 132, "pieces of {piece}");
         }
     }
 
@@ -198,14 +198,14 @@ mod tests {
         for bit in 0..all.len() * 8 {
             let mut corrupt = all.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
-            let mut intake = SnapshotDigest::default();
-            intake.take(&corrupt);
-            assert!(matches!(intake.finish(), Err(Error::Snapshot(_))), "bit {bit}");
+            let mut hasher = SnapshotDigest::default();
+            hasher.take(&corrupt);
+            assert!(matches!(hasher.finish(), Err(Error::Snapshot(_))), "bit {bit}");
         }
         for kept in 0..all.len() {
-            let mut intake = SnapshotDigest::default();
-            intake.take(&all[..kept]);
-            assert!(matches!(intake.finish(), Err(Error::Snapshot(_))), "{kept} bytes");
+            let mut hasher = SnapshotDigest::default();
+            hasher.take(&all[..kept]);
+            assert!(matches!(hasher.finish(), Err(Error::Snapshot(_))), "{kept} bytes");
         }
     }
 }

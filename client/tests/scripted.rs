@@ -124,8 +124,8 @@ async fn serve(
         return Ok(ok(&StatusResponse { header, leader: endpoint.leader, raft_term: 2, ..Default::default() }));
     }
     log.lock().expect("lock").push(address);
-    let turn = endpoint.request_count.fetch_add(1, Ordering::SeqCst).min(endpoint.acts.len() - 1);
-    match &endpoint.acts[turn] {
+    let act_index = endpoint.request_count.fetch_add(1, Ordering::SeqCst).min(endpoint.acts.len() - 1);
+    match &endpoint.acts[act_index] {
         Reaction::Answer if path.ends_with("/Put") => Ok(ok(&PutResponse { header, ..Default::default() })),
         Reaction::Answer => Ok(ok(&RangeResponse { header, ..Default::default() })),
         Reaction::Fail(code, text) => Ok(Status::new(*code, *text).into_http()),

@@ -26,7 +26,7 @@ async fn bit_flip_on_etcd_disk_is_detected() {
     let corruption = tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_secs(2)).await;
-            corrupted.inject_fault(&Fault::Corruption { node: 0, corruption_target: CorruptionTarget::State }).await;
+            corrupted.inject_fault(&Fault::Corruption { node: 0, target: CorruptionTarget::State }).await;
         }
     });
     let report = campaign::run(testbed, &plan, WorkloadKind::Register).await;

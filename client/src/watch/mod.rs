@@ -106,15 +106,15 @@ impl IntoFuture for WatchBuilder {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let questions = Arc::new(Mutex::new(None));
-            let mut driver = Driver::new(self.client.core, self.request, Arc::clone(&questions));
+            let progress_requests = Arc::new(Mutex::new(None));
+            let mut driver = Driver::new(self.client.core, self.request, Arc::clone(&progress_requests));
             driver.begin().await?;
             let next_revision = driver.position.next_revision().unwrap_or_default();
             let updates = futures::stream::unfold(driver, |mut driver| async move {
                 let item = driver.next().await?;
                 Some((item, driver))
             });
-            Ok(Watch { updates: updates.boxed(), progress_requests: questions, start_revision: next_revision })
+            Ok(Watch { updates: updates.boxed(), progress_requests, start_revision: next_revision })
         })
     }
 }
@@ -148,9 +148,9 @@ impl Watch {
     /// connection is down is lost: repeat it.
     pub fn request_progress(&self) {
         let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
-        if let Some(questions) = self.progress_requests.lock().as_ref() {
+        if let Some(progress_requests) = self.progress_requests.lock().as_ref() {
             // A full queue already contains progress requests.
-            let _ = questions.try_send(request);
+            let _ = progress_requests.try_send(request);
         }
     }
 }
@@ -195,14 +195,14 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(core: Arc<ClientCore>, request: WatchCreateRequest, questions: ProgressRequests) -> Self {
+    fn new(core: Arc<ClientCore>, request: WatchCreateRequest, progress_requests: ProgressRequests) -> Self {
         let position = WatchPosition::new(request.start_revision);
         Self {
             core,
             request,
             position,
             session: None,
-            progress_requests: questions,
+            progress_requests,
             ready: VecDeque::new(),
             has_new_token: false,
             end: None,

@@ -201,9 +201,9 @@ impl BenchRunner<'_> {
             pids: cluster.pids(),
         };
 
-        let books = CpuBaseline::sample(&idle, &cluster.pids());
+        let baseline = CpuBaseline::sample(&idle, &cluster.pids());
         let measured = load::run(load).await?;
-        let around = books.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
+        let around = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
 
         cluster.check()?;
         let after = cluster.wait_replicated().await?;

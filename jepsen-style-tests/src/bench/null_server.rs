@@ -17,7 +17,7 @@ use crate::bench::error::BenchError;
 
 pub const VALUE_BYTES_MAX: usize = 1_000_000;
 
-struct Nothing {
+struct NullService {
     zeros: Bytes,
 }
 
@@ -31,7 +31,7 @@ pub async fn serve(listen: SocketAddr) -> Result<(), BenchError> {
 }
 
 pub async fn answer(listen: SocketAddr) -> Result<(), BenchError> {
-    let service = KvServer::new(Nothing { zeros: vec![0; VALUE_BYTES_MAX].into() });
+    let service = KvServer::new(NullService { zeros: vec![0; VALUE_BYTES_MAX].into() });
     let serving = tonic::transport::Server::builder().add_service(service).serve(listen).await;
     serving.map_err(|error| BenchError::Runtime(std::io::Error::other(error)))
 }
@@ -41,7 +41,7 @@ fn header() -> Option<ResponseHeader> {
 }
 
 #[tonic::async_trait]
-impl Kv for Nothing {
+impl Kv for NullService {
     async fn put(&self, _: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         Ok(Response::new(PutResponse { header: header(), prev_kv: None }))
     }

@@ -82,10 +82,10 @@ pub fn check_by_key<A, M: Model>(
     let mut objects: BTreeMap<String, Object<M::Action>> = BTreeMap::new();
     for (position, operation) in operations.iter().enumerate() {
         let (name, action) = split(&operation.action);
-        let Operation { process, completion: fate, called, returned, line, .. } = *operation;
+        let Operation { process, completion, called, returned, line, .. } = *operation;
         let new = || Object { name: Some(name.clone()), operations: Vec::new(), indexes: Vec::new() };
         let object = objects.entry(name.clone()).or_insert_with(new);
-        object.operations.push(Operation { process, action, completion: fate, called, returned, line });
+        object.operations.push(Operation { process, action, completion, called, returned, line });
         object.indexes.push(position);
     }
     check_objects(model, objects.into_values().collect(), configurations_max)

@@ -81,8 +81,8 @@ pub fn check(updates: &[Update], content: &[Mark]) -> Vec<Violation> {
 mod tests {
     use super::*;
 
-    fn update(mark: Mark, token: i64, fate: Completion) -> Update {
-        Update { mark, token, completion: fate }
+    fn update(mark: Mark, token: i64, completion: Completion) -> Update {
+        Update { mark, token, completion }
     }
 
     #[test]

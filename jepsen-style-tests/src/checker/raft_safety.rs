@@ -189,12 +189,12 @@ mod tests {
     }
 
     fn has_violation(events: &[(MemberId, SafetyEvent)]) -> bool {
-        let mut ledger = RaftSafetyChecker::default();
+        let mut checker = RaftSafetyChecker::default();
         let (last, before) = events.split_last().unwrap();
         for (member, event) in before {
-            ledger.observe(*member, *event).unwrap();
+            checker.observe(*member, *event).unwrap();
         }
-        ledger.observe(last.0, last.1).is_err()
+        checker.observe(last.0, last.1).is_err()
     }
 
     #[test]

@@ -121,12 +121,12 @@ mod tests {
     use super::*;
     use crate::history::Process;
 
-    fn operation(action: SetAction, fate: Completion, called: usize, returned: usize) -> Operation<SetAction> {
-        Operation { process: Process(0), action, completion: fate, called, returned: Some(returned), line: 0 }
+    fn operation(action: SetAction, completion: Completion, called: usize, returned: usize) -> Operation<SetAction> {
+        Operation { process: Process(0), action, completion, called, returned: Some(returned), line: 0 }
     }
 
-    fn add(element: Element, fate: Completion, called: usize, returned: usize) -> Operation<SetAction> {
-        operation(SetAction::Add(element), fate, called, returned)
+    fn add(element: Element, completion: Completion, called: usize, returned: usize) -> Operation<SetAction> {
+        operation(SetAction::Add(element), completion, called, returned)
     }
 
     fn read_operation(seen: &[Element], called: usize, returned: usize) -> Operation<SetAction> {

@@ -171,12 +171,12 @@ impl ExpectedEvents {
 }
 
 #[must_use]
-pub fn check(truth: &ExpectedEvents, sessions: &[Session]) -> Vec<Violation> {
-    sessions.iter().flat_map(|session| SessionChecker::of(truth, session).check()).collect()
+pub fn check(expected_events: &ExpectedEvents, sessions: &[Session]) -> Vec<Violation> {
+    sessions.iter().flat_map(|session| SessionChecker::of(expected_events, session).check()).collect()
 }
 
 struct SessionChecker<'a> {
-    truth: &'a ExpectedEvents,
+    expected_events: &'a ExpectedEvents,
     session: &'a Session,
     violations: Vec<Violation>,
     /// Number of the message, by revision and key.
@@ -187,9 +187,9 @@ struct SessionChecker<'a> {
 }
 
 impl<'a> SessionChecker<'a> {
-    fn of(truth: &'a ExpectedEvents, session: &'a Session) -> Self {
+    fn of(expected_events: &'a ExpectedEvents, session: &'a Session) -> Self {
         Self {
-            truth,
+            expected_events,
             session,
             violations: Vec::new(),
             sent: BTreeMap::new(),
@@ -240,7 +240,7 @@ impl<'a> SessionChecker<'a> {
         if !self.session.wants(key, *state) {
             self.found(Property::CorrectFilter, *revision, key);
         }
-        let Some(shown) = self.truth.changes.get(revision).and_then(|keys| keys.get(key)).copied() else {
+        let Some(shown) = self.expected_events.changes.get(revision).and_then(|keys| keys.get(key)).copied() else {
             return self.found(Property::MatchesHistory, *revision, key);
         };
         match (shown.state, *state) {
@@ -264,7 +264,7 @@ impl<'a> SessionChecker<'a> {
     }
 
     fn missing(&mut self, property: Property, up_to: i64) {
-        let due = self.truth.due(self.session, self.session.start_revision, up_to);
+        let due = self.expected_events.due(self.session, self.session.start_revision, up_to);
         let missing: Vec<(i64, String)> =
             due.map(|(revision, key)| (revision, key.to_owned())).filter(|due| !self.sent.contains_key(due)).collect();
         for (revision, key) in missing {

@@ -26,8 +26,8 @@ pub struct TestServer {
 impl TestServer {
     /// # Panics
     /// If the server does not start.
-    pub async fn start(shape: &ProcessClusterSpec) -> Self {
-        let cluster = ProcessCluster::start(shape).await;
+    pub async fn start(spec: &ProcessClusterSpec) -> Self {
+        let cluster = ProcessCluster::start(spec).await;
         let url = cluster.endpoint(0);
         let channel = Endpoint::from_shared(url.clone()).expect("a URL of ours").connect_lazy();
         let status = cluster.status(0).await.expect("a server that has started answers");

@@ -58,18 +58,18 @@ impl FailoverArgs {
 
     /// In the order of the first round.
     pub(super) fn contenders(&self) -> Result<Vec<(FailoverTarget, ProcessClusterSpec)>, FailoverError> {
-        let shape =
+        let spec =
             |server, program: &Path| ProcessClusterSpec::of(server, 3).program(program.to_owned()).proxied_peers(1);
         let mut all = Vec::new();
         if !self.only_etcd {
             let program = self.holdfast.clone().unwrap_or_else(holdfast_bin);
             let label = format!("Holdfast {}", env!("CARGO_PKG_VERSION"));
-            all.push((FailoverTarget { label, is_etcd: false }, shape(Server::Holdfast, &program)));
+            all.push((FailoverTarget { label, is_etcd: false }, spec(Server::Holdfast, &program)));
         }
         for (version, program) in self.etcds()? {
             let contender = FailoverTarget { label: format!("etcd {version}"), is_etcd: true };
             if !all.iter().any(|(other, _)| *other == contender) {
-                all.push((contender, shape(Server::Etcd, &program)));
+                all.push((contender, spec(Server::Etcd, &program)));
             }
         }
         Ok(all)

@@ -58,18 +58,18 @@ struct ServerRun {
 
 async fn start_all(event: LeaderFailure, shapes: &[ProcessClusterSpec]) -> Result<Vec<ServerRun>, String> {
     let mut sides = Vec::new();
-    for shape in shapes {
-        sides.push(ServerRun { setup: start(event, shape).await?, last_round: None });
+    for spec in shapes {
+        sides.push(ServerRun { setup: start(event, spec).await?, last_round: None });
     }
     Ok(sides)
 }
 
-async fn start(event: LeaderFailure, shape: &ProcessClusterSpec) -> Result<FailoverSetup, String> {
+async fn start(event: LeaderFailure, spec: &ProcessClusterSpec) -> Result<FailoverSetup, String> {
     if !event.needs_disks() {
-        return Ok(FailoverSetup { cluster: ProcessCluster::start(shape).await, disks: Vec::new() });
+        return Ok(FailoverSetup { cluster: ProcessCluster::start(spec).await, disks: Vec::new() });
     }
-    let disks = shape.zones.iter().map(|_| SmallDisk::mount(DISK_MB)).collect::<Result<Vec<_>, _>>()?;
-    let mut cluster = ProcessCluster::prepare(shape);
+    let disks = spec.zones.iter().map(|_| SmallDisk::mount(DISK_MB)).collect::<Result<Vec<_>, _>>()?;
+    let mut cluster = ProcessCluster::prepare(spec);
     for (index, disk) in disks.iter().enumerate() {
         cluster.set_data_dir(index, disk.root().join("data"));
     }

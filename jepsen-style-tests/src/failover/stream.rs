@@ -110,13 +110,13 @@ async fn send(clients: Vec<Client>, every: Duration, shared: Arc<Shared>) {
         tokio::spawn(async move {
             let _seat = permit;
             let sent = Instant::now();
-            let fate = put.await.map(drop).map_err(|error| error.execution_status());
+            let execution = put.await.map(drop).map_err(|error| error.execution_status());
             let took = sent.elapsed();
-            if fate.is_ok() {
+            if execution.is_ok() {
                 shared.acknowledge();
             }
             let mut round = round.lock();
-            match fate {
+            match execution {
                 Ok(()) => round.acknowledged += 1,
                 Err(ExecutionStatus::NotExecuted) => round.failed += 1,
                 Err(ExecutionStatus::Unknown) => round.unknown += 1,

@@ -95,8 +95,8 @@ mod tests {
         let operations = register_log(LOG).expect("it is a log");
         let shown: Vec<_> = operations
             .iter()
-            .map(|Operation { process, action, completion: fate, line, .. }| {
-                (process.0, action.to_string(), *fate, *line)
+            .map(|Operation { process, action, completion, line, .. }| {
+                (process.0, action.to_string(), *completion, *line)
             })
             .collect();
         let expected = [

@@ -27,10 +27,10 @@ pub struct OperationCounts {
 }
 
 impl OperationCounts {
-    pub fn of(fates: impl IntoIterator<Item = Completion>) -> Self {
+    pub fn of(completions: impl IntoIterator<Item = Completion>) -> Self {
         let mut tally = Self::default();
-        for fate in fates {
-            match fate {
+        for completion in completions {
+            match completion {
                 Completion::Ok => tally.ok += 1,
                 Completion::Failed => tally.failed += 1,
                 Completion::Unknown => tally.unknown += 1,
@@ -82,11 +82,11 @@ impl<A: Clone + fmt::Display> Recorder<A> {
         let mut record = self.record.lock();
         let (index, called) = (record.history.operations.len(), record.next_position);
         record.next_position += 1;
-        let fate = Completion::Unknown;
+        let completion = Completion::Unknown;
         record.history.operations.push(Operation {
             process,
             action,
-            completion: fate,
+            completion,
             called,
             returned: None,
             line: index + 1,
@@ -130,19 +130,19 @@ impl<A: Clone + fmt::Display> PendingOperation<A> {
         self.end_without_answer(Completion::Unknown, &format!("unknown: {why}"));
     }
 
-    fn end_without_answer(self, fate: Completion, how: &str) {
+    fn end_without_answer(self, completion: Completion, how: &str) {
         let action = self.recorder.record.lock().history.operations[self.index].action.to_string();
-        self.end(fate, None, format!("{action} {how}"));
+        self.end(completion, None, format!("{action} {how}"));
     }
 
-    fn end(self, fate: Completion, action: Option<A>, message: String) {
+    fn end(self, completion: Completion, action: Option<A>, message: String) {
         let now = self.recorder.timeline.record(&self.recorder.client(self.process), message);
         let mut record = self.recorder.record.lock();
         let position = record.next_position;
         record.next_position += 1;
         record.history.times[self.index].1 = Some(now);
         let operation = &mut record.history.operations[self.index];
-        (operation.completion, operation.returned) = (fate, Some(position));
+        (operation.completion, operation.returned) = (completion, Some(position));
         if let Some(action) = action {
             operation.action = action;
         }

@@ -103,8 +103,8 @@ fn bar<A: std::fmt::Display>(
     let whole = format!("{number}{}", operation.action);
     let chars_max = (width / 6).clamp(1, LABEL_CHARS_MAX);
     let label: String = whole.chars().take(chars_max).collect();
-    let fate = operation.completion;
-    let tip = format!("process {}: {whole}, {fate:?}, line {}", operation.process.0, operation.line);
+    let completion = operation.completion;
+    let tip = format!("process {}: {whole}, {completion:?}, line {}", operation.process.0, operation.line);
     let _ = writeln!(
         out,
         "<g><title>{}</title><rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{BAR_PX}\" rx=\"3\" fill=\"{fill}\" \

@@ -150,7 +150,7 @@ pub fn resolve(operations: &mut [Operation<ObjectAction>]) -> Result<(), String>
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Held {
+struct StoredValue {
     value: u64,
     version: i64,
     /// `None` if this value was never read.
@@ -162,7 +162,7 @@ struct Held {
 pub struct State {
     /// Later changes must have a higher revision.
     floor: i64,
-    held: [Option<Held>; KEYS],
+    held: [Option<StoredValue>; KEYS],
 }
 
 impl State {
@@ -201,7 +201,7 @@ impl State {
             })),
             Op::Put(key, value) => {
                 let (version, created) = self.held[*key].map_or((1, at), |held| (held.version + 1, held.created));
-                self.held[*key] = Some(Held { value: *value, version, modified: at, created });
+                self.held[*key] = Some(StoredValue { value: *value, version, modified: at, created });
                 Outcome::Put
             }
             Op::Delete(key) => Outcome::Deleted(self.held[*key].take().is_some()),
@@ -261,7 +261,7 @@ impl Model for Transactions {
     }
 
     fn describe(&self, state: &State) -> String {
-        let key = |(key, held): (Key, &Option<Held>)| match held {
+        let key = |(key, held): (Key, &Option<StoredValue>)| match held {
             None => format!("{key}: nothing"),
             Some(held) => format!("{key}: {} v{} {:?}", held.value, held.version, held.modified),
         };

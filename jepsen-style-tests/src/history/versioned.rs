@@ -113,7 +113,7 @@ pub fn resolve(operations: &mut [Operation<KeyedAction>]) -> Result<(), String> 
 pub struct Versioned;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Held {
+pub struct StoredValue {
     value: u64,
     version: i64,
     /// `None` if this value was never read.
@@ -125,7 +125,7 @@ pub struct Held {
 pub struct State {
     /// Later changes of the key must have a higher revision.
     floor: i64,
-    held: Option<Held>,
+    held: Option<StoredValue>,
 }
 
 impl State {
@@ -134,7 +134,7 @@ impl State {
             return None;
         }
         let (version, created) = self.held.map_or((1, at), |held| (held.version + 1, held.created));
-        let held = Some(Held { value, version, modified: at, created });
+        let held = Some(StoredValue { value, version, modified: at, created });
         Some(Self { floor: at.unwrap_or(self.floor), held })
     }
 
@@ -213,8 +213,12 @@ impl Model for Versioned {
     fn describe(&self, state: &State) -> String {
         match state.held {
             None => format!("nothing (above revision {})", state.floor),
-            Some(Held { value, version, modified: Some(at), .. }) => format!("{value} (version {version}, at {at})"),
-            Some(Held { value, version, modified: None, .. }) => format!("{value} (version {version}, never read)"),
+            Some(StoredValue { value, version, modified: Some(at), .. }) => {
+                format!("{value} (version {version}, at {at})")
+            }
+            Some(StoredValue { value, version, modified: None, .. }) => {
+                format!("{value} (version {version}, never read)")
+            }
         }
     }
 }
@@ -282,10 +286,10 @@ mod tests {
     }
 
     fn one_after_another(actions: Vec<(Action, Completion)>) -> Vec<Operation<KeyedAction>> {
-        let operation = |(at, (action, fate)): (usize, (Action, Completion))| {
+        let operation = |(at, (action, completion)): (usize, (Action, Completion))| {
             let action = KeyedAction { key: "k".to_owned(), action };
             let (called, returned) = (2 * at, Some(2 * at + 1));
-            Operation { process: Process(at as u64), action, completion: fate, called, returned, line: at }
+            Operation { process: Process(at as u64), action, completion, called, returned, line: at }
         };
         actions.into_iter().enumerate().map(operation).collect()
     }

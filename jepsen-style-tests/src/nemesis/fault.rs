@@ -83,7 +83,7 @@ pub enum Fault {
     /// Graceful, one node after another. Complete on return.
     RollingRestart { settings: ServerSettings },
     /// The node starts with corrupted data. It must repair itself.
-    Corruption { node: NodeIndex, corruption_target: CorruptionTarget },
+    Corruption { node: NodeIndex, target: CorruptionTarget },
 }
 
 /// As counted in reports.
@@ -236,8 +236,8 @@ impl fmt::Display for Fault {
             Self::MoveLeader { to } => write!(out, "leadership goes to {}", name(*to)),
             Self::RollingRestart { settings: ServerSettings::Mixed } => write!(out, "rolling restart, settings mixed"),
             Self::RollingRestart { settings: ServerSettings::Uniform } => write!(out, "rolling restart"),
-            Self::Corruption { node, corruption_target } => {
-                write!(out, "corruption in the {corruption_target:?} of {}", name(*node))
+            Self::Corruption { node, target } => {
+                write!(out, "corruption in the {target:?} of {}", name(*node))
             }
         }
     }

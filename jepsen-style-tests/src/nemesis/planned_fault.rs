@@ -87,9 +87,8 @@ impl PlannedFault {
             }
             // The other members must have an intact copy.
             FaultClass::Corruption => {
-                let corruption_target =
-                    rng.pick(&[CorruptionTarget::Log, CorruptionTarget::State, CorruptionTarget::Vote]);
-                (!view.is_membership_changing).then_some(Fault::Corruption { node, corruption_target })
+                let target = rng.pick(&[CorruptionTarget::Log, CorruptionTarget::State, CorruptionTarget::Vote]);
+                (!view.is_membership_changing).then_some(Fault::Corruption { node, target })
             }
             FaultClass::Kill
             | FaultClass::KillMany

@@ -56,8 +56,8 @@ impl Record {
         self.writes.get(self.writes.len().checked_sub(1 + back)?)
     }
 
-    fn count(&mut self, fate: Completion) {
-        self.counts = self.counts.and(OperationCounts::of([fate]));
+    fn count(&mut self, completion: Completion) {
+        self.counts = self.counts.and(OperationCounts::of([completion]));
     }
 }
 
@@ -136,7 +136,7 @@ fn any_key(client: &Client) -> String {
 async fn write(client: &mut Client, record: &Mutex<Record>) {
     let (key, value) = (any_key(client), client.unique());
     let put = PutRequest { key: Bytes::from(key.clone()), value: bytes_of(value), ..PutRequest::default() };
-    let fate = match await_response(KvClient::new(client.random_channel()).put(put)).await {
+    let completion = match await_response(KvClient::new(client.random_channel()).put(put)).await {
         CallResult::Ok(answer) => {
             let revision = revision(answer.header.as_ref());
             log(client, format!("put {key} {value}: at {revision}"));
@@ -147,7 +147,7 @@ async fn write(client: &mut Client, record: &Mutex<Record>) {
         CallResult::Failed(_) => Completion::Failed,
         CallResult::Unknown(_) | CallResult::Unexpected(_) => Completion::Unknown,
     };
-    record.lock().count(fate);
+    record.lock().count(completion);
 }
 
 async fn read(client: &mut Client, record: &Mutex<Record>) {

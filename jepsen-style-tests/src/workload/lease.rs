@@ -148,9 +148,9 @@ impl Holder {
         self.client.context().timeline.record(&format!("{NAME} {}", self.client.process.0), what)
     }
 
-    fn count(&self, fate: Completion) {
+    fn count(&self, completion: Completion) {
         let mut record = self.record.lock();
-        record.counts = record.counts.and(OperationCounts::of([fate]));
+        record.counts = record.counts.and(OperationCounts::of([completion]));
     }
 
     /// `None` if it was not granted, or the outcome is unknown.

@@ -76,8 +76,8 @@ impl Workload for ListAppend {
 }
 
 fn plain(operation: Operation<Transaction>) -> Operation<Vec<Step>> {
-    let Operation { process, action, completion: fate, called, returned, line } = operation;
-    Operation { process, action: action.0, completion: fate, called, returned, line }
+    let Operation { process, action, completion, called, returned, line } = operation;
+    Operation { process, action: action.0, completion, called, returned, line }
 }
 
 struct User {

@@ -165,14 +165,14 @@ impl Holder {
         content.push(mark);
         self.log(format!("writes {mark}, token {token} ..."));
         let written = self.write(&content, key.clone(), token).await;
-        let fate = match &written {
+        let completion = match &written {
             CallResult::Ok(()) => Completion::Ok,
             CallResult::Failed(_) => Completion::Failed,
             CallResult::Unknown(_) | CallResult::Unexpected(_) => Completion::Unknown,
         };
-        self.log(format!("wrote {mark}: {fate:?}"));
+        self.log(format!("wrote {mark}: {completion:?}"));
         let was_fenced = matches!(&written, CallResult::Failed(why) if why.contains("fencing token rejected"));
-        self.note(Update { mark, token, completion: fate }, usize::from(was_fenced));
+        self.note(Update { mark, token, completion }, usize::from(was_fenced));
         await_response(LockClient::new(self.client.random_channel()).unlock(UnlockRequest { key })).await.ok().map(drop)
     }
 

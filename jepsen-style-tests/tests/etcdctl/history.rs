@@ -95,8 +95,8 @@ async fn queue(client: &Client) -> f64 {
     percentile(&mut times, 50)
 }
 
-async fn measure(shape: &ProcessClusterSpec) -> Times {
-    let cluster = ProcessCluster::start(shape).await;
+async fn measure(spec: &ProcessClusterSpec) -> Times {
+    let cluster = ProcessCluster::start(spec).await;
     let client = cluster.client();
     let old = rewrite(&client, 1).await;
     let new = rewrite(&client, REWRITES).await;

@@ -81,8 +81,8 @@ async fn same_answers(pair: Option<Pair>) {
 }
 
 /// On a new cluster.
-async fn answers(shape: ProcessClusterSpec, etcdctl: PathBuf, steps: Arc<Vec<Step>>) -> Vec<String> {
-    let mut session = Session::begin(ProcessCluster::start(&shape).await, &etcdctl).await;
+async fn answers(spec: ProcessClusterSpec, etcdctl: PathBuf, steps: Arc<Vec<Step>>) -> Vec<String> {
+    let mut session = Session::begin(ProcessCluster::start(&spec).await, &etcdctl).await;
     let mut answers = Vec::with_capacity(steps.len());
     for step in steps.iter() {
         answers.push(session.run_step(step).await);

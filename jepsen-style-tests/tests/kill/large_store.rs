@@ -114,10 +114,10 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
 }
 
 pub async fn restart_and_new_member() {
-    let shape = ProcessClusterSpec::from_env(3).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
+    let spec = ProcessClusterSpec::from_env(3).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
     // With the defaults and such large requests, the log alone would be as large as the store.
-    let shape = shape.flag("--snapshot-count", 500).flag("--snapshot-catchup-entries", 100);
-    let mut cluster = ProcessCluster::start(&shape).await;
+    let spec = spec.flag("--snapshot-count", 500).flag("--snapshot-catchup-entries", 100);
+    let mut cluster = ProcessCluster::start(&spec).await;
     if !has_free_space(&cluster) {
         return;
     }

@@ -172,8 +172,8 @@ async fn everything_is_there_after_all_nodes_were_stopped() {
 /// A follower that was down while the log was purged recovers from a checkpoint.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_is_rejected_and_rejoins_as_new_member() {
-    let shape = ProcessClusterSpec::from_env(3).flag("--snapshot-count", 500);
-    let mut cluster = ProcessCluster::start(&shape).await;
+    let spec = ProcessClusterSpec::from_env(3).flag("--snapshot-count", 500);
+    let mut cluster = ProcessCluster::start(&spec).await;
     let load = Load::start(&cluster, PREFIX, WRITERS, 1000);
     // More than the log keeps for lagging followers.
     load.wait_writes(2_000).await;

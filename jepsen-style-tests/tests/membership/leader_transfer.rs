@@ -40,21 +40,21 @@ pub async fn without_a_quorum() {
 /// Pauses all other members.
 async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
     let channel = rt::connect(&cluster.endpoint(left), &rt::PeerTls::default()).expect("a well-formed URL");
-    let saying = |wanted| {
+    let wait_for_status = |wanted| {
         let channel = &channel;
         until(WAIT_TIMEOUT, "the member's word about its health", move || async move {
             let reported = serving_status(channel).await;
             if reported == Ok(wanted) { Ok(()) } else { Err(format!("{reported:?}, not {wanted:?}")) }
         })
     };
-    saying(ServingStatus::Serving).await;
+    wait_for_status(ServingStatus::Serving).await;
     let watch = WatchClient::new(channel.clone()).watch(demanding_watch()).await.expect("a leader is there");
     let mut watch = watch.into_inner();
     assert!(watch.next().await.expect("an answer").expect("the watch is created").created);
 
     let others: Vec<NodeIndex> = (0..3).filter(|node| *node != left).collect();
     others.iter().for_each(|node| cluster.pause(*node));
-    saying(ServingStatus::NotServing).await;
+    wait_for_status(ServingStatus::NotServing).await;
     let ended = tokio::time::timeout(Duration::from_secs(20), watch.next()).await.expect("the watch is ended");
     let status = ended.expect("a reason").expect_err("no event");
     assert_eq!(status.message(), "etcdserver: no leader");
@@ -62,5 +62,5 @@ async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
     assert_eq!(rejected.message(), "etcdserver: no leader");
 
     others.iter().for_each(|node| cluster.resume(*node));
-    saying(ServingStatus::Serving).await;
+    wait_for_status(ServingStatus::Serving).await;
 }

@@ -42,11 +42,11 @@ pub async fn follower_behind_a_slow_link() {
 /// Snapshots are made often, and the transfer takes long. The leader must keep the entries that follow the snapshot, so
 /// that the new member needs only one.
 pub async fn new_member_behind_a_slow_link() {
-    let shape = ProcessClusterSpec::holdfast(3)
+    let spec = ProcessClusterSpec::holdfast(3)
         .proxied_peers(1)
         .flag("--snapshot-count", 100)
         .flag("--snapshot-catchup-entries", 20);
-    let mut cluster = ProcessCluster::start(&shape).await;
+    let mut cluster = ProcessCluster::start(&spec).await;
     let client = cluster.client();
     for number in 0..VALUES {
         client.put(format!("big/{number}"), incompressible(number)).await.expect("a write");

@@ -74,14 +74,14 @@ pub async fn end_with_a_restore() {
     let (secret, file) = (folder.path().join("secret"), folder.path().join("saved.db"));
     std::fs::write(&secret, "a secret of all members").expect("a file can be written");
     let setting = format!("jwt,sign-method=HS256,priv-key={},ttl=10m", secret.display());
-    let shape = ProcessClusterSpec::holdfast(1).flag("--auth-token", setting);
-    let cluster = ProcessCluster::start(&shape).await;
+    let spec = ProcessClusterSpec::holdfast(1).flag("--auth-token", setting);
+    let cluster = ProcessCluster::start(&spec).await;
     set_up(&cluster).await;
     let mut old = vec![token(&cluster, 0, "ann", ANNS_PASSWORD).await.expect("her password")];
     let saved = save_as(&cluster, &file, &["--user", &login_of_root()]);
     assert_eq!(saved.code, Some(0), "{}", saved.combined_output());
 
-    let mut restored = ProcessCluster::prepare(&shape);
+    let mut restored = ProcessCluster::prepare(&spec);
     for _ in 0..2 {
         let data_dir = restored.data_dir(0).to_owned();
         let ran = restore(&restored, &file, &data_dir);

@@ -46,8 +46,8 @@ pub async fn ends_by_itself() {
 
 /// The request for the alarm gets less time than a write takes, but is executed.
 pub async fn request_without_answer() {
-    let shape = ProcessClusterSpec::holdfast(1).flag("--quota-backend-bytes", 1).flag("--request-timeout", "1ms");
-    let mut cluster = ProcessCluster::prepare(&shape);
+    let spec = ProcessClusterSpec::holdfast(1).flag("--quota-backend-bytes", 1).flag("--request-timeout", "1ms");
+    let mut cluster = ProcessCluster::prepare(&spec);
     cluster.spawn(0);
     cluster.wait_for_log(0, "alarm raised").await;
     assert_eq!(cluster.log_text(0).matches("alarm raised").count(), 1, "{}", cluster.log_text(0));

@@ -46,8 +46,8 @@ impl TlsFixture {
 
     /// With TLS for clients. Starts nothing.
     pub fn lay_out(&self, nodes: usize, tls: Tls) -> ProcessCluster {
-        let shape = ProcessClusterSpec::holdfast(nodes).https_for_clients(tls);
-        let mut cluster = ProcessCluster::prepare(&shape);
+        let spec = ProcessClusterSpec::holdfast(nodes).https_for_clients(tls);
+        let mut cluster = ProcessCluster::prepare(&spec);
         for node in 0..nodes {
             let own = self.authority.issue(&format!("n{}", node + 1), &hosts(&cluster, node));
             add_flag(&mut cluster, node, "cert-file", &own.certificate);

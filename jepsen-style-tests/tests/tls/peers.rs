@@ -70,8 +70,8 @@ pub async fn only_allowed_names() {
 }
 
 pub async fn self_signed() {
-    let shape = ProcessClusterSpec::holdfast(3).https_for_clients(Tls::new().insecure_skip_verify()).https_for_peers();
-    let mut cluster = ProcessCluster::start(&shape.flag("--auto-tls", true).flag("--peer-auto-tls", true)).await;
+    let spec = ProcessClusterSpec::holdfast(3).https_for_clients(Tls::new().insecure_skip_verify()).https_for_peers();
+    let mut cluster = ProcessCluster::start(&spec.flag("--auto-tls", true).flag("--peer-auto-tls", true)).await;
     cluster.client().put("key", "value").await.expect("a write");
     let leader = cluster.wait_leader(None).await;
     let other = (leader + 1) % 3;

@@ -89,7 +89,7 @@ async fn show_version() -> Response {
 
 async fn show_metrics(State(admin): State<Admin>) -> Response {
     match gauges::collect(&admin.ops) {
-        Ok(facts) => admin.metrics.set_gauges(&facts),
+        Ok(gauge_values) => admin.metrics.set_gauges(&gauge_values),
         // The counters are still shown: they may explain the error.
         Err(error) => {
             if let Some(suppressed) = admin.metrics_log_limit.admit(rt::now()) {

@@ -185,8 +185,9 @@ impl Cluster for ClusterService {
     }
 
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
-        let at_learner = if request.get_ref().linearizable { LearnerPolicy::Rejected } else { LearnerPolicy::Served };
-        self.list.unary_with_policy(at_learner, request, |list, call| self.answer_list(list, call)).await
+        let learner_policy =
+            if request.get_ref().linearizable { LearnerPolicy::Rejected } else { LearnerPolicy::Served };
+        self.list.unary_with_policy(learner_policy, request, |list, call| self.answer_list(list, call)).await
     }
 
     async fn member_promote(

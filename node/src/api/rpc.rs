@@ -199,7 +199,7 @@ impl RpcMethod {
     /// Same, if the request decides whether a learner may serve it.
     pub async fn unary_with_policy<Q, R, A, F>(
         &self,
-        at_learner: LearnerPolicy,
+        learner_policy: LearnerPolicy,
         request: Request<Q>,
         work: impl FnOnce(Q, CallContext) -> F,
     ) -> Result<Response<A>, Status>
@@ -209,7 +209,7 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        self.run(at_learner, String::new(), request, work).await
+        self.run(learner_policy, String::new(), request, work).await
     }
 
     /// Same, with a description for the audit log. No secrets.
@@ -230,7 +230,7 @@ impl RpcMethod {
 
     async fn run<Q, R, A, F>(
         &self,
-        at_learner: LearnerPolicy,
+        learner_policy: LearnerPolicy,
         about: String,
         request: Request<Q>,
         work: impl FnOnce(Q, CallContext) -> F,
@@ -241,7 +241,7 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        let (call_record, passed) = self.admit_request(at_learner, about, request).await;
+        let (call_record, passed) = self.admit_request(learner_policy, about, request).await;
         let result = match passed {
             Ok((request, call)) => {
                 let callers_end = call.client_deadline();
@@ -266,10 +266,10 @@ impl RpcMethod {
     /// Opens a response stream for one request. Finish the record when the stream ends.
     pub async fn open_response_stream<Q: Message>(
         &self,
-        at_learner: LearnerPolicy,
+        learner_policy: LearnerPolicy,
         request: Request<Q>,
     ) -> Result<(CallRecord, Q, CallContext), Status> {
-        match self.admit_request(at_learner, String::new(), request).await {
+        match self.admit_request(learner_policy, String::new(), request).await {
             (call_record, Ok((request, call))) => Ok((call_record, request, call)),
             (call_record, Err(status)) => {
                 call_record.finish(Some(&status));
@@ -280,7 +280,7 @@ impl RpcMethod {
 
     async fn admit_request<Q: Message>(
         &self,
-        at_learner: LearnerPolicy,
+        learner_policy: LearnerPolicy,
         about: String,
         request: Request<Q>,
     ) -> (CallRecord, Result<(Q, CallContext), Status>) {
@@ -289,7 +289,7 @@ impl RpcMethod {
         let call = self.call(&metadata, request.encoded_len());
         self.metrics.messages_received.inc();
         self.context.inner.grpc_metrics.received_bytes.inc_by(call.request_bytes as u64);
-        let admitted = self.check_learner_policy(at_learner).and_then(|()| self.require_leader_now(&metadata));
+        let admitted = self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(&metadata));
         let passed = match admitted {
             Ok(()) => {
                 self.authenticate(Credentials::from_request(&metadata, &extensions), call, &mut call_record).await
@@ -394,13 +394,13 @@ impl RpcMethod {
         }
     }
 
-    fn check_learner_policy(&self, at_learner: LearnerPolicy) -> Result<(), Status> {
+    fn check_learner_policy(&self, learner_policy: LearnerPolicy) -> Result<(), Status> {
         // A removed member still serves Status, Topology and Health.
         let is_monitoring = self.required_role == RequiredRole::Nothing && self.learner_policy == LearnerPolicy::Served;
         if self.context.ops().is_removed() && !is_monitoring {
             return Err(grpc_status::as_not_proposed(grpc_status::removed()));
         }
-        if at_learner == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {
+        if learner_policy == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {
             return Err(grpc_status::rejected_by_learner());
         }
         Ok(())

@@ -188,7 +188,7 @@ impl SnapshotFileReader {
         let made = rt::spawn_blocking(move || Checkpoint::create(store)).await.map_err(task_panicked)?;
         let checkpoint = made?;
         let engine = open_engine(&checkpoint)?;
-        let plan = move |turn: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), turn));
+        let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), attempt));
         let info = ReadInfo { kind: None, start_by: Deadline::after(PLAN_TIMEOUT).instant() };
         let file = Arc::new(rt::reads().read(info, plan).await.map_err(OpsError::from)??);
         let remaining_bytes = file.total_bytes();

@@ -32,7 +32,7 @@ impl ApplyMetrics {
     /// Updates the metrics after effects were committed.
     pub fn record_effects(&self, effects: &Effects) {
         let metrics = &self.metrics;
-        let events = effects.events.iter().flat_map(|revisioned| &revisioned.events);
+        let events = effects.events.iter().flat_map(|revision_events| &revision_events.events);
         for event in events {
             metrics.events.inc();
             match event.kind {

@@ -41,12 +41,12 @@ pub fn run(matches: &ArgMatches) -> u8 {
         print::error(&format!("holdfast: log setup failed: {error}"));
         return EXIT_USAGE;
     }
-    let stops_with = if matches.get_flag(STOP_WITH_PARENT) { StopTrigger::Parent } else { StopTrigger::Signals };
-    run_member(config, stops_with)
+    let stop_trigger = if matches.get_flag(STOP_WITH_PARENT) { StopTrigger::Parent } else { StopTrigger::Signals };
+    run_member(config, stop_trigger)
 }
 
 /// Runs a member until it is stopped. The logger must be installed.
-pub fn run_member(config: Config, stops_with: StopTrigger) -> u8 {
+pub fn run_member(config: Config, stop_trigger: StopTrigger) -> u8 {
     for warning in &config.warnings {
         tracing::warn!(detail = warning, "configuration warning");
     }
@@ -57,7 +57,7 @@ pub fn run_member(config: Config, stops_with: StopTrigger) -> u8 {
             return EXIT_START_FAILED;
         }
     };
-    let code = runtime.block_on(rt::catch_panic(serve(config, stops_with))).unwrap_or_else(|panic| {
+    let code = runtime.block_on(rt::catch_panic(serve(config, stop_trigger))).unwrap_or_else(|panic| {
         tracing::error!(reason = %panic, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
         EXIT_HALTED
     });
@@ -97,7 +97,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     String::from_utf8(bytes).map_err(|_| unreadable("configuration file is not UTF-8".to_owned()))
 }
 
-async fn serve(config: Config, stops_with: StopTrigger) -> u8 {
+async fn serve(config: Config, stop_trigger: StopTrigger) -> u8 {
     let mut signals = match StopSignals::install() {
         Ok(signals) => signals,
         Err(error) => {
@@ -128,7 +128,7 @@ async fn serve(config: Config, stops_with: StopTrigger) -> u8 {
     tokio::select! {
         biased;
         signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
-        () = wait_parent_exit(stops_with) => tracing::info!("parent process exited, shutting down"),
+        () = wait_parent_exit(stop_trigger) => tracing::info!("parent process exited, shutting down"),
         () = running => {}
     }
     notify::stopping();
@@ -141,8 +141,8 @@ async fn serve(config: Config, stops_with: StopTrigger) -> u8 {
 }
 
 /// Resolves when standard input has ended. Never resolves for `StopTrigger::Signals`.
-async fn wait_parent_exit(stops_with: StopTrigger) {
-    if stops_with == StopTrigger::Signals {
+async fn wait_parent_exit(stop_trigger: StopTrigger) {
+    if stop_trigger == StopTrigger::Signals {
         futures::future::pending::<()>().await;
     }
     // An error counts as the end too: a dead parent closes its side of the pipe.

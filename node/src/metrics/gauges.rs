@@ -148,14 +148,14 @@ impl NodeGauges {
         Self { gauges: numbers, states, log_lines_lost, log_lines_counted: Arc::default() }
     }
 
-    pub fn set(&self, facts: &GaugeValues) {
+    pub fn set(&self, gauge_values: &GaugeValues) {
         for shown in &self.gauges {
-            shown.gauge.set((shown.read)(facts));
+            shown.gauge.set((shown.read)(gauge_values));
         }
-        let counted = self.log_lines_counted.fetch_max(facts.log_lines_lost, Ordering::Relaxed);
-        self.log_lines_lost.inc_by(facts.log_lines_lost.saturating_sub(counted));
+        let counted = self.log_lines_counted.fetch_max(gauge_values.log_lines_lost, Ordering::Relaxed);
+        self.log_lines_lost.inc_by(gauge_values.log_lines_lost.saturating_sub(counted));
         for state in STATE_NAMES {
-            self.states.with_label_values(&[state]).set(i64::from(state == facts.state));
+            self.states.with_label_values(&[state]).set(i64::from(state == gauge_values.state));
         }
     }
 }

@@ -96,8 +96,8 @@ impl Metrics {
     }
 
     /// Sets the gauges for this scrape.
-    pub fn set_gauges(&self, facts: &GaugeValues) {
-        self.node_gauges.set(facts);
+    pub fn set_gauges(&self, gauge_values: &GaugeValues) {
+        self.node_gauges.set(gauge_values);
     }
 
     /// Prometheus' text format, version 0.0.4.

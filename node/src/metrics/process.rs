@@ -16,7 +16,7 @@ const FILE_BYTES_MAX: usize = 16 * 1024;
 
 /// Appends the available metrics in Prometheus' text format.
 pub fn append(text: &mut String) {
-    let facts = [
+    let values = [
         ("process_cpu_seconds_total", "counter", "CPU time spent, in seconds.", cpu_seconds()),
         ("process_resident_memory_bytes", "gauge", "Resident memory in bytes.", memory_bytes(1)),
         ("process_virtual_memory_bytes", "gauge", "Virtual memory in bytes.", memory_bytes(0)),
@@ -26,7 +26,7 @@ pub fn append(text: &mut String) {
         ("os_fd_limit", "gauge", "Maximum number of open file descriptors, by etcd's name.", open_files_max()),
         ("process_start_time_seconds", "gauge", "Start time of the process in Unix seconds.", started_at()),
     ];
-    for (name, kind, help, value) in facts {
+    for (name, kind, help, value) in values {
         if let Some(value) = value {
             // Writing to a string cannot fail.
             let _infallible = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");

@@ -213,34 +213,34 @@ struct Inner {
 
 impl Ops {
     /// Also starts the background tasks.
-    pub fn start(parts: OpsDeps) -> Self {
-        let (proposals, queued) = proposal_queue::ProposalQueue::new(&parts.limits);
+    pub fn start(deps: OpsDeps) -> Self {
+        let (proposals, queued) = proposal_queue::ProposalQueue::new(&deps.limits);
         let (reads, readers) = read_index::ReadIndexQueue::new();
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
         let inner = Arc::new(Inner {
-            replica: parts.replica,
-            peers: parts.peers,
-            store: parts.store,
-            disk: parts.disk,
-            data_dir: parts.data_dir,
-            wal_dir: parts.wal_dir,
-            _locks: parts.locks,
+            replica: deps.replica,
+            peers: deps.peers,
+            store: deps.store,
+            disk: deps.disk,
+            data_dir: deps.data_dir,
+            wal_dir: deps.wal_dir,
+            _locks: deps.locks,
             history_readers: Semaphore::new(internal_watch::HISTORY_READERS_MAX),
-            leases: parts.leases,
-            lease_epoch: parts.lease_epoch,
-            hub: parts.hub,
-            auth_cache: parts.auth_cache,
-            limits: parts.limits,
-            timing: parts.timing,
-            auto_compaction: parts.auto_compaction,
-            corrupt_entries: parts.corrupt_entries,
-            pending_parts: parts.pending_parts,
-            bootstrap_record: parts.bootstrap_record,
-            halt: parts.halt,
-            apply_needs_space: parts.apply_needs_space,
-            metrics: parts.metrics,
-            space_metrics: parts.space_metrics,
-            state_metrics: parts.state_metrics,
+            leases: deps.leases,
+            lease_epoch: deps.lease_epoch,
+            hub: deps.hub,
+            auth_cache: deps.auth_cache,
+            limits: deps.limits,
+            timing: deps.timing,
+            auto_compaction: deps.auto_compaction,
+            corrupt_entries: deps.corrupt_entries,
+            pending_parts: deps.pending_parts,
+            bootstrap_record: deps.bootstrap_record,
+            halt: deps.halt,
+            apply_needs_space: deps.apply_needs_space,
+            metrics: deps.metrics,
+            space_metrics: deps.space_metrics,
+            state_metrics: deps.state_metrics,
             space: disk_space::DiskSpace::default(),
             proposals,
             read_index_queue: reads,
@@ -262,7 +262,7 @@ impl Ops {
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));
         halt.supervise("membership-monitor", membership::run_status_log(ops.clone()));
-        if parts.learners == LearnerPromotion::BecomeVoters {
+        if deps.learners == LearnerPromotion::BecomeVoters {
             halt.supervise("learner-promotion", learner_promotion::run(ops.clone()));
         }
         halt.supervise("membership-changes", membership::run_membership_reconciler(ops.clone()));

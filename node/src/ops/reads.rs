@@ -30,10 +30,10 @@ impl Ops {
         E: From<OpsError> + Send + 'static,
     {
         let store = Arc::clone(self.store());
-        let read = move |turn: &ReadAttempt<'_>| {
+        let read = move |attempt: &ReadAttempt<'_>| {
             let engine = store.engine();
             let view = engine.view();
-            read(&CountedView::new(&*view, turn))
+            read(&CountedView::new(&*view, attempt))
         };
         match rt::reads().read(ReadInfo { kind, start_by: start_by.instant() }, read).await {
             Ok(result) => result,

@@ -21,11 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The upstreams, oldest first, so that clients stay with one. `None` until a poll has a result.
-type Known = Option<Vec<MemberId>>;
+type KnownUpstreams = Option<Vec<MemberId>>;
 
 pub(super) struct Upstreams {
-    known: rt::watch::Sender<Known>,
-    changes: rt::watch::Receiver<Known>,
+    known: rt::watch::Sender<KnownUpstreams>,
+    changes: rt::watch::Receiver<KnownUpstreams>,
     /// Starts the first poll at once.
     needed: Notify,
 }
@@ -37,7 +37,7 @@ impl Upstreams {
     }
 
     /// Wakes the waiting calls only if `change` has an effect.
-    fn update(&self, change: impl FnOnce(&mut Known)) {
+    fn update(&self, change: impl FnOnce(&mut KnownUpstreams)) {
         self.known.send_if_modified(|known| {
             let before = known.clone();
             change(known);
@@ -45,7 +45,7 @@ impl Upstreams {
         });
     }
 
-    async fn wait_for<T>(&self, find: impl Fn(&Known) -> Option<T>) -> T {
+    async fn wait_for<T>(&self, find: impl Fn(&KnownUpstreams) -> Option<T>) -> T {
         let mut changes = self.changes.clone();
         loop {
             if let Some(found) = find(&changes.borrow_and_update()) {

@@ -37,7 +37,7 @@ pub struct EntryAdmission {
     log: Arc<Wal>,
     mode: Arc<AtomicU8>,
     reserve: Arc<Reserve>,
-    end: Arc<End>,
+    end: Arc<CloseSignal>,
 }
 
 /// What the log's reserve does not take, in [`AdmissionMode::FromReserve`].
@@ -49,7 +49,7 @@ struct Reserve {
 }
 
 #[derive(Debug, Default)]
-struct End {
+struct CloseSignal {
     is_reached: AtomicBool,
     reached: Notify,
 }

@@ -569,8 +569,9 @@ mod tests {
     /// A client's read of endless rows.
     async fn scan_until(is_ended: Arc<AtomicBool>) -> bool {
         let info = rt::ReadInfo { kind: Some(1), start_by: rt::now() + Duration::from_secs(60) };
-        let scan =
-            move |turn: &rt::ReadAttempt<'_>| while !is_ended.load(Ordering::Relaxed) && turn.count_rows(1).is_ok() {};
+        let scan = move |attempt: &rt::ReadAttempt<'_>| {
+            while !is_ended.load(Ordering::Relaxed) && attempt.count_rows(1).is_ok() {}
+        };
         rt::reads().read(info, scan).await.is_ok()
     }
 

@@ -92,16 +92,16 @@ fn candidacy(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>, admission: &En
 }
 
 fn start_log_and_apply(
-    parts: &ReplicaDeps,
+    deps: &ReplicaDeps,
     snapshot_fallback: &SnapshotFallback,
 ) -> Result<(LogStore, CommitIndex), RaftStopped> {
-    let (log, applier, metrics) = (Arc::clone(&parts.log), Arc::clone(&parts.applier), parts.metrics.disk.clone());
-    let (corrupt_entries, halt) = (applier.corrupt_entries.clone(), parts.halt.clone());
+    let (log, applier, metrics) = (Arc::clone(&deps.log), Arc::clone(&deps.applier), deps.metrics.disk.clone());
+    let (corrupt_entries, halt) = (applier.corrupt_entries.clone(), deps.halt.clone());
     let store = LogStore::start(log, corrupt_entries, snapshot_fallback.clone(), halt, metrics.clone())
         .map_err(|error| RaftStopped(format!("wal thread start failed: {error}")))?;
     applier.metrics.count_keys(&applier.store, &applier.state_lock);
-    let (worker, committed) = ApplyWorker::new(applier, Arc::clone(&parts.log), metrics);
-    let started = parts.halt.supervise_worker("apply", worker.run());
+    let (worker, committed) = ApplyWorker::new(applier, Arc::clone(&deps.log), metrics);
+    let started = deps.halt.supervise_worker("apply", worker.run());
     started.map_err(|error| RaftStopped(format!("apply thread start failed: {error}")))?;
     Ok((store, committed))
 }
@@ -114,65 +114,65 @@ async fn open_receiver(disk: Arc<dyn Disk>, incoming_dir: PathBuf) -> Result<Sna
 }
 
 impl Replica {
-    pub async fn start(parts: ReplicaDeps) -> Result<Self, RaftStopped> {
-        let corrupt_entries = parts.applier.corrupt_entries.clone();
-        let config = raft_config(&parts.timing, &corrupt_entries).validate().map_err(|error| {
+    pub async fn start(deps: ReplicaDeps) -> Result<Self, RaftStopped> {
+        let corrupt_entries = deps.applier.corrupt_entries.clone();
+        let config = raft_config(&deps.timing, &corrupt_entries).validate().map_err(|error| {
             RaftStopped(format!("invalid timing: {error}; correct --election-timeout and --heartbeat-interval"))
         })?;
-        let snapshot_fallback = SnapshotFallback::new(parts.applied.clone(), corrupt_entries.clone());
-        let admission = EntryAdmission::new(Arc::clone(&parts.log));
-        let checkpoints = Checkpoints::new(&parts, snapshot_fallback.clone());
-        let wal = Arc::clone(&parts.log);
-        let (log, committed) = start_log_and_apply(&parts, &snapshot_fallback)?;
+        let snapshot_fallback = SnapshotFallback::new(deps.applied.clone(), corrupt_entries.clone());
+        let admission = EntryAdmission::new(Arc::clone(&deps.log));
+        let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
+        let wal = Arc::clone(&deps.log);
+        let (log, committed) = start_log_and_apply(&deps, &snapshot_fallback)?;
         let (log_disk, flusher) = (log.fsync_monitor().clone(), log.flusher_queue());
         checkpoints.remove_old().map_err(|error| RaftStopped(error.to_string()))?;
-        let (raft_metrics, peer_metrics) = (parts.metrics.raft.clone(), parts.metrics.peers.clone());
-        let (peers, fallback) = (parts.peers.clone(), snapshot_fallback.clone());
+        let (raft_metrics, peer_metrics) = (deps.metrics.raft.clone(), deps.metrics.peers.clone());
+        let (peers, fallback) = (deps.peers.clone(), snapshot_fallback.clone());
         let network = PeerNetwork::new(peers, fallback, checkpoints.receivers(), raft_metrics, peer_metrics);
         let machine = StateMachineAdapter::new(
-            Arc::clone(&parts.applier),
+            Arc::clone(&deps.applier),
             committed.clone(),
             checkpoints.clone(),
-            parts.metrics.disk,
+            deps.metrics.disk,
         );
-        let (halt, member_id) = (parts.halt, parts.peers.member_id().0);
+        let (halt, member_id) = (deps.halt, deps.peers.member_id().0);
         let raft = runtime::supervised(halt.clone(), Raft::new(member_id, Arc::new(config), network, log, machine))
             .await
             .map_err(|error| RaftStopped(error.to_string()))?;
         checkpoints.set_started();
         halt.supervise("raft-monitor", core_monitor::run(raft.clone(), halt.clone()));
         if rt::KEEPS_CONNECTIONS {
-            halt.supervise_job("peer-connections", keep_connected::keep_connected(&parts.peers));
+            halt.supervise_job("peer-connections", keep_connected::keep_connected(&deps.peers));
         }
         let sending_snapshots = snapshot_fallback::run_snapshot_fallback(raft.clone(), snapshot_fallback.clone());
         halt.supervise("unreadable-entries", sending_snapshots);
-        let candidacy = candidacy(&raft, &wal, &parts.applier, &admission);
+        let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
-        let snapshot_receiver = open_receiver(Arc::clone(&parts.disk), parts.incoming_dir).await?;
+        let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
         let repair = StateRepair {
             flusher,
-            applier: parts.applier,
+            applier: deps.applier,
             log: Arc::clone(&wal),
             raft: raft.clone(),
-            disk: parts.disk,
+            disk: deps.disk,
             checkpoints: checkpoints.clone(),
             committed: committed.clone(),
             candidacy: candidacy.clone(),
-            peers: parts.peers.clone(),
+            peers: deps.peers.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
             halt: halt.clone(),
         };
         halt.supervise("state-repair", repair.run());
-        let leader_timeout = parts.timing.election_max() * 2;
+        let leader_timeout = deps.timing.election_max() * 2;
         Ok(Self {
-            started_transfer: failed_transfer::watch(&raft, &parts.peers, &halt, leader_timeout),
+            started_transfer: failed_transfer::watch(&raft, &deps.peers, &halt, leader_timeout),
             raft,
-            peers: parts.peers,
+            peers: deps.peers,
             snapshot_receiver,
             checkpoints,
             committed,
             log: wal,
-            applied: parts.applied,
+            applied: deps.applied,
             corrupt_entries,
             admission,
             candidacy,
@@ -181,7 +181,7 @@ impl Replica {
             publishing: membership_reconciler::ActiveChanges::default(),
             fsync_monitor: log_disk,
             leader_timeout,
-            peer_metrics: parts.metrics.peers,
+            peer_metrics: deps.metrics.peers,
         })
     }
 }

@@ -36,10 +36,10 @@ pub(super) fn change(
     header: Option<ResponseHeader>,
     request: &AuthChange,
 ) -> Result<AuthChanged, CommandError> {
-    let mut changing = AuthUpdate { overlay, is_enabled: state.is_enabled, next: state.revision + 1 };
+    let mut auth_update = AuthUpdate { overlay, is_enabled: state.is_enabled, next: state.revision + 1 };
     let effect = match request.change.as_ref().ok_or(CommandError::Unknown)? {
         Change::Enable(enable) => {
-            changing.check_root()?;
+            auth_update.check_root()?;
             // A restored state has no token secret.
             if !state.is_enabled || state.token_secret.is_empty() {
                 state.is_enabled = true;
@@ -53,15 +53,15 @@ pub(super) fn change(
             state.token_secret.clear();
             if was_enabled { Effect::NextRevision } else { Effect::SameRevision }
         }
-        Change::UserAdd(request) => changing.add_user(request)?,
-        Change::UserDelete(request) => changing.delete_user(request)?,
-        Change::UserChangePassword(request) => changing.change_password(request)?,
-        Change::UserGrantRole(request) => changing.grant_role(request)?,
-        Change::UserRevokeRole(request) => changing.revoke_role(request)?,
-        Change::RoleAdd(request) => changing.add_role(request)?,
-        Change::RoleDelete(request) => changing.delete_role(request)?,
-        Change::RoleGrantPermission(request) => changing.grant_permission(request)?,
-        Change::RoleRevokePermission(request) => changing.revoke_permission(request)?,
+        Change::UserAdd(request) => auth_update.add_user(request)?,
+        Change::UserDelete(request) => auth_update.delete_user(request)?,
+        Change::UserChangePassword(request) => auth_update.change_password(request)?,
+        Change::UserGrantRole(request) => auth_update.grant_role(request)?,
+        Change::UserRevokeRole(request) => auth_update.revoke_role(request)?,
+        Change::RoleAdd(request) => auth_update.add_role(request)?,
+        Change::RoleDelete(request) => auth_update.delete_role(request)?,
+        Change::RoleGrantPermission(request) => auth_update.grant_permission(request)?,
+        Change::RoleRevokePermission(request) => auth_update.revoke_permission(request)?,
     };
     if effect == Effect::NextRevision {
         state.revision += 1;

@@ -199,9 +199,9 @@ impl<'v> ApplyRun<'v> {
     ) -> Result<R, CommandError> {
         let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, self.is_awaited, &self.reads);
         let response = write(&mut context)?;
-        if let Some(revisioned) = context.finish() {
-            self.revision_bounds.revision = revisioned.revision;
-            self.effects.events.push(revisioned);
+        if let Some(revision_events) = context.finish() {
+            self.revision_bounds.revision = revision_events.revision;
+            self.effects.events.push(revision_events);
         }
         Ok(response)
     }

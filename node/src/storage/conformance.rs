@@ -85,7 +85,7 @@ impl EngineFixture {
 }
 
 fn on_all_engines(test: impl Fn(&EngineFixture)) {
-    EngineKind::ALL.into_iter().map(EngineFixture::new).for_each(|bench| test(&bench));
+    EngineKind::ALL.into_iter().map(EngineFixture::new).for_each(|fixture| test(&fixture));
 }
 
 fn put(engine: &dyn Engine, column: Column, key: &str, value: &str) {
@@ -163,8 +163,8 @@ fn random_bytes(seed: u64, length: usize) -> Bytes {
 
 #[test]
 fn rows_exist_until_deleted() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         assert_eq!(get(&*engine, Column::Current, "a"), None);
         put(&*engine, Column::Current, "a", "1");
         assert_eq!(get(&*engine, Column::Current, "a").as_deref(), Some("1"));
@@ -183,8 +183,8 @@ fn rows_exist_until_deleted() {
 
 #[test]
 fn last_change_to_a_key_in_a_batch_wins() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         let mut batch = Batch::default();
         batch.put(Column::Lease, "put twice", "1");
         batch.put(Column::Lease, "put twice", "2");
@@ -200,8 +200,8 @@ fn last_change_to_a_key_in_a_batch_wins() {
 
 #[test]
 fn scans_cover_their_range_in_both_directions() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         for key in ["d", "b", "a", "c"] {
             put(&*engine, Column::Versions, key, "v");
         }
@@ -229,8 +229,8 @@ fn scans_cover_their_range_in_both_directions() {
 
 #[test]
 fn scan_continues_at_the_seek_key() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         for key in ["a", "b", "c", "d", "e"] {
             put(&*engine, Column::Versions, key, "v");
         }
@@ -255,8 +255,8 @@ fn scan_continues_at_the_seek_key() {
 
 #[test]
 fn scan_stops_when_the_visitor_breaks() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         for key in ["a", "b", "c"] {
             put(&*engine, Column::Current, key, "v");
         }
@@ -274,8 +274,8 @@ fn scan_stops_when_the_visitor_breaks() {
 
 #[test]
 fn large_values_are_stored() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         let large = random_bytes(1, 8 * 1024 * 1024);
         let mut batch = Batch::default();
         batch.put(Column::History, "large", large.clone());
@@ -283,7 +283,7 @@ fn large_values_are_stored() {
         engine.write(batch).unwrap();
         engine.flush().unwrap();
         drop(engine);
-        let engine = bench.open();
+        let engine = fixture.open();
         assert!(engine.view().get(Column::History, b"large").unwrap() == Some(large));
         assert_eq!(get(&*engine, Column::History, "small").as_deref(), Some("s"));
     });
@@ -291,8 +291,8 @@ fn large_values_are_stored() {
 
 #[test]
 fn view_is_a_consistent_snapshot() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         engine.write(batch_in_all_columns(0)).unwrap();
         while_writing(&*engine, || {
             let mut last = 0;
@@ -311,8 +311,8 @@ fn view_is_a_consistent_snapshot() {
 
 #[test]
 fn rocksdb_view_is_stable_and_does_not_block_writes() {
-    let bench = EngineFixture::new(EngineKind::Rocks);
-    let engine = bench.open();
+    let fixture = EngineFixture::new(EngineKind::Rocks);
+    let engine = fixture.open();
     engine.write(batch_in_all_columns(1)).unwrap();
     let view = engine.view();
     engine.write(batch_in_all_columns(2)).unwrap();
@@ -331,8 +331,8 @@ fn rocksdb_view_is_stable_and_does_not_block_writes() {
 
 #[test]
 fn flushed_data_survives_a_reopen() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         for number in 0..50 {
             engine.write(batch_in_all_columns(number)).unwrap();
             if number % 10 == 9 {
@@ -342,23 +342,23 @@ fn flushed_data_survives_a_reopen() {
         engine.flush().unwrap();
         engine.verify().unwrap();
         drop(engine);
-        assert_eq!(common_number(&*bench.open().view()), Some(49));
+        assert_eq!(common_number(&*fixture.open().view()), Some(49));
     });
 }
 
 #[test]
 fn checkpoint_during_writes_is_consistent_and_independent() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         engine.write(batch_in_all_columns(0)).unwrap();
         while_writing(&*engine, || {
             for round in 0..5 {
                 let before = common_number(&*engine.view()).unwrap();
-                let dir = bench.path(&format!("checkpoint-{round}"));
+                let dir = fixture.path(&format!("checkpoint-{round}"));
                 let made = engine.checkpoint(&dir).unwrap();
                 let listed: Vec<_> = made.files.iter().map(|file| (file.name.clone(), file.length)).collect();
                 assert_eq!(listed, files_in(&dir), "reading its position must not change it");
-                let copy = bench.open_at(&dir);
+                let copy = fixture.open_at(&dir);
                 let held = common_number(&*copy.view()).unwrap();
                 assert!(held >= before, "the checkpoint holds {held}, {before} was written before it");
                 let position = made.meta.get(Column::Meta, b"number").unwrap().unwrap();
@@ -385,10 +385,13 @@ fn files_in(dir: &Path) -> Vec<(String, u64)> {
 
 #[test]
 fn checkpoint_has_the_rows_of_meta() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         put(&*engine, Column::Current, "a", "1");
-        assert_eq!(keys(&engine.checkpoint(&bench.path("empty")).unwrap().meta, Column::Meta, forwards("", None)), "");
+        assert_eq!(
+            keys(&engine.checkpoint(&fixture.path("empty")).unwrap().meta, Column::Meta, forwards("", None)),
+            ""
+        );
         for key in ["c", "a", "b"] {
             put(&*engine, Column::Meta, key, "v");
         }
@@ -396,7 +399,7 @@ fn checkpoint_has_the_rows_of_meta() {
         let mut batch = Batch::default();
         batch.delete(Column::Meta, "b");
         engine.write(batch).unwrap();
-        let meta = engine.checkpoint(&bench.path("copy")).unwrap().meta;
+        let meta = engine.checkpoint(&fixture.path("copy")).unwrap().meta;
         put(&*engine, Column::Meta, "d", "v");
         assert_eq!(keys(&meta, Column::Meta, forwards("", None)), "a c");
         assert_eq!(meta.get(Column::Meta, b"a").unwrap().as_deref(), Some(&b"v"[..]));
@@ -407,11 +410,11 @@ fn checkpoint_has_the_rows_of_meta() {
 
 #[test]
 fn checkpoint_never_overwrites_a_directory() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         engine.write(batch_in_all_columns(1)).unwrap();
-        engine.checkpoint(&bench.path("copy")).unwrap();
-        let again = engine.checkpoint(&bench.path("copy"));
+        engine.checkpoint(&fixture.path("copy")).unwrap();
+        let again = engine.checkpoint(&fixture.path("copy"));
         assert!(
             matches!(&again, Err(EngineError::Io(error)) if error.kind() == std::io::ErrorKind::AlreadyExists),
             "{again:?}"
@@ -424,8 +427,8 @@ fn checkpoint_never_overwrites_a_directory() {
 fn usage_grows_with_data_and_shrinks_after_defragmentation() {
     const ROWS: u64 = 64;
     const ROW_BYTES: u64 = 64 * 1024;
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         let empty = engine.usage().unwrap();
         for row in 0..ROWS {
             let mut batch = Batch::default();
@@ -455,8 +458,8 @@ fn largest_file(dir: &Path) -> PathBuf {
 
 #[test]
 fn verify_detects_a_bit_flip() {
-    on_all_engines(|bench| {
-        let engine = bench.open();
+    on_all_engines(|fixture| {
+        let engine = fixture.open();
         let mut batch = Batch::default();
         for row in 0..64_u64 {
             batch.put(Column::History, row.to_be_bytes().to_vec(), random_bytes(row, 16 * 1024));
@@ -464,13 +467,13 @@ fn verify_detects_a_bit_flip() {
         engine.write(batch).unwrap();
         engine.flush().unwrap();
         drop(engine);
-        let path = largest_file(&bench.path("state"));
+        let path = largest_file(&fixture.path("state"));
         let mut bytes = std::fs::read(&path).unwrap();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;
         std::fs::write(&path, bytes).unwrap();
 
-        let found = bench.factory.open(&bench.path("state")).and_then(|engine| {
+        let found = fixture.factory.open(&fixture.path("state")).and_then(|engine| {
             let verified = engine.verify();
             assert!(matches!(verified, Err(EngineError::Corrupt { .. })), "{verified:?}");
             let view = engine.view();
@@ -479,7 +482,7 @@ fn verify_detects_a_bit_flip() {
                 other => panic!("row {row}: wrong value of {:?} bytes", other.map(|value| value.len())),
             })
         });
-        let Err(EngineError::Corrupt { detail }) = found else { panic!("{:?}: {found:?}", bench.kind) };
+        let Err(EngineError::Corrupt { detail }) = found else { panic!("{:?}: {found:?}", fixture.kind) };
         let name = path.file_name().unwrap().to_str().unwrap();
         assert!(detail.contains(name), "{detail} does not name {name}");
     });

@@ -15,12 +15,12 @@ const BYTES_PER_ROW: u64 = 1024;
 /// Reads fail with an I/O error when the read must stop.
 pub struct CountedView<'a> {
     view: &'a dyn View,
-    turn: &'a ReadAttempt<'a>,
+    attempt: &'a ReadAttempt<'a>,
 }
 
 impl<'a> CountedView<'a> {
-    pub fn new(view: &'a dyn View, turn: &'a ReadAttempt<'a>) -> Self {
-        Self { view, turn }
+    pub fn new(view: &'a dyn View, attempt: &'a ReadAttempt<'a>) -> Self {
+        Self { view, attempt }
     }
 
     /// For work on what was read.
@@ -29,7 +29,7 @@ impl<'a> CountedView<'a> {
     }
 
     fn count(&self, rows: u64, bytes: usize) -> Result<(), EngineError> {
-        self.turn.count_rows(rows + bytes as u64 / BYTES_PER_ROW).map_err(EngineError::from)
+        self.attempt.count_rows(rows + bytes as u64 / BYTES_PER_ROW).map_err(EngineError::from)
     }
 }
 

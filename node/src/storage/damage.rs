@@ -26,20 +26,20 @@ const SOURCES: &str = "\nrepair from: ";
 
 /// Whether one generation is damaged.
 pub(super) struct Damage {
-    found: OnceLock<Found>,
+    found: OnceLock<DamageReport>,
     disk: Arc<dyn Disk>,
     /// Exists if the generation is damaged.
     marker: PathBuf,
 }
 
 #[derive(Debug)]
-struct Found {
+struct DamageReport {
     detail: String,
     /// Members that may repair the state. `None`: any that finds its own state whole.
     sources: Option<Vec<u64>>,
 }
 
-impl Found {
+impl DamageReport {
     fn parse(text: &str) -> Self {
         let sources = text.rsplit_once(SOURCES).and_then(|(detail, ids)| {
             let ids = ids.split(',').map(|id| u64::from_str_radix(id, 16)).collect::<Result<Vec<_>, _>>();
@@ -65,8 +65,8 @@ impl Damage {
         let earlier = read_file_if_exists(disk.as_ref(), &marker, MARKER_BYTES_MAX);
         let found = match earlier {
             Ok(None) => OnceLock::new(),
-            Ok(Some(text)) => OnceLock::from(Found::parse(&String::from_utf8_lossy(&text))),
-            Err(error) => OnceLock::from(Found::parse(&format!("{}: {error}", marker.display()))),
+            Ok(Some(text)) => OnceLock::from(DamageReport::parse(&String::from_utf8_lossy(&text))),
+            Err(error) => OnceLock::from(DamageReport::parse(&format!("{}: {error}", marker.display()))),
         };
         Self { found, disk, marker }
     }
@@ -88,15 +88,15 @@ impl Damage {
     }
 
     pub fn record(&self, detail: &str) {
-        self.save(Found { detail: detail.to_owned(), sources: None });
+        self.save(DamageReport { detail: detail.to_owned(), sources: None });
     }
 
     /// Same, for damage that only the comparison with `sources` shows.
     pub fn record_difference(&self, detail: &str, sources: Vec<u64>) {
-        self.save(Found { detail: detail.to_owned(), sources: (!sources.is_empty()).then_some(sources) });
+        self.save(DamageReport { detail: detail.to_owned(), sources: (!sources.is_empty()).then_some(sources) });
     }
 
-    fn save(&self, found: Found) {
+    fn save(&self, found: DamageReport) {
         let (detail, text) = (found.detail.clone(), found.to_text());
         if self.found.set(found).is_err() {
             return;

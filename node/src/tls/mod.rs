@@ -73,7 +73,7 @@ impl NodeTls {
         disk: &Arc<dyn Disk>,
     ) -> Result<Self, TlsError> {
         let offered = TlsParameters::new(settings)?;
-        let open = |port: &PortTlsSettings, name: &'static str, hosts: &[String], use_for| {
+        let open = |port: &PortTlsSettings, name: &'static str, hosts: &[String], port_use| {
             let file = data_dir.join(FIXTURES).join(name).join(CERTIFICATE);
             let (port, hosts, offered) = (port.clone(), hosts.to_vec(), offered.clone());
             let (disk, validity) = (Arc::clone(disk), settings.self_signed_validity);
@@ -92,7 +92,7 @@ impl NodeTls {
                         Some(made)
                     }
                 };
-                let rules = PortTlsBuilder { settings: port, parameters: offered, self_signed, use_for };
+                let rules = PortTlsBuilder { settings: port, parameters: offered, self_signed, port_use };
                 ReloadingPort::open(name, rules, disk.as_ref(), now_unix_s())
             };
             rt::spawn_blocking(make)

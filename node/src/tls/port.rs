@@ -27,7 +27,7 @@ pub struct PortTlsBuilder {
     pub settings: PortTlsSettings,
     pub parameters: TlsParameters,
     pub self_signed: Option<SelfSigned>,
-    pub use_for: PortUse,
+    pub port_use: PortUse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl PortTlsBuilder {
             Some(file) => certificate::revoked(files, file)?,
             None => Vec::new(),
         };
-        let dial = match self.use_for {
+        let dial = match self.port_use {
             PortUse::Serving => None,
             PortUse::ServingAndDialling => Some(self.dial(roots.clone(), revoked.clone(), as_client)?),
         };

@@ -107,13 +107,13 @@ mod tests {
 
     const REJECTION: CertificateError = CertificateError::UnknownIssuer;
 
-    struct Made {
+    struct TestCert {
         params: CertificateParams,
         key: KeyPair,
     }
 
     /// For example.com, valid in 2026.
-    fn made(uses: &[ExtendedKeyUsagePurpose]) -> Made {
+    fn made(uses: &[ExtendedKeyUsagePurpose]) -> TestCert {
         let mut params = CertificateParams::new(vec!["example.com".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -121,10 +121,10 @@ mod tests {
         params.serial_number = Some(SerialNumber::from(7));
         params.not_before = date_time_ymd(2026, 1, 1);
         params.not_after = date_time_ymd(2026, 12, 31);
-        Made { params, key: KeyPair::generate().unwrap() }
+        TestCert { params, key: KeyPair::generate().unwrap() }
     }
 
-    impl Made {
+    impl TestCert {
         fn der(&self) -> CertificateDer<'static> {
             self.params.clone().self_signed(&self.key).unwrap().der().clone()
         }
@@ -171,9 +171,10 @@ mod tests {
         assert_eq!(wrong(verify(CertificateRole::Client, at(2027))), CertificateError::Expired);
 
         let for_servers = made(&[ExtendedKeyUsagePurpose::ServerAuth]).der();
-        let anchors = TrustedCerts::new(vec![for_servers.clone()], Vec::new());
-        anchors.accept_if_trusted(&for_servers, CertificateRole::Server, at(2026), REJECTION.into()).unwrap();
-        let as_client = anchors.accept_if_trusted(&for_servers, CertificateRole::Client, at(2026), REJECTION.into());
+        let trusted_certs = TrustedCerts::new(vec![for_servers.clone()], Vec::new());
+        trusted_certs.accept_if_trusted(&for_servers, CertificateRole::Server, at(2026), REJECTION.into()).unwrap();
+        let as_client =
+            trusted_certs.accept_if_trusted(&for_servers, CertificateRole::Client, at(2026), REJECTION.into());
         assert_eq!(wrong(as_client), CertificateError::InvalidPurpose);
     }
 

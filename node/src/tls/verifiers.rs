@@ -159,10 +159,10 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(KnownServers { signed, trusted_certs: anchors }) = &self.known
+        if let Some(KnownServers { signed, trusted_certs }) = &self.known
             && let Err(error) = signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         {
-            anchors.accept_server_if_trusted(end_entity, server_name, now, error)?;
+            trusted_certs.accept_server_if_trusted(end_entity, server_name, now, error)?;
         }
         Ok(ServerCertVerified::assertion())
     }

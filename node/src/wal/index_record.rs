@@ -128,8 +128,8 @@ mod tests {
     #[test]
     fn unknown_offset_differs_from_offset_zero() {
         for offset in [None, Some(0)] {
-            let identifier = IndexRecord { offset, ..test_record() };
-            assert_eq!(IndexRecord::decode(&identifier.encode(), 7), IndexSlot::Good(identifier));
+            let index_record = IndexRecord { offset, ..test_record() };
+            assert_eq!(IndexRecord::decode(&index_record.encode(), 7), IndexSlot::Good(index_record));
         }
     }
 

@@ -184,7 +184,7 @@ impl WatchStream {
     ) -> Result<Revision, WatchError> {
         let watcher = self.watchers.get_mut(&id).expect("a queue has a watcher");
         let kinds = watcher.subscription.filter.event_types;
-        let mut draft = ResponseBuilder::new(watcher.prev_kv);
+        let mut builder = ResponseBuilder::new(watcher.prev_kv);
         let mut in_draft = next;
         let mut reached = end;
         for event in events.take_while(|event| event.rev.main < end) {
@@ -192,14 +192,14 @@ impl WatchStream {
             if revision < next || !kinds.include(event.kind) {
                 continue;
             }
-            if revision > in_draft && draft.bytes() >= sink.out.free_bytes() {
+            if revision > in_draft && builder.bytes() >= sink.out.free_bytes() {
                 reached = revision;
                 break;
             }
-            draft.add(event, view)?;
+            builder.add(event, view)?;
             in_draft = revision;
         }
-        if draft.send(id, Revision(reached.0 - 1), watcher.fragment_limit, sink.out) == Sent::Events {
+        if builder.send(id, Revision(reached.0 - 1), watcher.fragment_limit, sink.out) == Sent::Events {
             watcher.note_sent(sink.now);
         }
         self.queues.advance(id, reached);

@@ -98,10 +98,10 @@ impl WatchHub {
         let publish = registry.publishes;
         let mut newest = self.published();
         let mut to_wake = Vec::new();
-        for revisioned in committed {
-            assert!(revisioned.revision > newest, "{} is published after {newest}", revisioned.revision);
-            newest = revisioned.revision;
-            registry.index.route(revisioned, &mut |subscription, batch| {
+        for revision_events in committed {
+            assert!(revision_events.revision > newest, "{} is published after {newest}", revision_events.revision);
+            newest = revision_events.revision;
+            registry.index.route(revision_events, &mut |subscription, batch| {
                 let queues = &subscription.queues;
                 if queues.push(subscription.watch_id, batch, &self.limits, publish) {
                     to_wake.push(queues.clone());

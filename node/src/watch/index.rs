@@ -105,9 +105,9 @@ impl WatcherIndex {
     }
 
     /// Calls `deliver` once for each watcher with events in this revision.
-    pub fn route(&self, revisioned: &RevisionEvents, deliver: &mut dyn FnMut(&Subscription, &EventBatch)) {
+    pub fn route(&self, revision_events: &RevisionEvents, deliver: &mut dyn FnMut(&Subscription, &EventBatch)) {
         let mut picked: BTreeMap<u64, GroupMatch<'_>> = BTreeMap::new();
-        for (position, event) in revisioned.events.iter().enumerate() {
+        for (position, event) in revision_events.events.iter().enumerate() {
             self.visit(&event.key, &mut |group| {
                 picked
                     .entry(group.id)
@@ -118,7 +118,7 @@ impl WatcherIndex {
         }
         for GroupMatch { group, positions } in picked.values() {
             let queued_bytes = &self.queued_bytes;
-            let mut parcels = EventBatches { revisioned, positions, queued_bytes, built: [const { None }; 3] };
+            let mut parcels = EventBatches { revision_events, positions, queued_bytes, built: [const { None }; 3] };
             for subscription in group.members.values() {
                 if let Some(batch) = parcels.of(subscription.filter.event_types) {
                     deliver(subscription, batch);
@@ -142,7 +142,7 @@ struct GroupMatch<'a> {
 
 /// Events for a group, built once per event type.
 struct EventBatches<'a> {
-    revisioned: &'a RevisionEvents,
+    revision_events: &'a RevisionEvents,
     positions: &'a [usize],
     queued_bytes: &'a Arc<AtomicUsize>,
     /// Outer `None`: not built yet. Inner `None`: empty.
@@ -166,9 +166,9 @@ impl EventBatches<'_> {
     /// Copies the list of events, but not keys and values. So a queue does not keep other events of a large transaction
     /// in memory.
     fn build(&self, kinds: EventTypes) -> Option<EventBatch> {
-        let of_group = self.positions.iter().map(|position| &self.revisioned.events[*position]);
+        let of_group = self.positions.iter().map(|position| &self.revision_events.events[*position]);
         let events: Vec<Event> = of_group.filter(|event| kinds.include(event.kind)).cloned().collect();
-        let revision = self.revisioned.revision;
+        let revision = self.revision_events.revision;
         if events.is_empty() { None } else { Some(EventBatch::new(revision, events, self.queued_bytes)) }
     }
 }

@@ -83,14 +83,14 @@ impl WatchStream {
         out: &mut ResponseBuffer,
     ) -> Result<(), WatchError> {
         let watcher = self.watchers.get_mut(&id).expect("a queue has a watcher");
-        let mut draft = ResponseBuilder::new(watcher.prev_kv);
+        let mut builder = ResponseBuilder::new(watcher.prev_kv);
         let (mut first, mut through) = (None, Revision(0));
-        while draft.bytes() < out.free_bytes() {
+        while builder.bytes() < out.free_bytes() {
             match self.queues.pop(id, published) {
                 PopResult::Batch(batch) => {
                     let first = *first.get_or_insert(batch.revision);
                     for event in batch.events.iter() {
-                        draft.add(event, view).inspect_err(|_| self.queues.rewind(id, first))?;
+                        builder.add(event, view).inspect_err(|_| self.queues.rewind(id, first))?;
                     }
                     through = batch.revision;
                 }
@@ -101,7 +101,7 @@ impl WatchStream {
                 PopResult::FellBehind => break,
             }
         }
-        if draft.send(id, through, watcher.fragment_limit, out) == Sent::Events {
+        if builder.send(id, through, watcher.fragment_limit, out) == Sent::Events {
             watcher.note_sent(now);
         }
         Ok(())

@@ -40,7 +40,7 @@ struct Link {
     open: usize,
 }
 
-struct Deepest {
+struct DeepestPrefix {
     at: usize,
     ends: Vec<(State, Option<usize>)>,
 }
@@ -59,7 +59,7 @@ pub struct Search<'a, M: Model> {
     tried: HashMap<ConfigurationClass, Vec<Box<[u64]>>>,
     tried_count: usize,
     links: Vec<Link>,
-    deepest: Deepest,
+    deepest: DeepestPrefix,
 }
 
 impl<'a, M: Model> Search<'a, M> {
@@ -80,7 +80,7 @@ impl<'a, M: Model> Search<'a, M> {
             tried: HashMap::new(),
             tried_count: 0,
             links: Vec::new(),
-            deepest: Deepest { at: 0, ends: Vec::new() },
+            deepest: DeepestPrefix { at: 0, ends: Vec::new() },
         }
     }
 
@@ -175,7 +175,7 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn update_deepest(&mut self, now: &Configuration) {
         if now.at > self.deepest.at {
-            self.deepest = Deepest { at: now.at, ends: Vec::new() };
+            self.deepest = DeepestPrefix { at: now.at, ends: Vec::new() };
         }
         let ends = &mut self.deepest.ends;
         if now.at == self.deepest.at && ends.len() < PARTIAL_MAX && ends.iter().all(|(state, _)| *state != now.state) {

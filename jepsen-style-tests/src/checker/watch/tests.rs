@@ -3,14 +3,14 @@
 use super::*;
 
 /// a=1 at 2; a=2 and b=3 at 3; a deleted at 4; a=5 at 5.
-fn truth() -> ExpectedEvents {
-    let mut truth = ExpectedEvents::default();
-    truth.add(2, "a", Some(1));
-    truth.add(3, "a", Some(2));
-    truth.add(3, "b", Some(3));
-    truth.add(4, "a", None);
-    truth.add(5, "a", Some(5));
-    truth
+fn expected_events() -> ExpectedEvents {
+    let mut expected_events = ExpectedEvents::default();
+    expected_events.add(2, "a", Some(1));
+    expected_events.add(3, "a", Some(2));
+    expected_events.add(3, "b", Some(3));
+    expected_events.add(4, "a", None);
+    expected_events.add(5, "a", Some(5));
+    expected_events
 }
 
 fn state(value: u64, version: i64, created: i64, modified: i64) -> KeyState {
@@ -18,7 +18,7 @@ fn state(value: u64, version: i64, created: i64, modified: i64) -> KeyState {
 }
 
 fn event(revision: i64, key: &str) -> SeenEvent {
-    let shown = truth().changes[&revision][key];
+    let shown = expected_events().changes[&revision][key];
     SeenEvent { key: key.to_owned(), revision, state: shown.state, before: shown.before }
 }
 
@@ -32,7 +32,7 @@ fn events(of: &[(i64, &str)]) -> Message {
 }
 
 fn found(session: Session) -> Vec<(Property, i64)> {
-    let found = check(&truth(), &[session]);
+    let found = check(&expected_events(), &[session]);
     found.into_iter().map(|violation| (violation.property, violation.revision)).collect()
 }
 

@@ -90,9 +90,9 @@ fn unknown_txn_is_resolved_by_later_reads() {
     let write = Txn { success: vec![Op::Put(0, 7), Op::Put(1, 8)], ..Txn::default() };
     let read = Txn { success: vec![Op::Get(1)], ..Txn::default() };
     let answer = Answer { succeeded: true, outcomes: vec![found(8, 1, 6, 6)] };
-    let of = |action, fate, called| {
+    let of = |action, completion, called| {
         let action = ObjectAction { object: "o".to_owned(), action };
-        Operation { process: Process(0), action, completion: fate, called, returned: Some(called + 1), line: 0 }
+        Operation { process: Process(0), action, completion, called, returned: Some(called + 1), line: 0 }
     };
     let mut operations = [
         of(Action { txn: write, at: None, answer: None }, Completion::Unknown, 0),

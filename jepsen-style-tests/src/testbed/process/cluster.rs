@@ -41,20 +41,20 @@ impl ProcessCluster {
     ///
     /// # Panics
     /// If they do not start.
-    pub async fn start(shape: &ProcessClusterSpec) -> Self {
-        let mut cluster = Self::spawn_all(shape);
+    pub async fn start(spec: &ProcessClusterSpec) -> Self {
+        let mut cluster = Self::spawn_all(spec);
         for _ in 1..START_ATTEMPTS {
             if !cluster.has_port_conflict().await {
                 break;
             }
-            cluster = Self::spawn_all(shape);
+            cluster = Self::spawn_all(spec);
         }
         cluster.wait_formed().await;
         cluster
     }
 
-    fn spawn_all(shape: &ProcessClusterSpec) -> Self {
-        let mut cluster = Self::prepare(shape);
+    fn spawn_all(spec: &ProcessClusterSpec) -> Self {
+        let mut cluster = Self::prepare(spec);
         (0..cluster.len()).for_each(|index| cluster.spawn(index));
         cluster
     }
@@ -64,27 +64,27 @@ impl ProcessCluster {
     }
 
     /// Assigns addresses and folders, but starts nothing.
-    pub fn prepare(shape: &ProcessClusterSpec) -> Self {
+    pub fn prepare(spec: &ProcessClusterSpec) -> Self {
         let folder = tempfile::Builder::new().prefix("holdfast-process-").tempdir().expect("a temporary folder");
         let net = Net::draw();
         let mut cluster = Self {
             nodes: Vec::new(),
-            server: shape.server,
+            server: spec.server,
             net,
-            flags: shape.flags.clone(),
-            program: shape.program.clone(),
-            client_scheme: shape.client_scheme,
-            peer_scheme: shape.peer_scheme,
-            peer_hosts: shape.peer_hosts,
-            tls: shape.tls.clone(),
-            links: match shape.wiring {
+            flags: spec.flags.clone(),
+            program: spec.program.clone(),
+            client_scheme: spec.client_scheme,
+            peer_scheme: spec.peer_scheme,
+            peer_hosts: spec.peer_hosts,
+            tls: spec.tls.clone(),
+            links: match spec.proxy_mode {
                 ProxyMode::Direct => None,
                 ProxyMode::ProxiedPeers { seed } | ProxyMode::Proxied { seed } => Some(Links::new(seed)),
             },
-            proxies_clients: matches!(shape.wiring, ProxyMode::Proxied { .. }),
+            proxies_clients: matches!(spec.proxy_mode, ProxyMode::Proxied { .. }),
             folder,
         };
-        for zone in &shape.zones {
+        for zone in &spec.zones {
             cluster.add_machine(zone);
         }
         let all: Vec<String> = cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url())).collect();

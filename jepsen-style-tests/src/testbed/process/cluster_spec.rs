@@ -19,7 +19,7 @@ pub struct ProcessClusterSpec {
     pub client_scheme: Scheme,
     pub peer_scheme: Scheme,
     pub peer_hosts: PeerHosts,
-    pub wiring: ProxyMode,
+    pub proxy_mode: ProxyMode,
     /// For the testbed's own clients.
     pub tls: Option<Tls>,
     /// For every node.
@@ -75,7 +75,7 @@ impl ProcessClusterSpec {
             client_scheme,
             peer_scheme,
             peer_hosts: PeerHosts::Addresses,
-            wiring: ProxyMode::Direct,
+            proxy_mode: ProxyMode::Direct,
             tls: None,
             program: None,
             flags: Vec::new(),
@@ -131,14 +131,14 @@ impl ProcessClusterSpec {
 
     #[must_use]
     pub fn proxied_peers(mut self, seed: u64) -> Self {
-        self.wiring = ProxyMode::ProxiedPeers { seed };
+        self.proxy_mode = ProxyMode::ProxiedPeers { seed };
         self
     }
 
     /// Also on every link to clients.
     #[must_use]
     pub fn proxied(mut self, seed: u64) -> Self {
-        self.wiring = ProxyMode::Proxied { seed };
+        self.proxy_mode = ProxyMode::Proxied { seed };
         self
     }
 

@@ -97,9 +97,7 @@ impl FaultableCluster {
                 Ok(()) => return FaultResult::Injected,
                 Err(_) => false,
             },
-            Fault::Corruption { node, corruption_target: CorruptionTarget::State }
-                if self.cluster.server() == Server::Etcd =>
-            {
+            Fault::Corruption { node, target: CorruptionTarget::State } if self.cluster.server() == Server::Etcd => {
                 self.stop(*node, Stop::Graceful).await;
                 let db = self.cluster.data_dir(*node).join("member/snap/db");
                 match corruption::flip_values(&db, CORRUPTED_KEY_PREFIX) {

@@ -63,11 +63,11 @@ impl Default for ClusterOptions {
 }
 
 impl From<&ClusterSpec> for ClusterOptions {
-    fn from(shape: &ClusterSpec) -> Self {
+    fn from(spec: &ClusterSpec) -> Self {
         Self {
-            zones: shape.zones.clone(),
-            snapshot_entries: shape.snapshot_entries,
-            log: WalOptions { slots: LOG_SLOTS, data_bytes: shape.segment_bytes, ..WalOptions::default() },
+            zones: spec.zones.clone(),
+            snapshot_entries: spec.snapshot_entries,
+            log: WalOptions { slots: LOG_SLOTS, data_bytes: spec.segment_bytes, ..WalOptions::default() },
             ..Self::default()
         }
     }

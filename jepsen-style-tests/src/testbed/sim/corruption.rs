@@ -22,11 +22,11 @@ const STATE_DIR: &str = "/data/state";
 const ENTRIES_START: usize = 4096 + 64 * LOG_SLOTS as usize;
 
 /// Returns a description, or `None` if nothing was written yet. No process may use the disk meanwhile.
-pub(super) fn flip_bit(disk: &FaultyDisk, corruption_target: CorruptionTarget) -> Option<String> {
+pub(super) fn flip_bit(disk: &FaultyDisk, target: CorruptionTarget) -> Option<String> {
     let rng = rt::random_u64();
     let bit = u8::try_from(rng % 8).expect("a byte has eight");
     let choose = |bytes| usize::try_from(rng >> 8).unwrap_or(usize::MAX) % bytes;
-    match corruption_target {
+    match target {
         CorruptionTarget::Log => flip(disk, bit, choose),
         CorruptionTarget::State => flip_in(disk, &state_image(disk)?, bit, choose),
         CorruptionTarget::Vote => flip_in(disk, &Path::new(LOG_DIR).join(VOTE_FILE), bit, choose),
@@ -61,14 +61,14 @@ fn flip(disk: &FaultyDisk, bit: u8, choose: impl FnOnce(usize) -> usize) -> Opti
     if bytes == 0 {
         return None;
     }
-    let mut corruption_target = choose(bytes);
+    let mut remaining = choose(bytes);
     for (path, length) in written {
-        if corruption_target < length {
-            let offset = ENTRIES_START + corruption_target;
+        if remaining < length {
+            let offset = ENTRIES_START + remaining;
             disk.flip_bit(&path, offset as u64, bit);
             return Some(format!("bit {bit} of byte {offset} in {}", path.display()));
         }
-        corruption_target -= length;
+        remaining -= length;
     }
     None
 }

@@ -90,7 +90,7 @@ pub struct ScenarioRun {
 }
 
 /// Like [`run`], but with an optional planted bug, and a panic is part of the result.
-pub fn try_run<F, Fut>(seed: u64, limit: Duration, plant: ActiveMutant, scenario: F) -> ScenarioRun
+pub fn try_run<F, Fut>(seed: u64, limit: Duration, mutant: ActiveMutant, scenario: F) -> ScenarioRun
 where
     F: FnOnce(Trace) -> Fut + Send + 'static,
     Fut: Future<Output = ()> + 'static,
@@ -102,7 +102,7 @@ where
     // madsim seeds the standard library's hash maps once for each thread, so each seed needs a new one.
     let thread = std::thread::Builder::new().name(format!("seed-{seed}")).spawn(move || {
         let _gathers_at_the_end = gather;
-        plant.activate();
+        mutant.activate();
         let _logs = inside.capture();
         let mut runtime = madsim::runtime::Runtime::with_seed_and_config(seed, madsim::Config::default());
         runtime.set_time_limit(limit);
@@ -185,11 +185,11 @@ pub struct CampaignResult {
     pub nodes: usize,
 }
 
-pub fn campaign(plan: &FaultPlan, kind: WorkloadKind, plant: ActiveMutant) -> CampaignResult {
+pub fn campaign(plan: &FaultPlan, kind: WorkloadKind, mutant: ActiveMutant) -> CampaignResult {
     let place = Arc::new(Mutex::new(None));
     let safety_checker = Arc::new(Mutex::new(RaftSafetyChecker::default()));
     let (inside, heard, own) = (Arc::clone(&place), Arc::clone(&safety_checker), plan.clone());
-    let attempt = try_run(plan.seed, plan.faults + TIME_BESIDES_FAULTS, plant, move |trace| async move {
+    let attempt = try_run(plan.seed, plan.faults + TIME_BESIDES_FAULTS, mutant, move |trace| async move {
         let testbed = SimTestbed::start(&own, trace.clone(), heard);
         let done = campaign::run(Arc::clone(&testbed) as Arc<dyn Testbed>, &own, kind).await;
         trace.log("the end");

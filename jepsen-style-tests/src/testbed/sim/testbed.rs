@@ -105,7 +105,7 @@ impl DiskFaults {
 impl SimTestbed {
     /// `safety_checker` gets the safety events of all nodes.
     pub fn start(plan: &FaultPlan, trace: Trace, safety_checker: Arc<Mutex<RaftSafetyChecker>>) -> Arc<Self> {
-        let (event_trace, observer, shape) = (trace.clone(), Arc::clone(&safety_checker), &plan.cluster);
+        let (event_trace, observer, spec) = (trace.clone(), Arc::clone(&safety_checker), &plan.cluster);
         let (truncation_sender, cuts) = mpsc::unbounded();
         safety_events::set_listener(Some(Box::new(move |member, event| {
             if matches!(event, SafetyEvent::TruncationSynced { .. }) {
@@ -116,10 +116,10 @@ impl SimTestbed {
                 event_trace.log(format!("VIOLATION {violation}"));
             }
         })));
-        let cluster = SimCluster::start(&ClusterOptions::from(shape), trace.clone());
+        let cluster = SimCluster::start(&ClusterOptions::from(spec), trace.clone());
         let state = State {
             active_faults: ActiveFaults::default(),
-            machines: shape.zones.iter().map(|zone| Machine::new(zone)).collect(),
+            machines: spec.zones.iter().map(|zone| Machine::new(zone)).collect(),
             members: (0..cluster.len()).collect(),
             learners: BTreeSet::new(),
             joined: Vec::new(),
@@ -286,7 +286,7 @@ impl SimTestbed {
                 self.stop(*node, &mut self.state.lock(), |cluster, node| cluster.kill(node));
                 self.inject_now(fault)
             }
-            Fault::Corruption { node, corruption_target } => self.corrupt(fault, *node, *corruption_target).await,
+            Fault::Corruption { node, target } => self.corrupt(fault, *node, *target).await,
             _ => self.inject_now(fault),
         }
     }
@@ -392,9 +392,9 @@ impl Testbed for SimTestbed {
                 state.active_faults.end_all();
                 state.truncation_crash = TruncationCrash::Never;
                 // Nodes that are not members stay down.
-                for corruption_target in 0..state.machines.len() {
-                    if !state.members.contains(&corruption_target) && !state.learners.contains(&corruption_target) {
-                        self.begin(&Fault::Kill { nodes: vec![corruption_target] }, state);
+                for node in 0..state.machines.len() {
+                    if !state.members.contains(&node) && !state.learners.contains(&node) {
+                        self.begin(&Fault::Kill { nodes: vec![node] }, state);
                     }
                 }
                 self.apply_faults(state);

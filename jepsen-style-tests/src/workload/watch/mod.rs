@@ -71,10 +71,12 @@ impl Workload for Watch {
         let record = self.record.lock();
         let mut violations: Vec<Violation> = record.errors.iter().map(|what| Violation::of(NAME, what)).collect();
         let Some(longest) = longest(&record.last) else { return violations };
-        let truth = expected_events(longest);
-        violations.extend(find_mismatches(&truth, &record.written).into_iter().map(|what| Violation::of(NAME, what)));
+        let expected_events = expected_events(longest);
+        violations.extend(
+            find_mismatches(&expected_events, &record.written).into_iter().map(|what| Violation::of(NAME, what)),
+        );
         let sessions: Vec<Session> = record.last.iter().chain(&record.sessions).cloned().collect();
-        let found = watch::check(&truth, &sessions);
+        let found = watch::check(&expected_events, &sessions);
         violations.extend(found.iter().map(|violation| Violation::of(NAME, violation)));
         violations.truncate(VIOLATIONS_SHOWN);
         violations
@@ -102,38 +104,38 @@ fn longest(sessions: &[Session]) -> Option<&Session> {
 }
 
 fn expected_events(session: &Session) -> ExpectedEvents {
-    let mut truth = ExpectedEvents::default();
+    let mut expected_events = ExpectedEvents::default();
     for message in &session.messages {
         if let Message::Events(events) = message {
             for event in events {
-                truth.add(event.revision, &event.key, event.state.map(|state| state.value));
+                expected_events.add(event.revision, &event.key, event.state.map(|state| state.value));
             }
         }
     }
-    truth
+    expected_events
 }
 
 /// Contradictions between the final watch and the writers' records.
-fn find_mismatches(truth: &ExpectedEvents, written: &[Written]) -> Vec<String> {
+fn find_mismatches(expected_events: &ExpectedEvents, written: &[Written]) -> Vec<String> {
     let mut doubts = Vec::new();
-    let mut fates: BTreeMap<u64, Completion> = BTreeMap::new();
-    for Written { key, value, revision, completion: fate } in written {
+    let mut completions: BTreeMap<u64, Completion> = BTreeMap::new();
+    for Written { key, value, revision, completion } in written {
         if let Some(value) = value {
-            fates.insert(*value, *fate);
+            completions.insert(*value, *completion);
         }
         if let Some(revision) = revision
-            && truth.at(*revision, key) != Some(*value)
+            && expected_events.at(*revision, key) != Some(*value)
         {
-            let there = truth.at(*revision, key);
+            let there = expected_events.at(*revision, key);
             doubts.push(format!(
                 "watch incomplete: {key} became {value:?} at {revision}, a watch from the beginning \
                  has {there:?}"
             ));
         }
     }
-    for (revision, key, value) in truth.each() {
+    for (revision, key, value) in expected_events.each() {
         if let Some(value) = value
-            && fates.get(&value).is_none_or(|fate| *fate == Completion::Failed)
+            && completions.get(&value).is_none_or(|completion| *completion == Completion::Failed)
         {
             doubts.push(format!("unknown event: {key} = {value} at {revision}, never written or failed"));
         }
@@ -149,28 +151,28 @@ fn session(name: String, prefix: &str, filter: Filter, before: PrevKvOption, fro
 mod tests {
     use super::*;
 
-    fn truth() -> ExpectedEvents {
-        let mut truth = ExpectedEvents::default();
-        truth.add(2, "a", Some(1));
-        truth.add(3, "a", None);
-        truth
+    fn expected_events() -> ExpectedEvents {
+        let mut expected_events = ExpectedEvents::default();
+        expected_events.add(2, "a", Some(1));
+        expected_events.add(3, "a", None);
+        expected_events
     }
 
-    fn written(value: Option<u64>, revision: Option<i64>, fate: Completion) -> Written {
-        Written { key: "a".to_owned(), value, revision, completion: fate }
+    fn written(value: Option<u64>, revision: Option<i64>, completion: Completion) -> Written {
+        Written { key: "a".to_owned(), value, revision, completion }
     }
 
     #[test]
     fn full_watch_is_checked_against_acknowledged_writes() {
         let (ok, failed, unknown) = (Completion::Ok, Completion::Failed, Completion::Unknown);
         let all = [written(Some(1), Some(2), ok), written(None, Some(3), ok), written(Some(9), None, failed)];
-        assert_eq!(find_mismatches(&truth(), &all).len(), 0);
-        assert_eq!(find_mismatches(&truth(), &[written(Some(1), None, unknown)]).len(), 0);
-        assert_eq!(find_mismatches(&truth(), &[]).len(), 1, "no writer wrote it");
-        assert_eq!(find_mismatches(&truth(), &[written(Some(1), None, failed)]).len(), 1, "it failed");
+        assert_eq!(find_mismatches(&expected_events(), &all).len(), 0);
+        assert_eq!(find_mismatches(&expected_events(), &[written(Some(1), None, unknown)]).len(), 0);
+        assert_eq!(find_mismatches(&expected_events(), &[]).len(), 1, "no writer wrote it");
+        assert_eq!(find_mismatches(&expected_events(), &[written(Some(1), None, failed)]).len(), 1, "it failed");
         let missing = [written(Some(1), Some(2), ok), written(Some(4), Some(4), ok)];
-        assert_eq!(find_mismatches(&truth(), &missing).len(), 1, "an acknowledged write is not there");
+        assert_eq!(find_mismatches(&expected_events(), &missing).len(), 1, "an acknowledged write is not there");
         let other = [written(Some(1), Some(2), ok), written(Some(4), Some(3), ok)];
-        assert_eq!(find_mismatches(&truth(), &other).len(), 1, "another thing happened there");
+        assert_eq!(find_mismatches(&expected_events(), &other).len(), 1, "another thing happened there");
     }
 }

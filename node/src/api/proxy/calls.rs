@@ -98,8 +98,8 @@ impl Proxy {
             response = from_upstream => return response,
         };
         // This call may be the first to find damage.
-        let has_failed_here = response.extensions().get::<Status>().is_some_and(grpc_status::is_local_failure);
-        if has_failed_here && call.kind != MethodKind::Compound {
+        let has_failed_locally = response.extensions().get::<Status>().is_some_and(grpc_status::is_local_failure);
+        if has_failed_locally && call.kind != MethodKind::Compound {
             return Box::pin(self.try_upstreams(call)).await.unwrap_or(response);
         }
         response

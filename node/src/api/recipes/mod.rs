@@ -153,7 +153,7 @@ impl LockRecipe {
             stopped = stopping.shutdown_requested() => Err(stopped),
             // The key would reach the front unnoticed, and block all others.
             () = self.context.ops().wait_until_stalled() => Err(grpc_status::lagging()),
-            turn = self.context.ops().wait_for_lock(&enqueued.waiter) => match turn {
+            waited = self.context.ops().wait_for_lock(&enqueued.waiter) => match waited {
                 Ok(LockWait::Acquired(reached)) => {
                     self.check_read_access(&enqueued.waiter.prefix, &call).map(|()| reached)
                 }

@@ -27,13 +27,13 @@ const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
 const STARTUP_WAIT_DIVISOR: u32 = 5;
 
 /// The routes of the open node; `None` before.
-type Opened = Option<rt::Handler>;
+type OpenRoutes = Option<rt::Handler>;
 
 /// Routers of the client and metrics ports, served from the start. Connections made early remain valid.
 pub struct StartupPorts {
     clients: SwappableRouter,
     metrics: SwappableRouter,
-    opened: rt::watch::Sender<Opened>,
+    opened: rt::watch::Sender<OpenRoutes>,
     status: StartupStatus,
 }
 
@@ -77,7 +77,7 @@ impl StartupPorts {
 }
 
 async fn wait_until_open(
-    State((opened, status)): State<(rt::watch::Receiver<Opened>, StartupStatus)>,
+    State((opened, status)): State<(rt::watch::Receiver<OpenRoutes>, StartupStatus)>,
     request: HttpRequest,
 ) -> HttpResponse {
     rt::set_call_under_way(request.extensions());
@@ -94,7 +94,7 @@ fn wait_limit(request: &HttpRequest) -> Duration {
 }
 
 /// Resolves when the node is open, or to `None` if startup failed.
-async fn open(mut opened: rt::watch::Receiver<Opened>) -> Opened {
+async fn open(mut opened: rt::watch::Receiver<OpenRoutes>) -> OpenRoutes {
     loop {
         let routes = opened.borrow_and_update().clone();
         if routes.is_some() || opened.changed().await.is_err() {
@@ -104,7 +104,7 @@ async fn open(mut opened: rt::watch::Receiver<Opened>) -> Opened {
 }
 
 struct StartupHealth {
-    opened: rt::watch::Receiver<Opened>,
+    opened: rt::watch::Receiver<OpenRoutes>,
 }
 
 fn not_serving() -> HealthCheckResponse {

@@ -31,7 +31,7 @@ impl ClientPool {
     {
         for rows_max in ROWS_MAX {
             spawn_blocking(|| ()).await.map_err(NotRun::Failed)?;
-            if let Some(result) = attempt(rows_max, &read) {
+            if let Some(result) = try_read(rows_max, &read) {
                 return Ok(result);
             }
         }
@@ -52,8 +52,8 @@ impl ClientPool {
 }
 
 /// `None` if it was stopped.
-fn attempt<T>(rows_max: u64, read: impl Fn(&ReadAttempt<'_>) -> T) -> Option<T> {
-    let turn = ReadAttempt::new(rows_max, &|_| true);
-    let result = read(&turn);
-    (!turn.is_stopped()).then_some(result)
+fn try_read<T>(rows_max: u64, read: impl Fn(&ReadAttempt<'_>) -> T) -> Option<T> {
+    let attempt = ReadAttempt::new(rows_max, &|_| true);
+    let result = read(&attempt);
+    (!attempt.is_stopped()).then_some(result)
 }

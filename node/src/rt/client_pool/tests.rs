@@ -31,10 +31,10 @@ impl EndlessRead {
     fn start(&self, pool: &Arc<ClientPool>) -> rt::JoinHandle<Result<(), NotRun>> {
         let (read, pool) = (self.clone(), Arc::clone(pool));
         rt::spawn(async move {
-            let run = move |turn: &ReadAttempt<'_>| {
+            let run = move |attempt: &ReadAttempt<'_>| {
                 let mut rows = 0;
                 while !read.is_ended.load(Ordering::Relaxed) {
-                    if turn.count_rows(1).is_err() {
+                    if attempt.count_rows(1).is_err() {
                         read.was_stopped.store(read.is_whole.load(Ordering::Relaxed), Ordering::Relaxed);
                         return;
                     }
@@ -61,7 +61,7 @@ async fn short_read_does_not_wait_for_long_ones() {
     let (pool, endless) = (Arc::new(ClientPool::new("test", 1)), EndlessRead::default());
     let long: Vec<_> = (0..600).map(|_| endless.start(&pool)).collect();
     EndlessRead::until(&endless.is_whole).await;
-    let short = pool.read(info(None, Duration::from_secs(5)), |turn| turn.count_rows(1000).is_ok());
+    let short = pool.read(info(None, Duration::from_secs(5)), |attempt| attempt.count_rows(1000).is_ok());
     assert!(within_10_s(short).await.unwrap());
     assert_eq!(within_10_s(pool.run_step(|| 5)).await.unwrap(), 5);
     assert!(long.iter().all(|read| !read.is_finished()));
@@ -78,7 +78,7 @@ async fn waiting_read_is_rejected_at_its_deadline() {
     EndlessRead::until(&endless.is_whole).await;
     let has_run = Arc::new(AtomicBool::new(false));
     let runs = Arc::clone(&has_run);
-    let late = pool.read(info(KIND, Duration::from_millis(20)), move |_turn| runs.store(true, Ordering::Relaxed));
+    let late = pool.read(info(KIND, Duration::from_millis(20)), move |_attempt| runs.store(true, Ordering::Relaxed));
     assert!(matches!(within_10_s(late).await, Err(NotRun::Busy)));
     endless.is_ended.store(true, Ordering::Relaxed);
     // A running read has no deadline.
@@ -102,9 +102,9 @@ async fn repeated_reads_start_in_the_queue_of_their_kind() {
     let attempts_for = async |rows: u64| {
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&attempts);
-        let read = move |turn: &ReadAttempt<'_>| {
+        let read = move |attempt: &ReadAttempt<'_>| {
             counted.fetch_add(1, Ordering::Relaxed);
-            (0..rows).all(|_| turn.count_rows(1).is_ok())
+            (0..rows).all(|_| attempt.count_rows(1).is_ok())
         };
         assert!(within_10_s(pool.read(info(KIND, Duration::from_secs(5)), read)).await.unwrap());
         // The thread remembers the kind after it has answered.
@@ -122,7 +122,7 @@ async fn only_short_reads_start_while_responses_fill_the_memory() {
     let pool = ClientPool::new("test", 1);
     let held = pool.hold(HELD_BYTES_MAX);
     let read = |rows: u64| {
-        pool.read(info(None, Duration::from_secs(5)), move |turn| (0..rows).all(|_| turn.count_rows(1).is_ok()))
+        pool.read(info(None, Duration::from_secs(5)), move |attempt| (0..rows).all(|_| attempt.count_rows(1).is_ok()))
     };
     assert!(within_10_s(read(100)).await.unwrap());
     let mut medium = Box::pin(read(5000));
@@ -134,14 +134,14 @@ async fn only_short_reads_start_while_responses_fill_the_memory() {
 #[tokio::test]
 async fn panic_ends_only_its_own_read() {
     let pool = ClientPool::new("test", 1);
-    let broken = pool.read(info(None, Duration::from_secs(5)), |_turn| assert_eq!(1, 2, "a row is broken"));
+    let broken = pool.read(info(None, Duration::from_secs(5)), |_attempt| assert_eq!(1, 2, "a row is broken"));
     let Err(NotRun::Failed(error)) = within_10_s(broken).await else { panic!("it panicked") };
     assert!(error.to_string().contains("a row is broken"), "{error}");
     assert_eq!(within_10_s(pool.run_step(|| 5)).await.unwrap(), 5);
 }
 
 fn job(queue: usize) -> Job {
-    Job { queue, read: None, caller: Arc::new(Caller::default()), attempt: Box::new(|_turn| true) }
+    Job { queue, read: None, caller: Arc::new(Caller::default()), attempt: Box::new(|_attempt| true) }
 }
 
 #[test]

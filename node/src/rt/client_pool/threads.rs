@@ -93,7 +93,7 @@ impl ClientPool {
         T: Send + 'static,
     {
         let mut step = Some(step);
-        let result = self.run(STEPS, None, move |_turn| step.take().map(|step| step())).await?;
+        let result = self.run(STEPS, None, move |_attempt| step.take().map(|step| step())).await?;
         result.ok_or(NotRun::Busy)
     }
 
@@ -104,9 +104,9 @@ impl ClientPool {
     {
         let (sender, mut answer) = oneshot::channel();
         let mut sender = Some(sender);
-        let attempt = move |turn: &ReadAttempt<'_>| {
-            let result = catch_unwind(|| work(turn));
-            if turn.is_stopped() {
+        let run_attempt = move |attempt: &ReadAttempt<'_>| {
+            let result = catch_unwind(|| work(attempt));
+            if attempt.is_stopped() {
                 return false;
             }
             if let Some(sender) = sender.take() {
@@ -117,7 +117,7 @@ impl ClientPool {
         };
         let caller = Arc::new(Caller::default());
         let gone = GoneOnDrop(Arc::clone(&caller));
-        self.shared.push(Job { queue, read, caller, attempt: Box::new(attempt) })?;
+        self.shared.push(Job { queue, read, caller, attempt: Box::new(run_attempt) })?;
         let answered = match read {
             Some(info) => match rt::timeout(info.start_by.saturating_duration_since(rt::now()), &mut answer).await {
                 Err(_elapsed) if !gone.0.is_served.load(Ordering::Relaxed) => return Err(NotRun::Busy),
@@ -216,11 +216,11 @@ impl Shared {
             }
             !caller.is_gone.load(Ordering::Relaxed)
         };
-        let turn = ReadAttempt::new(ROWS_MAX[queue], &pause);
-        let is_done = (job.attempt)(&turn);
+        let attempt = ReadAttempt::new(ROWS_MAX[queue], &pause);
+        let is_done = (job.attempt)(&attempt);
         let (rows, charged) = match queue {
             STEPS => (0, STEP_ROWS),
-            _ => (turn.rows.get(), turn.rows_since_pause()),
+            _ => (attempt.rows.get(), attempt.rows_since_pause()),
         };
         let mut state = self.state.lock();
         state.queues.charge(queue, charged);

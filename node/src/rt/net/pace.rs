@@ -59,12 +59,12 @@ impl Pace {
             return Poll::Ready(());
         }
         let yield_waker = self.yield_waker.get_or_insert_with(|| {
-            let turn = Arc::new(YieldWaker::default());
-            turn.task.register(context.waker());
-            let waker = Waker::from(Arc::clone(&turn));
+            let new_waker = Arc::new(YieldWaker::default());
+            new_waker.task.register(context.waker());
+            let waker = Waker::from(Arc::clone(&new_waker));
             // The first poll registers the waker.
             let _pending = pin!(rt::yield_now()).poll(&mut Context::from_waker(&waker));
-            turn
+            new_waker
         });
         yield_waker.task.register(context.waker());
         if !yield_waker.is_done.load(Ordering::Acquire) {

@@ -116,12 +116,12 @@ pub struct ConnectionInfo {
 impl ConnectionInfo {
     /// Inserts each part as its own extension. Returns the connection.
     pub fn insert_extensions(extensions: &mut http::Extensions) -> Option<Arc<Connection>> {
-        let facts = extensions.remove::<Self>()?;
-        extensions.insert(facts.tcp);
-        if let Some(certificate) = facts.certificate {
+        let info = extensions.remove::<Self>()?;
+        extensions.insert(info.tcp);
+        if let Some(certificate) = info.certificate {
             extensions.insert(certificate);
         }
-        Some(facts.connection)
+        Some(info.connection)
     }
 }
 

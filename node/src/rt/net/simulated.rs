@@ -30,7 +30,7 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A message on a simulated connection.
 enum Frame {
-    RequestHead { path: http::uri::PathAndQuery, headers: http::HeaderMap, exposure: LinkKind },
+    RequestHead { path: http::uri::PathAndQuery, headers: http::HeaderMap, link_kind: LinkKind },
     ResponseHead(http::HeaderMap),
     Data(Bytes),
     Trailers(http::HeaderMap),
@@ -69,12 +69,12 @@ async fn send(sender: &Sender, frame: Frame, faults: Option<LinkFaults>) -> io::
 
 async fn receive(receiver: &mut Receiver) -> Result<Frame, Status> {
     let payload = receiver.recv().await.map_err(unavailable)?;
-    let parcel = payload.downcast::<DelayedFrame>().map_err(|_| Status::internal("not one of our frames"))?;
-    let early = parcel.due.saturating_sub(link_faults::simulation_time());
+    let delayed = payload.downcast::<DelayedFrame>().map_err(|_| Status::internal("not one of our frames"))?;
+    let early = delayed.due.saturating_sub(link_faults::simulation_time());
     if !early.is_zero() {
         madsim::time::sleep(early).await;
     }
-    Ok(parcel.frame)
+    Ok(delayed.frame)
 }
 
 /// Sends a body frame by frame.
@@ -160,8 +160,8 @@ impl Link {
         };
         let sender = Arc::new(sender);
         let path = parts.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a request without a path"))?;
-        let exposure = if faults.is_some() { LinkKind::Faulty } else { LinkKind::Reliable };
-        let head = Frame::RequestHead { path, headers: parts.headers, exposure };
+        let link_kind = if faults.is_some() { LinkKind::Faulty } else { LinkKind::Reliable };
+        let head = Frame::RequestHead { path, headers: parts.headers, link_kind };
         send(&sender, head, faults).await.map_err(unavailable)?;
         let upload = madsim::task::spawn(send_body(body, Arc::clone(&sender), faults)).cancel_on_drop();
         let Frame::ResponseHead(headers) = receive(&mut receiver).await? else {
@@ -242,8 +242,8 @@ pub async fn bind(address: SocketAddr, _tls: Option<ServerTls>) -> io::Result<Bo
 }
 
 async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
-    let Ok(Frame::RequestHead { path, headers, exposure }) = receive(&mut receiver).await else { return };
-    let faults = if exposure == LinkKind::Faulty { link_faults::for_response() } else { None };
+    let Ok(Frame::RequestHead { path, headers, link_kind }) = receive(&mut receiver).await else { return };
+    let faults = if link_kind == LinkKind::Faulty { link_faults::for_response() } else { None };
     let mut request = http::Request::new(receive_body(receiver, ()));
     *request.method_mut() = http::Method::POST;
     *request.headers_mut() = headers;

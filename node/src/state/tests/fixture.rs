@@ -153,9 +153,9 @@ impl StateFixture {
         self.engine.write(effects.batch).unwrap();
         self.leases.apply_changes(&effects.lease_changes, self.now);
         let mut text = show::outcome(&effects.outcomes[0][0]);
-        for revisioned in &effects.events {
-            for event in &revisioned.events {
-                assert_eq!(event.rev.main, revisioned.revision);
+        for revision_events in &effects.events {
+            for event in &revision_events.events {
+                assert_eq!(event.rev.main, revision_events.revision);
                 text += &show::event(event);
             }
         }

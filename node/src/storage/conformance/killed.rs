@@ -38,12 +38,12 @@ fn child_writes_until_killed() {
 }
 
 /// Returns the last flushed number that the child printed.
-fn run_and_kill(bench: &EngineFixture) -> u64 {
+fn run_and_kill(fixture: &EngineFixture) -> u64 {
     let (_, module) = module_path!().split_once("::").unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &format!("{module}::child_writes_until_killed"), "--ignored", "--nocapture"])
-        .env(CHILD_KIND, format!("{:?}", bench.kind))
-        .env(CHILD_DIR, bench.path("state"))
+        .env(CHILD_KIND, format!("{:?}", fixture.kind))
+        .env(CHILD_DIR, fixture.path("state"))
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -58,15 +58,15 @@ fn run_and_kill(bench: &EngineFixture) -> u64 {
 
 #[test]
 fn killed_process_loses_no_flushed_data() {
-    on_all_engines(|bench| {
+    on_all_engines(|fixture| {
         for _ in 0..3 {
-            let flushed = run_and_kill(bench);
-            let engine = bench.open();
+            let flushed = run_and_kill(fixture);
+            let engine = fixture.open();
             let held = common_number(&*engine.view()).unwrap();
-            assert!(held >= flushed, "{:?}: {flushed} was flushed, {held} is held", bench.kind);
+            assert!(held >= flushed, "{:?}: {flushed} was flushed, {held} is held", fixture.kind);
             for number in 0..=held {
                 let value = engine.view().get(Column::History, &number.to_be_bytes()).unwrap();
-                assert!(value == Some(random_bytes(number, 4096)), "{:?}: {number} of {held}", bench.kind);
+                assert!(value == Some(random_bytes(number, 4096)), "{:?}: {number} of {held}", fixture.kind);
             }
             engine.verify().unwrap();
         }
@@ -75,10 +75,10 @@ fn killed_process_loses_no_flushed_data() {
 
 #[test]
 fn engine_rejects_writes_after_its_files_are_removed() {
-    let bench = EngineFixture::new(EngineKind::Rocks);
-    let engine = bench.open();
+    let fixture = EngineFixture::new(EngineKind::Rocks);
+    let engine = fixture.open();
     put(&*engine, Column::Current, "a", "1");
-    std::fs::rename(bench.path("state"), bench.path("elsewhere")).unwrap();
+    std::fs::rename(fixture.path("state"), fixture.path("elsewhere")).unwrap();
     let flushed = engine.flush();
     assert!(flushed.is_err());
     let mut batch = Batch::default();
@@ -90,9 +90,9 @@ fn engine_rejects_writes_after_its_files_are_removed() {
 
 #[test]
 fn failed_background_flush_rejects_the_next_write() {
-    let bench = EngineFixture::new(EngineKind::Rocks);
-    let engine = bench.open();
-    std::fs::rename(bench.path("state"), bench.path("elsewhere")).unwrap();
+    let fixture = EngineFixture::new(EngineKind::Rocks);
+    let engine = fixture.open();
+    std::fs::rename(fixture.path("state"), fixture.path("elsewhere")).unwrap();
     // The memtables fill up, RocksDB's own flush fails, and it stops.
     let rejected = (0..10_000).find_map(|number| {
         let mut batch = batch_in_all_columns(number);
@@ -104,10 +104,10 @@ fn failed_background_flush_rejects_the_next_write() {
 
 #[test]
 fn database_without_its_current_file_is_rejected() {
-    let bench = EngineFixture::new(EngineKind::Rocks);
-    drop(bench.open());
-    std::fs::remove_file(bench.path("state").join("CURRENT")).unwrap();
-    let rejected = bench.factory.open(&bench.path("state")).unwrap_err();
+    let fixture = EngineFixture::new(EngineKind::Rocks);
+    drop(fixture.open());
+    std::fs::remove_file(fixture.path("state").join("CURRENT")).unwrap();
+    let rejected = fixture.factory.open(&fixture.path("state")).unwrap_err();
     assert!(
         matches!(&rejected, EngineError::Corrupt { detail } if detail.contains("CURRENT is missing")),
         "{rejected}"

@@ -40,19 +40,19 @@ impl Engines {
         self.engines.iter().for_each(|engine| engine.flush().unwrap());
         let Self { benches, engines, home } = self;
         drop(engines);
-        let engines = benches.each_ref().map(|bench| bench.open_at(&bench.path(&home)));
+        let engines = benches.each_ref().map(|fixture| fixture.open_at(&fixture.path(&home)));
         self = Self { benches, engines, home };
         self
     }
 
     fn move_to_checkpoint(self, name: &str) -> Self {
-        let dirs: [PathBuf; ENGINES] = self.benches.each_ref().map(|bench| bench.path(name));
+        let dirs: [PathBuf; ENGINES] = self.benches.each_ref().map(|fixture| fixture.path(name));
         for (engine, dir) in self.engines.iter().zip(&dirs) {
             engine.checkpoint(dir).unwrap();
         }
         let Self { benches, engines, .. } = self;
         drop(engines);
-        let engines = benches.each_ref().map(|bench| bench.open_at(&bench.path(name)));
+        let engines = benches.each_ref().map(|fixture| fixture.open_at(&fixture.path(name)));
         Self { benches, engines, home: name.to_owned() }
     }
 }

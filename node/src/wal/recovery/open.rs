@@ -48,13 +48,13 @@ impl Wal {
         };
         let listing = opening.list()?;
         let (mut meta, origin) = opening.meta(&listing)?;
-        let mut survey = opening.scan_segments(&listing, &meta)?;
-        let recovered_log = recover::recover(&survey.inputs, survey.start, &meta, &options.known_terms)?;
-        opening.report(&survey, &recovered_log);
+        let mut scanned = opening.scan_segments(&listing, &meta)?;
+        let recovered_log = recover::recover(&scanned.inputs, scanned.start, &meta, &options.known_terms)?;
+        opening.report(&scanned, &recovered_log);
 
         let files = MetaFiles::open(opening.disk, dir).map_err(WalOpenError::io(dir))?;
-        let segments = opening.apply_recovery(&mut meta, &files, &mut survey, &recovered_log)?;
-        let corrupt_entries = repair_targets(&segments, &survey, &recovered_log);
+        let segments = opening.apply_recovery(&mut meta, &files, &mut scanned, &recovered_log)?;
+        let corrupt_entries = repair_targets(&segments, &scanned, &recovered_log);
         let shared = WalState {
             segments,
             corrupt_entries,
@@ -96,7 +96,7 @@ impl Wal {
 /// Corrupt entries are restored in place, unless the disk cannot read there.
 fn repair_targets(
     segments: &[SegmentIndex],
-    survey: &SegmentSurvey,
+    scanned: &ScannedSegments,
     recovered_log: &RecoveredLog,
 ) -> BTreeMap<u64, RepairTarget> {
     let mut targets = BTreeMap::new();
@@ -104,7 +104,7 @@ fn repair_targets(
         let index = kept.record.head.log_id.index;
         let segment = segments.iter().rev().find(|segment| segment.base <= index);
         let readable = kept.record.offset.zip(segment).is_some_and(|(offset, segment)| {
-            survey.readable_from.get(&segment.segment.first()).is_none_or(|from| offset >= *from)
+            scanned.readable_from.get(&segment.segment.first()).is_none_or(|from| offset >= *from)
         });
         targets.insert(index, if readable { RepairTarget::InPlace } else { RepairTarget::RepairArea });
     }
@@ -116,7 +116,7 @@ struct Listing {
 }
 
 /// All segments, in order and without gaps.
-struct SegmentSurvey {
+struct ScannedSegments {
     start: u64,
     inputs: Vec<RecoveryInput>,
     /// By first index. A case without a file here is missing.
@@ -219,10 +219,10 @@ impl WalOpener<'_> {
 
     // ---- the segments ----
 
-    fn scan_segments(&mut self, listing: &Listing, meta: &Meta) -> Result<SegmentSurvey, WalOpenError> {
+    fn scan_segments(&mut self, listing: &Listing, meta: &Meta) -> Result<ScannedSegments, WalOpenError> {
         let start = meta.start.unwrap_or(0);
-        let mut survey =
-            SegmentSurvey { start, inputs: Vec::new(), found: BTreeMap::new(), readable_from: BTreeMap::new() };
+        let mut scanned =
+            ScannedSegments { start, inputs: Vec::new(), found: BTreeMap::new(), readable_from: BTreeMap::new() };
         let mut evidence = NewestSeen { term_max: 0, version_max: 0 };
         let mut inside = Vec::new();
         for (position, first) in listing.segments.iter().enumerate() {
@@ -244,7 +244,7 @@ impl WalOpener<'_> {
             return Err(WalOpenError::SegmentMissing { path: Segment::path_in(self.dir, newest) });
         }
         for (location, first) in inside.iter().enumerate() {
-            self.add_missing_segments(&mut survey, *first);
+            self.add_missing_segments(&mut scanned, *first);
             let next = inside.get(location + 1).copied();
             let location = if next.is_some() { SegmentPosition::Inside } else { SegmentPosition::Newest };
             let (input, found) = self.segment(*first, next.unwrap_or(u64::MAX), location, meta)?;
@@ -252,13 +252,13 @@ impl WalOpener<'_> {
             let created = found.segment.header.meta_version;
             evidence.version_max = evidence.version_max.max(input.scan.meta_version_max).max(created);
             if found.unreadable_end > 0 {
-                survey.readable_from.insert(*first, found.unreadable_end);
+                scanned.readable_from.insert(*first, found.unreadable_end);
             }
-            survey.inputs.push(input);
-            survey.found.insert(*first, found);
+            scanned.inputs.push(input);
+            scanned.found.insert(*first, found);
         }
         self.check_vote(meta, &evidence)?;
-        Ok(survey)
+        Ok(scanned)
     }
 
     /// A segment that meta does not refer to: left over from a crash, or proof that meta is stale.
@@ -283,15 +283,15 @@ impl WalOpener<'_> {
     }
 
     /// Adds missing segments up to `first`.
-    fn add_missing_segments(&mut self, survey: &mut SegmentSurvey, first: u64) {
-        let mut from = match survey.inputs.last() {
+    fn add_missing_segments(&mut self, scanned: &mut ScannedSegments, first: u64) {
+        let mut from = match scanned.inputs.last() {
             Some(input) => input.first + input.scan.slot_states.len() as u64,
-            None => survey.start,
+            None => scanned.start,
         };
         while from < first {
             let end = first.min(from + u64::from(SLOTS_MAX / 2));
             self.add_repair(format!("segment missing: {}, entries {from} to {} corrupt", file_name(from), end - 1));
-            survey.inputs.push(recover::missing_segment(Segment::path_in(self.dir, from), from, end));
+            scanned.inputs.push(recover::missing_segment(Segment::path_in(self.dir, from), from, end));
             from = end;
         }
     }
@@ -384,7 +384,7 @@ impl WalOpener<'_> {
 
     // ---- repairing ----
 
-    fn report(&mut self, survey: &SegmentSurvey, recovered_log: &RecoveredLog) {
+    fn report(&mut self, scanned: &ScannedSegments, recovered_log: &RecoveredLog) {
         for run in recovered_log.entries.chunk_by(|one, next| one.recovery == next.recovery) {
             let (first, last) = (run[0].record.head.log_id, run[run.len() - 1].record.head.log_id);
             match run[0].recovery {
@@ -403,7 +403,8 @@ impl WalOpener<'_> {
         }
         if let Some(from) = recovered_log.discard_from {
             sometimes!(TornTailDiscarded);
-            let last = survey.inputs.iter().map(|input| input.first + input.scan.valid_end() as u64).max().unwrap_or(0);
+            let last =
+                scanned.inputs.iter().map(|input| input.first + input.scan.valid_end() as u64).max().unwrap_or(0);
             let last = last.saturating_sub(1).max(from);
             self.add_repair(format!("torn write discarded: entries {from} to {last}"));
         }
@@ -413,7 +414,7 @@ impl WalOpener<'_> {
         &mut self,
         meta: &mut Meta,
         files: &MetaFiles,
-        survey: &mut SegmentSurvey,
+        scanned: &mut ScannedSegments,
         recovered_log: &RecoveredLog,
     ) -> Result<Vec<SegmentIndex>, WalOpenError> {
         let failed = WalOpenError::io(self.dir);
@@ -426,17 +427,17 @@ impl WalOpener<'_> {
                 self.disk.remove_file(&path).map_err(WalOpenError::io(&path))?;
             }
         }
-        let mut segments = Vec::with_capacity(survey.inputs.len());
-        let repair = Repair { disk: self.disk, dir: self.dir, meta, start: survey.start, recovered_log };
-        for input in &survey.inputs {
-            segments.push(match survey.found.remove(&input.first) {
+        let mut segments = Vec::with_capacity(scanned.inputs.len());
+        let repair = Repair { disk: self.disk, dir: self.dir, meta, start: scanned.start, recovered_log };
+        for input in &scanned.inputs {
+            segments.push(match scanned.found.remove(&input.first) {
                 Some(found) => repair.repair_segment(found, &input.scan)?,
                 None => repair.recreate(input)?,
             });
         }
         self.disk.sync_dir(self.dir).map_err(&failed)?;
         // Even if nothing changed: a copy read from the page cache may not be on disk.
-        meta.durable_before = survey.start + recovered_log.entries.len() as u64;
+        meta.durable_before = scanned.start + recovered_log.entries.len() as u64;
         files.save(meta).map_err(&failed)?;
         Ok(segments)
     }

@@ -96,14 +96,14 @@ pub(super) enum EntryAction {
 
 /// The decision for one index.
 pub(super) fn entry(
-    identifier: IndexRecordState,
+    index_record: IndexRecordState,
     entry: EntryState,
     region: LogRegion,
     later: LaterRecords,
 ) -> EntryAction {
     use EntryState as E;
     use IndexRecordState as I;
-    match (identifier, entry, region, later) {
+    match (index_record, entry, region, later) {
         (I::Good, E::Blank | E::Bad | E::Other, _, _) if mutant_active!(CorruptEntryTruncated) => {
             EntryAction::DiscardTail
         }
@@ -208,7 +208,8 @@ pub(super) fn meta(first: MetaCopy, second: MetaCopy, segments: Segments) -> Met
 mod tests {
     use super::*;
 
-    const IDENTIFIERS: [IndexRecordState; 3] = [IndexRecordState::Good, IndexRecordState::Blank, IndexRecordState::Bad];
+    const INDEX_RECORD_STATES: [IndexRecordState; 3] =
+        [IndexRecordState::Good, IndexRecordState::Blank, IndexRecordState::Bad];
     const ENTRIES: [EntryState; 4] = [EntryState::Good, EntryState::Blank, EntryState::Bad, EntryState::Other];
 
     /// The table above, one line per row: index records, entries, places, later, decision.
@@ -228,17 +229,17 @@ mod tests {
 
     #[test]
     fn decision_table_is_complete_and_unambiguous() {
-        for (identifier, identifier_letter) in IDENTIFIERS.into_iter().zip("GBX".chars()) {
+        for (index_record, record_letter) in INDEX_RECORD_STATES.into_iter().zip("GBX".chars()) {
             for (state, entry_letter) in ENTRIES.into_iter().zip("GBXO".chars()) {
                 for (region, region_letter) in [(LogRegion::Durable, 'D'), (LogRegion::Tail, 'T')] {
                     for (later, later_letter) in [(LaterRecords::SomethingValid, 'y'), (LaterRecords::Nothing, 'n')] {
-                        let letters = [identifier_letter, entry_letter, region_letter, later_letter];
+                        let letters = [record_letter, entry_letter, region_letter, later_letter];
                         let rows: Vec<_> = ROWS
                             .iter()
                             .filter(|(row, _)| row.split('|').zip(letters).all(|(set, letter)| set.contains(letter)))
                             .collect();
                         assert_eq!(rows.len(), 1, "rows for {letters:?}");
-                        assert_eq!(entry(identifier, state, region, later), rows[0].1, "{letters:?}");
+                        assert_eq!(entry(index_record, state, region, later), rows[0].1, "{letters:?}");
                     }
                 }
             }
@@ -247,10 +248,10 @@ mod tests {
 
     #[test]
     fn durable_entries_are_never_discarded() {
-        for identifier in IDENTIFIERS {
+        for index_record in INDEX_RECORD_STATES {
             for state in ENTRIES {
                 for later in [LaterRecords::SomethingValid, LaterRecords::Nothing] {
-                    let action = entry(identifier, state, LogRegion::Durable, later);
+                    let action = entry(index_record, state, LogRegion::Durable, later);
                     assert!(!matches!(action, EntryAction::DiscardTail | EntryAction::EndOfLog));
                 }
             }

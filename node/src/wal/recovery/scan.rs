@@ -141,16 +141,16 @@ impl<'a> Scanner<'a> {
         let mut cursor = Some(0);
         let mut chain = Some(self.header.previous.map_or(0, |previous| previous.crc));
         for slot in 0..self.scan.stored.len() {
-            let evidence = match self.slot(slot) {
+            let slot_state = match self.slot(slot) {
                 IndexSlot::Good(record) => self.slot_with_record(record, chain),
                 IndexSlot::Blank | IndexSlot::Bad => self.slot_without_record(slot, cursor, chain),
             };
-            if let Some(record) = &evidence.record {
+            if let Some(record) = &slot_state.record {
                 self.record_versions(record);
             }
-            cursor = evidence.record.and_then(|record| record.end());
-            chain = evidence.record.map(|record| record.chain_crc);
-            self.scan.slot_states.push(evidence);
+            cursor = slot_state.record.and_then(|record| record.end());
+            chain = slot_state.record.map(|record| record.chain_crc);
+            self.scan.slot_states.push(slot_state);
         }
     }
 
@@ -173,23 +173,23 @@ impl<'a> Scanner<'a> {
 
     fn slot_without_record(&mut self, slot: usize, cursor: Option<u64>, chain: Option<u32>) -> SlotState {
         let index = self.header.first + slot as u64;
-        let identifier = match self.slot(slot) {
+        let index_record = match self.slot(slot) {
             IndexSlot::Blank => IndexRecordState::Blank,
             IndexSlot::Bad | IndexSlot::Good(_) => IndexRecordState::Bad,
         };
         let at_cursor = cursor.and_then(|offset| self.linked_frame(offset, index, chain));
         if let Some(record) = at_cursor.or_else(|| self.search(index, cursor, chain)) {
-            return SlotState { index_record: identifier, entry: EntryState::Good, record: Some(record) };
+            return SlotState { index_record, entry: EntryState::Good, record: Some(record) };
         }
         let entry = match cursor {
             Some(offset) if self.frame_at(offset).is_some() => EntryState::Other,
             // Unreadable data alone does not indicate an entry.
-            Some(offset) if identifier == IndexRecordState::Blank && self.is_unreadable(offset) => EntryState::Blank,
+            Some(offset) if index_record == IndexRecordState::Blank && self.is_unreadable(offset) => EntryState::Blank,
             Some(offset) => self.blank_or_bad(offset),
-            None if identifier == IndexRecordState::Blank => EntryState::Blank,
+            None if index_record == IndexRecordState::Blank => EntryState::Blank,
             None => EntryState::Bad,
         };
-        SlotState { index_record: identifier, entry, record: None }
+        SlotState { index_record, entry, record: None }
     }
 
     fn blank_or_bad(&self, offset: u64) -> EntryState {
@@ -268,9 +268,9 @@ impl<'a> Scanner<'a> {
     /// Meta versions never decrease along the log, so records with a lower one are leftovers.
     fn drop_leftovers(&mut self) {
         let mut newest = 0;
-        for evidence in &mut self.scan.slot_states {
-            match evidence.record {
-                Some(record) if record.head.meta_version < newest => *evidence = SlotState::BLANK,
+        for slot_state in &mut self.scan.slot_states {
+            match slot_state.record {
+                Some(record) if record.head.meta_version < newest => *slot_state = SlotState::BLANK,
                 Some(record) => newest = record.head.meta_version,
                 None => {}
             }

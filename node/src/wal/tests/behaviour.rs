@@ -206,7 +206,7 @@ fn truncated_entries_never_return() {
     disk.crash(CrashPolicy::LoseUnsynced);
     for index in 3..7 {
         assert!(
-            fixture.bytes(&fixture.location(index, Part::Identifier)).iter().all(|byte| *byte == 0),
+            fixture.bytes(&fixture.location(index, Part::IndexRecord)).iter().all(|byte| *byte == 0),
             "identifier {index}"
         );
     }

@@ -13,19 +13,19 @@ enum Damage {
     None,
     Payload,
     Head,
-    Identifier,
+    IndexRecord,
     Both,
 }
 
-const DAMAGES: [Damage; 5] = [Damage::None, Damage::Payload, Damage::Head, Damage::Identifier, Damage::Both];
+const DAMAGES: [Damage; 5] = [Damage::None, Damage::Payload, Damage::Head, Damage::IndexRecord, Damage::Both];
 
 impl Damage {
     fn keeps_index_record(self) -> bool {
-        !matches!(self, Damage::Identifier | Damage::Both)
+        !matches!(self, Damage::IndexRecord | Damage::Both)
     }
 
     fn keeps_frame(self) -> bool {
-        matches!(self, Damage::None | Damage::Identifier)
+        matches!(self, Damage::None | Damage::IndexRecord)
     }
 }
 
@@ -43,13 +43,13 @@ type Outcome = Option<(usize, Vec<usize>)>;
 /// The expected result. `zeroed`: the damage looks like unwritten space.
 fn model(terms: [u64; 4], damage: [Damage; 4], writing: Writing, zeroed: bool) -> Outcome {
     let frame = |i: usize| damage.get(i).is_some_and(|damage| damage.keeps_frame());
-    let identifier = |i: usize| damage.get(i).is_some_and(|damage| damage.keeps_index_record());
+    let index_record = |i: usize| damage.get(i).is_some_and(|damage| damage.keeps_index_record());
     let mut known = [false; 4];
     for i in 0..4 {
-        let tied = i == 0 || known[i - 1] || identifier(i + 1) || frame(i + 1);
-        known[i] = identifier(i) || (frame(i) && tied);
+        let tied = i == 0 || known[i - 1] || index_record(i + 1) || frame(i + 1);
+        known[i] = index_record(i) || (frame(i) && tied);
     }
-    let indexed = (0..4).filter(|i| identifier(*i)).max().map_or(0, |last| last + 1);
+    let indexed = (0..4).filter(|i| index_record(*i)).max().map_or(0, |last| last + 1);
     let survivors = (0..4).filter(|i| frame(*i) && writing == Writing::OneByOne);
     let durable = survivors.max().unwrap_or(0).max(indexed);
     let end = (durable..4).find(|i| zeroed && !known[*i]).unwrap_or(4);
@@ -90,8 +90,8 @@ fn apply_damage(fixture: &WalFixture, corruption: Corruption, damage: [Damage; 4
             Damage::None => &[],
             Damage::Payload => &[Part::Payload],
             Damage::Head => &[Part::Head],
-            Damage::Identifier => &[Part::Identifier],
-            Damage::Both => &[Part::Identifier, Part::Frame],
+            Damage::IndexRecord => &[Part::IndexRecord],
+            Damage::Both => &[Part::IndexRecord, Part::Frame],
         };
         for part in parts {
             fixture.corrupt(corruption, &fixture.location(index as u64, *part));

@@ -25,7 +25,7 @@ pub enum Corruption {
 /// An index record, a frame, or a part of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    Identifier,
+    IndexRecord,
     Head,
     Payload,
     Frame,
@@ -33,7 +33,7 @@ pub enum Part {
 
 #[derive(Clone, Debug)]
 struct EntryLocation {
-    identifier: FileRange,
+    index_record: FileRange,
     frame: Option<FileRange>,
 }
 
@@ -87,9 +87,9 @@ impl WalFixture {
             for record in &index.entries {
                 let at = record.head.log_id.index;
                 let piece = |from: u64, bytes: u64| FileRange { path: segment.path.clone(), range: from..from + bytes };
-                let identifier = piece(segment.slot_at(at), 64);
+                let index_record = piece(segment.slot_at(at), 64);
                 let frame = record.offset.map(|offset| piece(segment.data_at(offset), record.head.frame_bytes()));
-                self.locations.insert(at, EntryLocation { identifier, frame });
+                self.locations.insert(at, EntryLocation { index_record, frame });
             }
         }
     }
@@ -98,7 +98,7 @@ impl WalFixture {
         let seen = &self.locations[&index];
         let frame = || seen.frame.clone().expect("the entry's place is known");
         match part {
-            Part::Identifier => seen.identifier.clone(),
+            Part::IndexRecord => seen.index_record.clone(),
             Part::Frame => frame(),
             Part::Head => FileRange { range: frame().range.start..frame().range.start + 48, ..frame() },
             Part::Payload => FileRange { range: frame().range.start + 48..frame().range.end, ..frame() },

@@ -202,7 +202,7 @@ impl ScriptRunner {
     fn corrupt(&mut self, words: &[&str]) {
         let disk = self.fixture.disk.clone();
         let part = |word: &str| match word {
-            "id" => Part::Identifier,
+            "id" => Part::IndexRecord,
             "head" => Part::Head,
             "payload" => Part::Payload,
             "entry" => Part::Frame,

@@ -20,7 +20,7 @@ fn rewritten() -> (WalFixture, Vec<(FileRange, Vec<u8>)>) {
     append(&fixture, 2, 0..2, "same");
     append(&fixture, 3, 2..5, "old!");
     fixture.locate_entries();
-    let pieces = (2..5).flat_map(|index| [Part::Identifier, Part::Frame].map(|part| fixture.location(index, part)));
+    let pieces = (2..5).flat_map(|index| [Part::IndexRecord, Part::Frame].map(|part| fixture.location(index, part)));
     let old = pieces.map(|piece| (piece.clone(), fixture.bytes(&piece))).collect();
     vote(&fixture, 4);
     fixture.log().truncate_after(Some(LogId { term: 2, index: 1 })).unwrap();

@@ -38,8 +38,8 @@ fn measure(what: &str, fixture: &WatchFixture, publishes: u32, key: impl Fn(u32)
     let committed: Vec<RevisionEvents> =
         (0..publishes).filter_map(|number| fixture.commit(&[put(key(number), "v")])).collect();
     let started = Instant::now();
-    for revisioned in &committed {
-        fixture.hub.publish(std::slice::from_ref(revisioned));
+    for revision_events in &committed {
+        fixture.hub.publish(std::slice::from_ref(revision_events));
     }
     let each = started.elapsed() / publishes;
     println!("{what}: {each:?} for each publish of one event; {:?}", fixture.hub.counts());

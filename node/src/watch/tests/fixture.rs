@@ -55,19 +55,19 @@ impl WatchFixture {
                 }
             }
         }
-        let revisioned = writer.finish()?;
-        bounds.revision = revisioned.revision;
+        let revision_events = writer.finish()?;
+        bounds.revision = revision_events.revision;
         bounds.store(&mut overlay);
         let batch = overlay.into_batch();
         drop(view);
         self.engine.write(batch).unwrap();
-        Some(revisioned)
+        Some(revision_events)
     }
 
     pub fn write(&self, changes: &[Change]) -> Option<Revision> {
-        let revisioned = self.commit(changes)?;
-        let revision = revisioned.revision;
-        self.hub.publish(&[revisioned]);
+        let revision_events = self.commit(changes)?;
+        let revision = revision_events.revision;
+        self.hub.publish(&[revision_events]);
         Some(revision)
     }
 

@@ -199,7 +199,7 @@ impl Run {
             }
         }
         let committed = self.fixture.commit(&changes);
-        self.model.apply(&changes, committed.as_ref().map(|revisioned| revisioned.revision.0));
+        self.model.apply(&changes, committed.as_ref().map(|revision_events| revision_events.revision.0));
         self.unpublished.lock().extend(committed);
     }
 
