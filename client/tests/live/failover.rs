@@ -111,7 +111,7 @@ async fn writes_watch_and_lease_survive_leader_kill() {
     let watched: BTreeMap<String, i64> = seen.iter().cloned().collect();
     assert_eq!(watched.len(), seen.len());
     assert_eq!(watched, stored, "the watch saw exactly what was written");
-    eprintln!("{} acknowledged, {} of unknown fate", acknowledged.len(), unknown.len());
+    eprintln!("{} acknowledged, {} of unknown outcome", acknowledged.len(), unknown.len());
 
     // The lease survived the failover, and is still alive after its TTL.
     let long_enough = Duration::from_secs(lease.ttl.unsigned_abs() + 2);

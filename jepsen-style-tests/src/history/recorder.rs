@@ -108,7 +108,7 @@ impl<A: Clone + fmt::Display> Recorder<A> {
     }
 }
 
-#[must_use = "an operation that is never ended is of unknown fate"]
+#[must_use = "an operation that is never ended is of unknown outcome"]
 pub struct PendingOperation<A> {
     recorder: Recorder<A>,
     index: usize,

@@ -42,7 +42,7 @@ async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
     let channel = rt::connect(&cluster.endpoint(left), &rt::PeerTls::default()).expect("a well-formed URL");
     let wait_for_status = |wanted| {
         let channel = &channel;
-        until(WAIT_TIMEOUT, "the member's word about its health", move || async move {
+        until(WAIT_TIMEOUT, "the member's health status", move || async move {
             let reported = serving_status(channel).await;
             if reported == Ok(wanted) { Ok(()) } else { Err(format!("{reported:?}, not {wanted:?}")) }
         })

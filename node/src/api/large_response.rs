@@ -335,7 +335,7 @@ mod tests {
         assert_eq!(body_of(reply).await, (Bytes::new(), None));
     }
 
-    /// Stands for a response that no thread is free to encode.
+    /// Represents a response that no thread is free to encode.
     #[derive(Clone, PartialEq, Message)]
     struct Unencodable {}
 

@@ -28,7 +28,7 @@ probes! {
     // ---- the log ----
     TornTailDiscarded "a torn end of the log was discarded"
     CorruptEntryFound "a corrupt entry was kept for repair"
-    IndexRecordRebuilt "an identifier was rebuilt from its entry"
+    IndexRecordRebuilt "an index record was rebuilt from its entry"
     IndexRecordsNotSynced "a power loss took the index records of the last batch, but not its entries"
     VoteCopyRebuilt "one copy of the vote was rebuilt from the other"
     SpareBecameSegment "a prepared spare became the next segment"

@@ -207,7 +207,7 @@ fn truncated_entries_never_return() {
     for index in 3..7 {
         assert!(
             fixture.bytes(&fixture.location(index, Part::IndexRecord)).iter().all(|byte| *byte == 0),
-            "identifier {index}"
+            "index record {index}"
         );
     }
     assert!(fixture.bytes(&fixture.location(3, Part::Head)).iter().all(|byte| *byte == 0), "the end is marked");

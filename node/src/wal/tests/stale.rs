@@ -58,13 +58,13 @@ fn stale_entry_between_new_ones_is_corrupt() {
 
 #[test]
 fn stale_record_or_frame_yields_to_the_new_one() {
-    for (position, half) in ["identifier", "frame"].into_iter().enumerate() {
+    for (position, half) in ["index record", "frame"].into_iter().enumerate() {
         let (mut fixture, old) = rewritten();
         let (piece, bytes) = &old[position];
         fixture.disk.overwrite(&piece.path, piece.range.start, bytes);
         let opened = fixture.open().unwrap();
         match half {
-            "identifier" => {
+            "index record" => {
                 assert_eq!((opened.corrupt_entries, opened.repairs.len()), (vec![], 1));
                 assert_eq!(fixture.log().read(2..3, usize::MAX).unwrap(), [entry(2, 2, "new!")]);
             }
