@@ -8,7 +8,7 @@
 //! marks      planted bugs and rare code paths: one syntax, and each name is used
 //! tasks      which tasks may run without supervision
 //! lengths    maximum length of files, functions and lines
-//! wording    meaningless names, panics, to-do marks without an issue, unbiased selects
+//! wording    meaningless names, informal words, panics, to-do marks without an issue, unbiased selects
 //! compatibility  the claims of docs/COMPATIBILITY.md, and their tests
 //! workspace  dependencies between the crates; no traces of the build machine
 //! anchors    links to sections of docs/OPERATIONS.md
@@ -111,6 +111,11 @@ fn select_is_biased() {
 #[test]
 fn mark_names_its_issue() {
     over_all_files(wording::marks);
+}
+
+#[test]
+fn comments_and_names_use_standard_terms() {
+    over_all_files(wording::terms);
 }
 
 #[test]

@@ -12,6 +12,18 @@ const PANICS: [&str; 4] = ["todo", "unimplemented", "unreachable", "dbg"];
 /// Words that hide the actor. CONTRIBUTING.md has the standard terms.
 const ACTORLESS: [&str; 4] = ["whoever", "nobody", "somebody", "anybody"];
 
+/// Informal words, and the standard terms to use instead.
+const INFORMAL: [(&[&str], &str); 8] = [
+    (&["say", "says", "said", "tell", "tells", "told"], "log, report or publish"),
+    (&["ask", "asks", "asked"], "request or query"),
+    (&["refusal"], "rejection"),
+    (&["rotten"], "corrupt"),
+    (&["founder", "founders"], "initial member"),
+    (&["handover"], "leadership transfer"),
+    (&["patience"], "timeout"),
+    (&["fate", "verdict"], "outcome or decision"),
+];
+
 /// Marks for unfinished work.
 const MARKS: [&str; 3] = ["TODO", "FIXME", "XXX"];
 
@@ -94,6 +106,22 @@ pub fn actors(source: &Source) -> Vec<Finding> {
     findings
 }
 
+/// Checks comments and snake-case names. String literals are exempt, because some are etcd's.
+pub fn terms(source: &Source) -> Vec<Finding> {
+    let comments = source.comments.iter().map(|comment| (comment.line, &comment.text));
+    let names = source.tokens.iter().map(|token| (token.line, &token.text));
+    let mut findings = Vec::new();
+    for (line, text) in comments.chain(names) {
+        for word in text.split(|c: char| !c.is_alphabetic()).map(str::to_lowercase) {
+            if let Some((_, term)) = INFORMAL.iter().find(|(words, _)| words.contains(&word.as_str())) {
+                let why = "standard terms can be guessed and searched for";
+                findings.push(Finding::new(&source.path, line, format!("`{word}` instead of {term}"), why));
+            }
+        }
+    }
+    findings
+}
+
 fn names_no_issue(comment: &str, mark: &str) -> bool {
     let mut rest = comment;
     while let Some(at) = rest.find(mark) {
@@ -150,6 +178,12 @@ mod tests {
     fn comment_without_an_actor_is_found() {
         let planted = format!("// Closed by {} else.\nlet nobody = 1; // by the leader", ACTORLESS[2]);
         assert_eq!(actors(&source(&planted)).iter().map(|finding| finding.line).collect::<Vec<_>>(), [1]);
+    }
+
+    #[test]
+    fn informal_word_is_found_in_comments_and_names() {
+        let planted = "// Asks the leader.\nlet disk_patience = 1;\nlet task = \"said\"; // a mask";
+        assert_eq!(terms(&source(planted)).iter().map(|finding| finding.line).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
