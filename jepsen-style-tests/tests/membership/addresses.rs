@@ -63,7 +63,8 @@ pub async fn closed_to_the_others() {
     cluster.wait_equal_hashes().await;
 }
 
-/// A follower gets entries from its leader, but cannot forward writes to it. It must report that before clients give up.
+/// A follower gets entries from its leader, but cannot forward writes to it. It must report that before clients give
+/// up.
 pub async fn wrong_url_of_the_leader() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;

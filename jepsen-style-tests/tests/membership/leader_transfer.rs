@@ -26,8 +26,8 @@ async fn serving_status(channel: &rt::Channel) -> Result<ServingStatus, String> 
     response.map(|answer| answer.into_inner().status()).map_err(|status| status.to_string())
 }
 
-/// A leader without a quorum does not know whether it was replaced, so it sends clients to other members, as etcd does. A
-/// follower without a leader does the same.
+/// A leader without a quorum does not know whether it was replaced, so it sends clients to other members, as etcd does.
+/// A follower without a leader does the same.
 pub async fn without_a_quorum() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;

@@ -17,8 +17,8 @@
 //! ```
 //!
 //! A full disk does not stop a member. The log allocates segments before using them and keeps a spare one
-//! (`wal/preallocate.rs`), so entries are written completely or rejected (`raft/entry_admission.rs`). Committed entries that
-//! cannot be applied wait for space (`raft/state_machine.rs`).
+//! (`wal/preallocate.rs`), so entries are written completely or rejected (`raft/entry_admission.rs`). Committed entries
+//! that cannot be applied wait for space (`raft/state_machine.rs`).
 //!
 //! A file system without free files (inodes) is critical too, and one on which apply waits for another reason, such as
 //! a quota.
