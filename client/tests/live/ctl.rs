@@ -176,11 +176,11 @@ async fn writes_and_transactions_are_answered_like_etcdctl_does() {
         let Some(theirs) = etcdctl(&one.members[0].endpoint) else { return };
         let ours = holdfastctl(&other.members[0].endpoint);
         let same = |command: &str, input: &str| {
-            let place = |text: String| {
+            let normalize = |text: String| {
                 with_newer_names(&without_ids(&text)).replace(&one.members[0].endpoint, &other.members[0].endpoint)
             };
-            let expected = place(theirs.answer(format, command, input));
-            assert_eq!(place(ours.answer(format, command, input)), expected, "-w {format} {command} {input}");
+            let expected = normalize(theirs.answer(format, command, input));
+            assert_eq!(normalize(ours.answer(format, command, input)), expected, "-w {format} {command} {input}");
         };
         for command in WRITES {
             same(command, "");

@@ -1,4 +1,4 @@
-//! Command line of the benchmark, and the cells (table rows) it selects.
+//! Command line of the benchmark, and the cases (table rows) it selects.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ pub struct Args {
     /// Seconds of the same load before each measured window [default: 1]
     #[arg(long, value_parser = value_parser!(u32).range(0..=600))]
     pub warm_up: Option<u32>,
-    /// Runs of each cell, for each contender [default: 3]
+    /// Runs of each case, for each contender [default: 3]
     #[arg(long, value_parser = value_parser!(u32).range(1..=100))]
     pub rounds: Option<u32>,
     /// Short run: 1 and 64 clients, 256 bytes, one round of one second; explicit options take precedence
@@ -159,7 +159,7 @@ impl fmt::Display for BenchCase {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct BenchPlan {
-    pub cells: Vec<BenchCase>,
+    pub cases: Vec<BenchCase>,
     pub rounds: u32,
     pub warm_up: Duration,
     pub window: Duration,
@@ -174,14 +174,14 @@ impl Args {
         let workloads = if self.workloads.is_empty() { BenchWorkload::ALL.to_vec() } else { self.workloads.clone() };
         let clients = or(&self.clients, &[1, 64], &CLIENTS);
         let sizes = or(&self.value_bytes, &[256], &VALUE_BYTES);
-        let mut cells = Vec::new();
+        let mut cases = Vec::new();
         for workload in workloads {
             for &value_bytes in &sizes {
-                cells.extend(clients.iter().map(|&clients| BenchCase { workload, value_bytes, clients }));
+                cases.extend(clients.iter().map(|&clients| BenchCase { workload, value_bytes, clients }));
             }
         }
         BenchPlan {
-            cells,
+            cases,
             rounds: self.rounds.unwrap_or(if self.quick { 1 } else { 3 }),
             warm_up: Duration::from_secs(self.warm_up.unwrap_or(1).into()),
             window: Duration::from_secs(self.seconds.unwrap_or(if self.quick { 1 } else { 3 }).into()),
@@ -229,14 +229,14 @@ mod tests {
 
     #[test]
     fn default_plan_has_all_cases() {
-        assert_eq!(parse("").plan().cells.len(), 4 * 4 * 2);
+        assert_eq!(parse("").plan().cases.len(), 4 * 4 * 2);
     }
 
     #[test]
     fn explicit_arguments_override_quick() {
         let plan = parse("--quick --clients 7 --workload put,mixed --rounds 2").plan();
-        let cells: Vec<_> = plan.cells.iter().map(BenchCase::to_string).collect();
-        assert_eq!(cells, ["put, 256 B, 7 clients", "mixed, 256 B, 7 clients"]);
+        let cases: Vec<_> = plan.cases.iter().map(BenchCase::to_string).collect();
+        assert_eq!(cases, ["put, 256 B, 7 clients", "mixed, 256 B, 7 clients"]);
         assert_eq!((plan.rounds, plan.window), (2, Duration::from_secs(1)));
     }
 

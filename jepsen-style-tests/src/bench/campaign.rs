@@ -1,4 +1,4 @@
-//! Starts and fills each cluster once, then measures each cell in rounds, one contender after another.
+//! Starts and fills each cluster once, then measures each case in rounds, one contender after another.
 //!
 //! The other clusters are stopped meanwhile, so that their background work costs only themselves.
 
@@ -44,12 +44,12 @@ pub enum Target {
 #[derive(Clone, Debug, Serialize)]
 pub struct BenchRun {
     pub kind: BenchKind,
-    pub cell: BenchCase,
+    pub case: BenchCase,
     pub round: u32,
     pub measured: Measured,
     /// The leader or its term changed, so part of the run is an outage.
     pub leader_changed: bool,
-    pub around: BackgroundLoad,
+    pub background: BackgroundLoad,
 }
 
 /// CPU used by other processes, as shares of one core.
@@ -153,7 +153,7 @@ pub async fn run_alone(clusters: &mut [BenchCluster], at: usize) -> Result<Vec<u
 }
 
 fn datasets(args: &Args, plan: &BenchPlan) -> BTreeMap<u32, Arc<Dataset>> {
-    let sizes = plan.cells.iter().map(|cell| cell.value_bytes);
+    let sizes = plan.cases.iter().map(|case| case.value_bytes);
     sizes.map(|size| (size, Dataset::new(args.keys, size, args.setup.seed))).collect()
 }
 
@@ -168,10 +168,10 @@ struct BenchRunner<'a> {
 impl BenchRunner<'_> {
     async fn run_all(&mut self) -> Result<Vec<BenchRun>, BenchError> {
         let mut runs = Vec::new();
-        for cell in &self.plan.cells {
+        for case in &self.plan.cases {
             for round in 0..self.plan.rounds {
                 for at in target_order(self.clusters.len(), round) {
-                    runs.push(self.run_case(at, cell, round).await?);
+                    runs.push(self.run_case(at, case, round).await?);
                 }
             }
         }
@@ -182,7 +182,7 @@ impl BenchRunner<'_> {
         Ok(runs)
     }
 
-    async fn run_case(&mut self, at: usize, cell: &BenchCase, round: u32) -> Result<BenchRun, BenchError> {
+    async fn run_case(&mut self, at: usize, case: &BenchCase, round: u32) -> Result<BenchRun, BenchError> {
         let idle = run_alone(&mut self.clusters, at).await?;
         let cluster = &mut self.clusters[at];
         let before = cluster.wait_replicated().await?;
@@ -191,9 +191,9 @@ impl BenchRunner<'_> {
             urls.truncate(1);
         }
         let load = BenchLoad {
-            cell: *cell,
+            case: *case,
             round,
-            dataset: Arc::clone(&self.datasets[&cell.value_bytes]),
+            dataset: Arc::clone(&self.datasets[&case.value_bytes]),
             urls,
             connections_max: self.connections_max,
             warm_up: self.plan.warm_up,
@@ -203,14 +203,14 @@ impl BenchRunner<'_> {
 
         let baseline = CpuBaseline::sample(&idle, &cluster.pids());
         let measured = load::run(load).await?;
-        let around = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
+        let background = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
 
         cluster.check()?;
         let after = cluster.wait_replicated().await?;
         let leader_changed = before.leader != after.leader;
         let kind = cluster.contender.kind;
-        let mut run = BenchRun { kind, cell: *cell, round, measured, leader_changed, around };
-        if kind != BenchKind::Null && cell.workload.writes() {
+        let mut run = BenchRun { kind, case: *case, round, measured, leader_changed, background };
+        if kind != BenchKind::Null && case.workload.writes() {
             if let Some(lost) = lost_writes(run.measured.acknowledged_puts, before.revision, after.revision) {
                 add_errors(&mut run.measured.errors, "lost", lost);
             }
@@ -236,10 +236,10 @@ pub fn lost_writes(acknowledged: u64, before: i64, after: i64) -> Option<ErrorCo
 }
 
 fn announce(run: &BenchRun, rounds: u32) {
-    let BenchRun { kind, cell, round, measured, .. } = run;
+    let BenchRun { kind, case, round, measured, .. } = run;
     let milliseconds = |micros: u32| f64::from(micros) / 1e3;
     eprintln!(
-        "{cell}, round {}/{rounds}: {kind:8} {:8.0}/s  p50 {:.2} ms  p99 {:.2} ms  max {:.1} ms  \
+        "{case}, round {}/{rounds}: {kind:8} {:8.0}/s  p50 {:.2} ms  p99 {:.2} ms  max {:.1} ms  \
          CPU {:.0} us/op  errors {}{}",
         round + 1,
         measured.rate(),
@@ -254,15 +254,15 @@ fn announce(run: &BenchRun, rounds: u32) {
 
 #[cfg(test)]
 impl BenchRun {
-    pub fn for_test(kind: BenchKind, cell: BenchCase, round: u32, operations: u64) -> Self {
+    pub fn for_test(kind: BenchKind, case: BenchCase, round: u32, operations: u64) -> Self {
         let measured = Measured { operations, window_s: 1.0, ..Measured::default() };
         Self {
             kind,
-            cell,
+            case,
             round,
             measured,
             leader_changed: false,
-            around: BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 },
+            background: BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 },
         }
     }
 }

@@ -25,7 +25,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
 const COMPACTION_LIMIT: Duration = Duration::from_secs(120);
 const CALL_LIMIT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Members that were stopped have missed heartbeats, and may elect another leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 const FILL_TASKS: usize = 48;
@@ -60,19 +60,19 @@ pub struct ReplicatedState {
 impl BenchCluster {
     /// Returns when each member accepts writes and all agree on the leader.
     pub async fn start(contender: &BenchTarget, folder: &Path, ports: &mut Ports) -> Result<Self, BenchError> {
-        let mut places = Vec::new();
+        let mut nodes = Vec::new();
         for zone in ZONES.into_iter().take(contender.members()) {
             let url = |port| format!("http://127.0.0.1:{port}");
             let (client_url, peer_url) = (url(ports.take()?), url(ports.take()?));
-            places.push(BenchNode { name: format!("{}-{zone}", contender.kind), zone, client_url, peer_url });
+            nodes.push(BenchNode { name: format!("{}-{zone}", contender.kind), zone, client_url, peer_url });
         }
         let mut members = Vec::new();
-        for place in &places {
-            let data = folder.join(&place.name);
-            let command = contender.command(place, &places, &data);
-            let process = BenchProcess::start(&place.name, command, folder)?;
-            let channel = endpoint(&place.client_url)?.connect_lazy();
-            members.push(Member { url: place.client_url.clone(), data, channel, process });
+        for node in &nodes {
+            let data = folder.join(&node.name);
+            let command = contender.command(node, &nodes, &data);
+            let process = BenchProcess::start(&node.name, command, folder)?;
+            let channel = endpoint(&node.client_url)?.connect_lazy();
+            members.push(Member { url: node.client_url.clone(), data, channel, process });
         }
         let mut cluster = Self { contender: contender.clone(), members, is_paused: false };
         cluster.wait_ready().await?;
@@ -117,7 +117,7 @@ impl BenchCluster {
             if begun.elapsed() > START_LIMIT {
                 return Err(self.not_ready(START_LIMIT, not_yet.to_string()));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -166,7 +166,7 @@ impl BenchCluster {
             if begun.elapsed() > REPLICATION_TIMEOUT {
                 return Err(self.not_ready(REPLICATION_TIMEOUT, not_yet.to_string()));
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -48,10 +48,10 @@ impl Dataset {
         })
     }
 
-    pub fn requests(self: &Arc<Self>, cell: &BenchCase, round: u32, client: u32) -> Requests {
+    pub fn requests(self: &Arc<Self>, case: &BenchCase, round: u32, client: u32) -> Requests {
         let stream = (u64::from(round) << 32) | u64::from(client);
         let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(stream);
-        Requests { dataset: Arc::clone(self), workload: cell.workload, rng: SmallRng::seed_from_u64(seed) }
+        Requests { dataset: Arc::clone(self), workload: case.workload, rng: SmallRng::seed_from_u64(seed) }
     }
 
     fn value(&self, rng: &mut SmallRng) -> Bytes {
@@ -114,12 +114,12 @@ fn get(key: Bytes, consistency: Consistency) -> BenchRequest {
 mod tests {
     use super::*;
 
-    fn cell(workload: BenchWorkload) -> BenchCase {
+    fn case(workload: BenchWorkload) -> BenchCase {
         BenchCase { workload, value_bytes: 256, clients: 2 }
     }
 
     fn draws(seed: u64, workload: BenchWorkload, client: u32) -> Vec<(Bytes, Bytes)> {
-        let mut requests = Dataset::new(100, 256, seed).requests(&cell(workload), 0, client);
+        let mut requests = Dataset::new(100, 256, seed).requests(&case(workload), 0, client);
         let drawn = (0..1000).map(|_| match requests.draw() {
             BenchRequest::Put(put) => (put.key, put.value),
             BenchRequest::Get(get) => (get.key, Bytes::new()),

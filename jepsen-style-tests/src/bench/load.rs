@@ -35,7 +35,7 @@ const STRAGGLER_LIMIT: Duration = Duration::from_secs(10);
 const AFTER_AN_ERROR: Duration = Duration::from_millis(10);
 
 pub struct BenchLoad {
-    pub cell: BenchCase,
+    pub case: BenchCase,
     pub round: u32,
     pub dataset: Arc<Dataset>,
     /// The leader's first.
@@ -145,9 +145,9 @@ pub async fn run(load: BenchLoad) -> Result<Measured, BenchError> {
     let channels = connect(&load).await?;
     let clock = Arc::new(Clock(AtomicU8::new(Phase::WarmUp as u8)));
     let mut clients = JoinSet::new();
-    for number in 0..load.cell.clients {
+    for number in 0..load.case.clients {
         let kv = KvClient::new(channels[number as usize % channels.len()].clone());
-        let requests = load.dataset.requests(&load.cell, load.round, number);
+        let requests = load.dataset.requests(&load.case, load.round, number);
         clients.spawn(drive(kv, requests, Arc::clone(&clock)));
     }
 
@@ -180,7 +180,7 @@ pub async fn run(load: BenchLoad) -> Result<Measured, BenchError> {
 }
 
 async fn connect(load: &BenchLoad) -> Result<Vec<Channel>, BenchError> {
-    let count = load.cell.clients.min(load.connections_max) as usize;
+    let count = load.case.clients.min(load.connections_max) as usize;
     let mut channels = Vec::with_capacity(count);
     for url in load.urls.iter().cycle().take(count) {
         let channel = endpoint(url)?.connect().await;
@@ -294,7 +294,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let load = BenchLoad {
-            cell: BenchCase { workload, value_bytes, clients: 3 },
+            case: BenchCase { workload, value_bytes, clients: 3 },
             round: 0,
             dataset: Dataset::new(10, value_bytes, 1),
             urls: vec![url],
@@ -330,8 +330,8 @@ mod tests {
         let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
         let kv = KvClient::new(endpoint(&format!("http://{port}")).expect("a url").connect_lazy());
         let clock = Arc::new(Clock(AtomicU8::new(Phase::Window as u8)));
-        let cell = BenchCase { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
-        let client = tokio::spawn(drive(kv, Dataset::new(1, 1, 1).requests(&cell, 0, 0), Arc::clone(&clock)));
+        let case = BenchCase { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
+        let client = tokio::spawn(drive(kv, Dataset::new(1, 1, 1).requests(&case, 0, 0), Arc::clone(&clock)));
         sleep(AFTER_AN_ERROR * 3).await;
         clock.set(Phase::Over);
         let tally = client.await.expect("it ends");

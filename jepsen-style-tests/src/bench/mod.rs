@@ -5,7 +5,7 @@
 //!   contender  Holdfast, an etcd found on the machine, and the null server, which stores nothing
 //!   cluster    three members of one contender
 //!   process    a child process with its log and ports
-//!   campaign   order of the runs: for each cell and round, one contender after another
+//!   campaign   order of the runs: for each case and round, one contender after another
 //!   load       one run: closed-loop clients, warm-up, window, stragglers
 //!   dataset    keys, values and requests
 //!   latency    exact percentiles

@@ -13,11 +13,11 @@ use crate::bench::target::BenchKind;
 /// Markdown with aligned columns, readable as plain text.
 pub fn render(record: &BenchRecord) -> String {
     let mut text = heading(record);
-    let mut workloads: Vec<_> = record.plan.cells.iter().map(|cell| cell.workload).collect();
+    let mut workloads: Vec<_> = record.plan.cases.iter().map(|case| case.workload).collect();
     workloads.dedup();
     for workload in workloads {
-        let cells: Vec<_> = record.plan.cells.iter().filter(|cell| cell.workload == workload).collect();
-        section(&mut text, record, workload, &cells);
+        let cases: Vec<_> = record.plan.cases.iter().filter(|case| case.workload == workload).collect();
+        section(&mut text, record, workload, &cases);
     }
     errors(&mut text, record);
     text
@@ -26,8 +26,8 @@ pub fn render(record: &BenchRecord) -> String {
 fn heading(record: &BenchRecord) -> String {
     let machine = &record.machine;
     let labels: Vec<_> = record.contenders.iter().map(|contender| contender.label.as_str()).collect();
-    let idle = record.runs.iter().map(|run| run.around.idle_servers).fold(0.0, f64::max);
-    let elsewhere = median(record.runs.iter().map(|run| run.around.elsewhere).collect());
+    let idle = record.runs.iter().map(|run| run.background.idle_servers).fold(0.0, f64::max);
+    let elsewhere = median(record.runs.iter().map(|run| run.background.elsewhere).collect());
     let target = match record.target {
         Target::Spread => "distributed over the members, starting with the leader",
         Target::Leader => "all to the leader",
@@ -58,7 +58,7 @@ fn heading(record: &BenchRecord) -> String {
     lines.join("\n") + "\n"
 }
 
-fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cells: &[&BenchCase]) {
+fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cases: &[&BenchCase]) {
     let kinds: Vec<_> = record.contenders.iter().map(|contender| contender.kind).collect();
     let mut summary = Table::new(summary_columns(&kinds));
     let mut details = Table::new(
@@ -68,9 +68,9 @@ fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cel
             .map(str::to_owned)
             .collect(),
     );
-    for cell in cells {
-        summary.rows.push(summary_row(record, &kinds, cell));
-        details.rows.extend(kinds.iter().map(|kind| details_row(record, *kind, cell)));
+    for case in cases {
+        summary.rows.push(summary_row(record, &kinds, case));
+        details.rows.extend(kinds.iter().map(|kind| details_row(record, *kind, case)));
     }
     // Writing to a string cannot fail.
     let _ = write!(text, "\n### {workload}\n\n{}\n{}", summary.render(), details.render());
@@ -79,8 +79,8 @@ fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cel
 struct Rounds<'a>(Vec<&'a BenchRun>);
 
 impl<'a> Rounds<'a> {
-    fn of(record: &'a BenchRecord, kind: BenchKind, cell: &BenchCase) -> Self {
-        Self(record.runs.iter().filter(|run| run.kind == kind && run.cell == *cell).collect())
+    fn of(record: &'a BenchRecord, kind: BenchKind, case: &BenchCase) -> Self {
+        Self(record.runs.iter().filter(|run| run.kind == kind && run.case == *case).collect())
     }
 
     fn median(&self, what: fn(&BenchRun) -> f64) -> f64 {
@@ -132,9 +132,9 @@ fn summary_columns(kinds: &[BenchKind]) -> Vec<String> {
     columns
 }
 
-fn summary_row(record: &BenchRecord, kinds: &[BenchKind], cell: &BenchCase) -> Vec<String> {
-    let rounds = |kind| Rounds::of(record, kind, cell);
-    let mut row = vec![bytes(cell.value_bytes), cell.clients.to_string()];
+fn summary_row(record: &BenchRecord, kinds: &[BenchKind], case: &BenchCase) -> Vec<String> {
+    let rounds = |kind| Rounds::of(record, kind, case);
+    let mut row = vec![bytes(case.value_bytes), case.clients.to_string()];
     for measure in &MEASURES {
         row.extend(stores(kinds).map(|kind| number(rounds(kind).median(measure.of), measure.decimals)));
         if has_pair(kinds) {
@@ -147,16 +147,16 @@ fn summary_row(record: &BenchRecord, kinds: &[BenchKind], cell: &BenchCase) -> V
     row
 }
 
-fn details_row(record: &BenchRecord, kind: BenchKind, cell: &BenchCase) -> Vec<String> {
-    let rounds = Rounds::of(record, kind, cell);
+fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<String> {
+    let rounds = Rounds::of(record, kind, case);
     let label = record.contenders.iter().find(|contender| contender.kind == kind).map(|one| one.label.clone());
     let rates: Vec<_> = rounds.0.iter().map(|run| number(run.measured.rate(), 0)).collect();
     let longest = rounds.0.iter().map(|run| ms(run.measured.latency.max_us)).fold(0.0, f64::max);
     let errors: u64 = rounds.0.iter().map(|run| run.measured.error_count()).sum();
     let changes = rounds.0.iter().filter(|run| run.leader_changed).count();
     vec![
-        bytes(cell.value_bytes),
-        cell.clients.to_string(),
+        bytes(case.value_bytes),
+        case.clients.to_string(),
         label.unwrap_or_default(),
         rates.join(", "),
         number(longest, 1),
@@ -172,7 +172,7 @@ fn errors(text: &mut String, record: &BenchRecord) {
     let mut table = Table::new(["run", "server", "error", "count", "for example"].map(str::to_owned).to_vec());
     for run in &record.runs {
         for (kind, errors) in &run.measured.errors {
-            let name = format!("{}, round {}", run.cell, run.round + 1);
+            let name = format!("{}, round {}", run.case, run.round + 1);
             let example = errors.example.replace(['|', '\n'], " ");
             table.rows.push(vec![name, run.kind.to_string(), kind.clone(), errors.count.to_string(), example]);
         }
@@ -193,8 +193,8 @@ mod tests {
     /// The machine's speed halves in the second round.
     #[test]
     fn ratios_compare_runs_of_the_same_round() {
-        let cell = BenchCase { workload: BenchWorkload::Put, value_bytes: 256, clients: 64 };
-        let run = |kind, round, operations| BenchRun::for_test(kind, cell, round, operations);
+        let case = BenchCase { workload: BenchWorkload::Put, value_bytes: 256, clients: 64 };
+        let run = |kind, round, operations| BenchRun::for_test(kind, case, round, operations);
         let runs = [
             run(BenchKind::Holdfast, 0, 200),
             run(BenchKind::Etcd, 0, 100),

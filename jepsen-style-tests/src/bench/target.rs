@@ -98,7 +98,7 @@ impl BenchTarget {
             }
             BenchKind::Etcd => {}
         }
-        let peers: Vec<_> = all.iter().map(|place| format!("{}={}", place.name, place.peer_url)).collect();
+        let peers: Vec<_> = all.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
         command
             .args(["--name", &own.name])
             .arg("--data-dir")

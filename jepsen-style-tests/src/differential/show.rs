@@ -47,7 +47,9 @@ fn fold(lines: &[String]) -> Vec<String> {
         let words: Vec<&str> = inside.iter().map(|line| line.trim()).collect();
         let line = match end {
             end if end == at => lines[at].clone(),
-            end => tight(&format!("{}{}{}", lines[at], words.join(" ").trim_end_matches(','), lines[end].trim())),
+            end => {
+                compact_line(&format!("{}{}{}", lines[at], words.join(" ").trim_end_matches(','), lines[end].trim()))
+            }
         };
         if end == at || line.len() <= COLUMNS_MAX / 2 {
             folded.push(line);
@@ -61,7 +63,7 @@ fn fold(lines: &[String]) -> Vec<String> {
     folded
 }
 
-fn tight(line: &str) -> String {
+fn compact_line(line: &str) -> String {
     let mut line = line.replace("( ", "(").replace("[ ", "[");
     for close in [")", "]", "}"] {
         line = line.replace(&format!(", {close}"), close);

@@ -153,7 +153,7 @@ impl State {
     }
 
     /// A revision that was never read satisfies no comparison.
-    fn meets(self, expected: Expected) -> bool {
+    fn satisfies(self, expected: Expected) -> bool {
         match (expected, self.held) {
             (Expected::Absent, held) => held.is_none(),
             (_, None) => false,
@@ -183,21 +183,21 @@ impl Model for Versioned {
             }
             Action::Delete(Some((false, at))) => (state.held.is_none() && at >= state.floor).then_some(state),
             Action::Cas { expected, new, answer: None } => {
-                if state.meets(expected) {
+                if state.satisfies(expected) {
                     state.put(new, None)
                 } else {
                     Some(state)
                 }
             }
             Action::Cas { expected, new, answer: Some(CasResult::Done { at }) } => {
-                if state.meets(expected) {
+                if state.satisfies(expected) {
                     state.put(new, Some(at))
                 } else {
                     None
                 }
             }
             Action::Cas { expected, answer: Some(CasResult::Rejected(read)), .. } => {
-                (!state.meets(expected) && state.shows(read)).then_some(state)
+                (!state.satisfies(expected) && state.shows(read)).then_some(state)
             }
         }
     }

@@ -193,7 +193,7 @@ impl Operator {
         match await_response_within(CHANGE_TIMEOUT, cluster.member_list(MemberListRequest { linearizable: true })).await
         {
             CallResult::Ok(answer) => {
-                let ours = ours(&answer);
+                let ours = added_members(&answer);
                 let ports: BTreeSet<Port> = ours.iter().map(|(port, _)| *port).collect();
                 // Includes members whose addition was not acknowledged.
                 let mut known = self.known.lock();
@@ -211,7 +211,7 @@ impl Operator {
     }
 }
 
-fn ours(answer: &MemberListResponse) -> Vec<(Port, u64)> {
+fn added_members(answer: &MemberListResponse) -> Vec<(Port, u64)> {
     let port = |url: &String| url.strip_prefix(UNUSED_PEER_URL)?.parse().ok();
     answer.members.iter().filter_map(|member| Some((member.peer_ur_ls.iter().find_map(port)?, member.id))).collect()
 }

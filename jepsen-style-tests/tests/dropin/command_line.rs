@@ -10,7 +10,7 @@ use crate::etcd_process::{Ports, words};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-fn ours(args: &[&str]) -> CommandOutput {
+fn run_holdfast(args: &[&str]) -> CommandOutput {
     let folder = tempfile::tempdir().expect("a temporary folder");
     run(&crate::link(folder.path()), &words(args), "", LIMIT)
 }
@@ -37,7 +37,7 @@ pub fn command_lines() {
         eprintln!("etcd is not installed: its answers are not compared");
     }
     for (args, code, text) in INVALID_COMMAND_LINES {
-        let ran = ours(args);
+        let ran = run_holdfast(args);
         assert_eq!(ran.code, Some(code), "{args:?}: {}", ran.combined_output());
         assert!(ran.err().contains(text), "{args:?} should print {text:?}: {}", ran.combined_output());
         if let Some(etcd) = &etcd {
@@ -59,7 +59,7 @@ pub fn unsupported_features() {
         (&["--socket-reuse-port"], "a port of its own"),
     ];
     for (args, text) in table {
-        let ran = ours(args);
+        let ran = run_holdfast(args);
         assert_eq!(ran.code, Some(1), "{args:?}: {}", ran.combined_output());
         assert!(ran.err().contains(text), "{args:?} should print {text:?}: {}", ran.combined_output());
     }
@@ -99,14 +99,14 @@ fn run_in(folder: &Path, ports: &Ports) -> CommandOutput {
 
 pub fn version_and_help() {
     for args in [["--version"], ["-version"], ["version"]] {
-        let ran = ours(&args);
+        let ran = run_holdfast(&args);
         assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
         let out = ran.out();
         let version = out.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.")).expect("as etcd's");
         assert!(version.split('.').all(|part| part.parse::<u32>().is_ok()), "a plain version: {version}");
     }
     for args in [["--help"], ["-h"], ["help"]] {
-        let ran = ours(&args);
+        let ran = run_holdfast(&args);
         assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
         for flag in ["--name", "--initial-cluster", "--listen-client-urls", "--experimental-"] {
             assert!(ran.out().contains(flag), "{flag}: {}", ran.combined_output());
@@ -130,7 +130,7 @@ pub fn table_of_flags() {
     assert!(rows.len() > 90, "the table was not found");
     for (flag, status) in &rows {
         // `=false` also suits boolean flags; `--version` prevents a start.
-        let ran = ours(&[&format!("--{flag}=false"), "--version"]);
+        let ran = run_holdfast(&[&format!("--{flag}=false"), "--version"]);
         match status.as_str() {
             "missing" => {}
             "same" | "better" | "different" | "ignored" | "rejected" => {

@@ -11,7 +11,7 @@ use holdfast_jepsen::testbed::process::send_signal;
 
 /// Generous, for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Ports {
     pub client: u16,
@@ -101,7 +101,7 @@ impl EtcdProcess {
             let ended = self.child.try_wait().expect("a child can be waited for");
             assert!(ended.is_none(), "it ended ({ended:?}) without {text:?}:\n{}", self.output());
             assert!(begun.elapsed() < WAIT_TIMEOUT, "after {WAIT_TIMEOUT:?} there is no {text:?}:\n{}", self.output());
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -114,7 +114,7 @@ impl EtcdProcess {
                 return status.code();
             }
             assert!(begun.elapsed() < WAIT_TIMEOUT, "it does not end:\n{}", self.output());
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

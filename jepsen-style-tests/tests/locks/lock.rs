@@ -163,7 +163,7 @@ pub async fn ends_with_its_lease() {
         queue_of(&client, "jobs", 2).await;
         client.lease_revoke(ends).await.expect("revoked");
         let response = tokio::time::timeout(WAIT_TIMEOUT, waiting).await.expect("in time").expect("no panic");
-        let response = response.expect_err("its place is gone");
+        let response = response.expect_err("its key is gone");
         assert_eq!((response.code(), response.message()), (Code::Unknown, "mutex: session is expired"));
     }
 }

@@ -82,7 +82,7 @@ pub async fn locks() {
     denied(ann.lock("other", 0).await.expect_err("she may not write there"));
     denied(bob.lock("jobs", 0).await.expect_err("he may not read the queue"));
     root.lease_grant_with_id(EVES_LEASE, 600).await.expect("a lease");
-    denied(User::new(&cluster, "eve").await.lock("jobs", EVES_LEASE).await.expect_err("she may read her place alone"));
+    denied(User::new(&cluster, "eve").await.lock("jobs", EVES_LEASE).await.expect_err("she may read her key alone"));
     queue_of(&root, "jobs", 0).await;
 
     let held = ann.lock("jobs", 0).await.expect("she may");

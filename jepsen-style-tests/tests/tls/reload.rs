@@ -39,17 +39,17 @@ struct ReloadTest {
 impl ReloadTest {
     async fn set() -> Self {
         let fixture = TlsFixture::new();
-        let place = |name: &str| CertificateFiles {
+        let files_of = |name: &str| CertificateFiles {
             certificate: fixture.path(&format!("{name}.pem")),
             key: fixture.path(&format!("{name}-key.pem")),
         };
-        let (client, bundle) = (place("client"), fixture.path("bundle.pem"));
+        let (client, bundle) = (files_of("client"), fixture.path("bundle.pem"));
         std::fs::write(&bundle, fixture.authority.pem()).expect("a file can be written");
         client.hold(&fixture.authority.issue("client", &[]));
         let tls = holdfast_client::Tls::new().ca_file(&bundle).identity_files(&client.certificate, &client.key);
         let mut cluster =
             ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3).https_for_clients(tls).https_for_peers());
-        let nodes: Vec<CertificateFiles> = (0..3).map(|node| place(&format!("n{node}"))).collect();
+        let nodes: Vec<CertificateFiles> = (0..3).map(|node| files_of(&format!("n{node}"))).collect();
         for (node, own) in nodes.iter().enumerate() {
             own.hold(&fixture.authority.issue("node", &hosts(&cluster, node)));
             for prefix in ["", "peer-"] {

@@ -159,29 +159,29 @@ fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
     format!("{}\n", Value::Object(line))
 }
 
-enum Sink {
+enum AuditSink {
     Stderr(Output),
     File(RotatingFile),
 }
 
-impl Sink {
+impl AuditSink {
     fn new(settings: &AuditSettings, disk: &Arc<dyn Disk>) -> Self {
         match settings {
-            AuditSettings::Off | AuditSettings::Stderr => Sink::Stderr(Output::stderr()),
+            AuditSettings::Off | AuditSettings::Stderr => AuditSink::Stderr(Output::stderr()),
             AuditSettings::File { path, bytes_max } => {
                 let (disk, path) = (Arc::clone(disk), path.clone());
-                Sink::File(RotatingFile { disk, path, bytes_max: *bytes_max, open: None })
+                AuditSink::File(RotatingFile { disk, path, bytes_max: *bytes_max, open: None })
             }
         }
     }
 
     fn append(&mut self, text: &str) -> std::io::Result<()> {
         match self {
-            Sink::Stderr(output) => {
+            AuditSink::Stderr(output) => {
                 text.split_inclusive('\n').for_each(|line| output.push(line.as_bytes(), Priority::High));
                 Ok(())
             }
-            Sink::File(file) => file.append(text.as_bytes()),
+            AuditSink::File(file) => file.append(text.as_bytes()),
         }
     }
 }
@@ -193,7 +193,7 @@ async fn run_writer(
     mut waiting: mpsc::Receiver<QueuedLine>,
     lost: Arc<LostLines>,
 ) {
-    let mut sink = Sink::new(&settings, &disk);
+    let mut sink = AuditSink::new(&settings, &disk);
     let mut lines = Vec::new();
     let mut reported = None;
     while waiting.recv_many(&mut lines, BATCH_LINES_MAX).await > 0 {
@@ -208,7 +208,7 @@ async fn run_writer(
         let error;
         (sink, error) = match written {
             Ok((sink, written)) => (sink, written.err()),
-            Err(panicked) => (Sink::new(&settings, &disk), Some(panicked)),
+            Err(panicked) => (AuditSink::new(&settings, &disk), Some(panicked)),
         };
         let Some(error) = error else {
             reported = None;

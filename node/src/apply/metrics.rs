@@ -68,7 +68,7 @@ impl ApplyMetrics {
     pub fn count_keys(&self, store: &Store, changing: &Arc<Mutex<()>>) {
         let (engine, changing, keys) = (store.engine(), Arc::clone(changing), self.metrics.keys.clone());
         let count = Arc::clone(&self.latest_count_id);
-        let mine = count.fetch_add(1, Ordering::SeqCst) + 1;
+        let own_count = count.fetch_add(1, Ordering::SeqCst) + 1;
         keys.set(0);
         rt::spawn(async move {
             let counted = rt::spawn_blocking(move || {
@@ -82,7 +82,7 @@ impl ApplyMetrics {
                     ControlFlow::Continue(())
                 });
                 drop(view);
-                if scanned.is_ok() && count.load(Ordering::SeqCst) == mine {
+                if scanned.is_ok() && count.load(Ordering::SeqCst) == own_count {
                     keys.add(found - noted);
                 }
             });

@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn mismatched_key_pair_is_rejected() {
         let signing = &ECDSA_P256_SHA256_FIXED_SIGNING;
-        let (mine, others) = (generated(signing).0, generated(signing).0);
+        let (own, others) = (generated(signing).0, generated(signing).0);
         let pair = EcdsaKeyPair::from_pkcs8(signing, &others, &SystemRandom::new()).unwrap();
         // SubjectPublicKeyInfo: the algorithm, then the point as a bit string.
         let bits = der(0x03, &[&[0], pair.public_key().as_ref()].concat());
@@ -172,7 +172,7 @@ mod tests {
             Jwt::new("ES256", Some(&public), Some(&to_pem("PRIVATE KEY", private)), Duration::from_secs(60))
         };
         assert!(jwt(&others).is_ok());
-        assert_eq!(jwt(&mine).unwrap_err(), JwtError::KeyMismatch);
+        assert_eq!(jwt(&own).unwrap_err(), JwtError::KeyMismatch);
     }
 
     /// The private key is in the format of `openssl genpkey -algorithm ed25519` (RFC 8410).

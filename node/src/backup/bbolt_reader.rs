@@ -53,7 +53,7 @@ struct Element<'a> {
     value: &'a [u8],
 }
 
-struct Meta {
+struct MetaPage {
     page_bytes: u64,
     root: u64,
     pages: u64,
@@ -170,7 +170,7 @@ impl BoltFile {
 }
 
 /// `None` if missing or corrupt.
-fn meta_at(file: &dyn DiskFile, offset: u64, bytes: u64) -> Result<Option<Meta>, BoltError> {
+fn meta_at(file: &dyn DiskFile, offset: u64, bytes: u64) -> Result<Option<MetaPage>, BoltError> {
     let mut page = [0; HEADER_BYTES + META_BYTES];
     if offset + page.len() as u64 > bytes {
         return Ok(None);
@@ -187,7 +187,7 @@ fn meta_at(file: &dyn DiskFile, offset: u64, bytes: u64) -> Result<Option<Meta>,
         return Ok(None);
     }
     let number = |at: usize| u64_at(meta, at).unwrap_or(0);
-    Ok(Some(Meta { page_bytes, root: number(16), pages: number(40), transaction: number(48) }))
+    Ok(Some(MetaPage { page_bytes, root: number(16), pages: number(40), transaction: number(48) }))
 }
 
 fn elements<E: From<BoltError>>(

@@ -270,7 +270,7 @@ mod tests {
         let (top, mut at, mut leaves, mut elements) = (top.unwrap(), 0, 0, 0);
         while at < pages.len() {
             let word = |from: usize| u32::from_le_bytes(pages[at + from..at + from + 4].try_into().unwrap());
-            assert_eq!(word(0) as usize, 3 + at / PAGE_BYTES, "a page's id is its place");
+            assert_eq!(word(0) as usize, 3 + at / PAGE_BYTES, "a page's id is its position");
             if pages[at + 8] == 2 {
                 leaves += 1;
                 elements += usize::from(u16::from_le_bytes([pages[at + 10], pages[at + 11]]));

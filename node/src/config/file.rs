@@ -48,7 +48,7 @@ pub struct FileSettings {
 
 /// Reads the settings of a file, as text.
 pub fn read(compat_mode: CompatMode, path: &Path, contents: &str) -> Result<FileSettings, ConfigError> {
-    let reader = Reader { compat_mode, path };
+    let reader = ConfigReader { compat_mode, path };
     let document: Value = serde_yaml_ng::from_str(contents).map_err(|error| reader.invalid_file(error.to_string()))?;
     let mapping = match document {
         Value::Null => return Ok(FileSettings::default()),
@@ -70,12 +70,12 @@ pub fn read(compat_mode: CompatMode, path: &Path, contents: &str) -> Result<File
     Ok(read)
 }
 
-struct Reader<'f> {
+struct ConfigReader<'f> {
     compat_mode: CompatMode,
     path: &'f Path,
 }
 
-impl Reader<'_> {
+impl ConfigReader<'_> {
     fn invalid_file(&self, detail: String) -> ConfigError {
         ConfigError::File { path: self.path.to_owned(), detail }
     }

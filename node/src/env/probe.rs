@@ -78,7 +78,7 @@ probes! {
     WriteUnknown "a write's outcome stayed unknown"
     WriteNotCommitted "an entry of a later term showed that a write was not committed"
     OldLeaderCallAbandoned "a call to a deposed leader was given up"
-    SlotReleased "a batch at a deposed leader gave its place up"
+    SlotReleased "a batch at a deposed leader gave its slot up"
     CallProxied "a client's call was passed to another member"
     // ---- leases ----
     LeaseExtended "leases got their full time from a new leader"

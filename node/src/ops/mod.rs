@@ -39,6 +39,8 @@ mod removal;
 mod state_check;
 mod topology;
 mod upstreams;
+#[cfg(test)]
+mod wire_names_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -102,6 +104,7 @@ pub enum NodeState {
 }
 
 impl NodeState {
+    /// Part of the protocol between members and of the API, so a name never changes.
     pub fn name(&self) -> &'static str {
         match self {
             NodeState::Ok => "ok",

@@ -98,7 +98,7 @@ impl std::fmt::Display for HistoryMismatch {
 
 /// The contents of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Record {
+struct StoredAcks {
     data_dir_id: u64,
     history_id: u64,
     members: BTreeMap<u64, AckRecord>,
@@ -129,7 +129,7 @@ impl Acknowledged {
         let record = match read(disk, data_dir)? {
             Some(found) => found,
             None => {
-                let record = Record { data_dir_id: drawn, ..Record::default() };
+                let record = StoredAcks { data_dir_id: drawn, ..StoredAcks::default() };
                 write(disk, data_dir, &record)?;
                 record
             }
@@ -137,8 +137,8 @@ impl Acknowledged {
         Ok(Self::new(record))
     }
 
-    fn new(record: Record) -> Self {
-        let Record { data_dir_id, history_id, members } = record;
+    fn new(record: StoredAcks) -> Self {
+        let StoredAcks { data_dir_id, history_id, members } = record;
         let (stale_disks, own_log, history_learned) = (Mutex::default(), OnceLock::new(), Arc::default());
         let (history_id, members) = (AtomicU64::new(history_id), Mutex::new(members));
         Self { data_dir_id, history_id, history_learned, members, stale_disks, names: Mutex::default(), own_log }
@@ -146,7 +146,7 @@ impl Acknowledged {
 
     /// Without a file on disk, for tests.
     pub fn in_memory(data_dir_id: u64) -> Self {
-        Self::new(Record { data_dir_id, ..Record::default() })
+        Self::new(StoredAcks { data_dir_id, ..StoredAcks::default() })
     }
 
     pub fn data_dir_id(&self) -> u64 {
@@ -186,9 +186,9 @@ impl Acknowledged {
         }
     }
 
-    fn record_to_save(&self) -> Record {
+    fn record_to_save(&self) -> StoredAcks {
         let (data_dir_id, history_id) = (self.data_dir_id, self.history_id());
-        Record { data_dir_id, history_id, members: self.members.lock().clone() }
+        StoredAcks { data_dir_id, history_id, members: self.members.lock().clone() }
     }
 
     /// Compares every later message to this member with `log`.
@@ -388,7 +388,7 @@ fn position_from_wire(wire: &peer::Acknowledged) -> AckPosition {
 /// Writes the file every `SAVE_INTERVAL`, and when the history id becomes known.
 pub async fn run_saving(acknowledged: Weak<Acknowledged>, disk: Arc<dyn Disk>, data_dir: PathBuf) {
     let Some(history_learned) = acknowledged.upgrade().map(|known| Arc::clone(&known.history_learned)) else { return };
-    let mut saved = Record::default();
+    let mut saved = StoredAcks::default();
     loop {
         // Both are reasons to check.
         let _elapsed = rt::timeout(SAVE_INTERVAL, history_learned.notified()).await;
@@ -405,7 +405,7 @@ pub async fn run_saving(acknowledged: Weak<Acknowledged>, disk: Arc<dyn Disk>, d
     }
 }
 
-fn encode(Record { data_dir_id, history_id, members }: &Record) -> Vec<u8> {
+fn encode(StoredAcks { data_dir_id, history_id, members }: &StoredAcks) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + members.len() * MEMBER_BYTES + CRC_BYTES);
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&data_dir_id.to_le_bytes());
@@ -421,7 +421,7 @@ fn encode(Record { data_dir_id, history_id, members }: &Record) -> Vec<u8> {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Record> {
+fn decode(bytes: &[u8]) -> Option<StoredAcks> {
     let (body, crc) = bytes.split_last_chunk::<CRC_BYTES>()?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return None;
@@ -443,10 +443,10 @@ fn decode(bytes: &[u8]) -> Option<Record> {
     };
     let members = rest.chunks(MEMBER_BYTES).map(member).collect::<Option<_>>()?;
     let (data_dir_id, history_id) = (u64::from_le_bytes(*data_dir_id), u64::from_le_bytes(*history_id));
-    Some(Record { data_dir_id, history_id, members })
+    Some(StoredAcks { data_dir_id, history_id, members })
 }
 
-fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Record>> {
+fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<StoredAcks>> {
     let path = data_dir.join(FILE);
     if !disk.exists(&path)? {
         return Ok(None);
@@ -461,7 +461,7 @@ fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Record>> {
     Ok(decoded)
 }
 
-fn write(disk: &dyn Disk, data_dir: &Path, record: &Record) -> io::Result<()> {
+fn write(disk: &dyn Disk, data_dir: &Path, record: &StoredAcks) -> io::Result<()> {
     replace_file(disk, &data_dir.join(FILE), |file| file.write_all_at(&encode(record), 0))
 }
 
@@ -595,7 +595,7 @@ mod tests {
         disk.create_dir_all(dir).unwrap();
         assert_eq!(Acknowledged::load(&disk, dir, 5).unwrap().data_dir_id(), 5);
         let members = BTreeMap::from([(OTHER, AckRecord { data_dir_id: DIR, position: at(3, 2, 9) })]);
-        let record = Record { data_dir_id: 5, history_id: 8, members };
+        let record = StoredAcks { data_dir_id: 5, history_id: 8, members };
         write(&disk, dir, &record).unwrap();
         disk.crash(CrashPolicy::LoseUnsynced);
         assert_eq!(Acknowledged::load(&disk, dir, 6).unwrap().record_to_save(), record);

@@ -32,9 +32,9 @@ pub(super) struct Span {
     pub end: SpanEnd,
 }
 
-type Link<V> = Option<Box<Node<V>>>;
+type Link<V> = Option<Box<TreeNode<V>>>;
 
-struct Node<V> {
+struct TreeNode<V> {
     span: Span,
     value: V,
     /// Heap order: not smaller than the children's.
@@ -45,7 +45,7 @@ struct Node<V> {
     right: Link<V>,
 }
 
-impl<V> Node<V> {
+impl<V> TreeNode<V> {
     fn refresh(&mut self) {
         let ends = [Some(&self.span.end), farthest(&self.left), farthest(&self.right)];
         self.farthest = ends.into_iter().flatten().max().expect("the node's own end is there").clone();
@@ -84,7 +84,7 @@ impl<V> IntervalTree<V> {
         self.insertions += 1;
         let farthest = span.end.clone();
         let priority = priority_of(self.insertions);
-        let node = Box::new(Node { span, value, priority, farthest, left: None, right: None });
+        let node = Box::new(TreeNode { span, value, priority, farthest, left: None, right: None });
         self.root = Some(inserted(self.root.take(), node));
     }
 
@@ -107,7 +107,7 @@ fn priority_of(counter: u64) -> u64 {
     hasher.finish()
 }
 
-fn inserted<V>(link: Link<V>, mut new: Box<Node<V>>) -> Box<Node<V>> {
+fn inserted<V>(link: Link<V>, mut new: Box<TreeNode<V>>) -> Box<TreeNode<V>> {
     let Some(mut node) = link else { return new };
     assert!(node.span != new.span, "a range is inserted once");
     if new.priority > node.priority {
@@ -162,7 +162,7 @@ fn removed<V>(link: Link<V>, span: &Span) -> (Link<V>, Option<V>) {
     let Some(mut node) = link else { return (None, None) };
     let value = match span.cmp(&node.span) {
         std::cmp::Ordering::Equal => {
-            let Node { value, left, right, .. } = *node;
+            let TreeNode { value, left, right, .. } = *node;
             return (merged(left, right), Some(value));
         }
         std::cmp::Ordering::Less => {

@@ -83,7 +83,7 @@ async fn calls_beyond_stream_limit_wait() {
     let web = server.web.clone();
     let third = tokio::spawn(async move { web.post("/v3/kv/range", r#"{"key":"YQ=="}"#).await.status });
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!third.is_finished(), "it has no place");
+    assert!(!third.is_finished(), "it has no slot");
     drop(first);
     assert_eq!(tokio::time::timeout(LIMIT, third).await.unwrap().unwrap(), 200);
     drop(second);

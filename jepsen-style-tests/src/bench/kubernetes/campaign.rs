@@ -49,7 +49,7 @@ pub struct KubernetesRun {
     /// Sum of all members.
     pub disk_bytes: u64,
     pub leader_changed: bool,
-    pub around: BackgroundLoad,
+    pub background: BackgroundLoad,
 }
 
 /// The highest rate that a server sustained, and the runs of the search.
@@ -193,7 +193,7 @@ impl KubernetesRunner<'_> {
 
         let baseline = CpuBaseline::sample(&idle, &cluster.pids());
         let mut measured = run::run(load).await?;
-        let around = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
+        let background = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
 
         cluster.check()?;
         let disk_bytes = cluster.disk_bytes();
@@ -204,7 +204,7 @@ impl KubernetesRunner<'_> {
         cluster.compact(after.revision).await?;
         let leader_changed = before.leader != after.leader;
         let kind = cluster.contender.kind;
-        let run = KubernetesRun { kind, round, scale, measured, disk_bytes, leader_changed, around };
+        let run = KubernetesRun { kind, round, scale, measured, disk_bytes, leader_changed, background };
         run.announce(self.plan);
         Ok(run)
     }

@@ -72,8 +72,8 @@ fn heading(record: &KubernetesRecord) -> String {
             "- medians of the rounds; a ratio is Holdfast's value divided by etcd's of the same round; CPU used by \
              others, in percent of one core (median): {:.1} % by the idle servers, {:.0} % by everything else; leader \
              changes: {changes}",
-            share(|run| run.around.idle_servers),
-            share(|run| run.around.elsewhere),
+            share(|run| run.background.idle_servers),
+            share(|run| run.background.elsewhere),
         ),
     ];
     lines.join("\n") + "\n"
@@ -209,8 +209,8 @@ mod tests {
             window_s: 1.0,
             ..KubernetesMeasurements::default()
         };
-        let around = BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 };
-        KubernetesRun { kind, round, scale, measured, disk_bytes: 0, leader_changed: false, around }
+        let background = BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 };
+        KubernetesRun { kind, round, scale, measured, disk_bytes: 0, leader_changed: false, background }
     }
 
     fn record(runs: Vec<KubernetesRun>, highest_rates: Vec<HighestRate>) -> KubernetesRecord {

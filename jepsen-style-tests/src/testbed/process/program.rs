@@ -51,17 +51,17 @@ pub fn named_by(variable: &str) -> Option<PathBuf> {
 /// # Panics
 /// If it was not built.
 pub fn holdfast_bin() -> PathBuf {
-    ours("HOLDFAST_BIN", "holdfast")
+    workspace_binary("HOLDFAST_BIN", "holdfast")
 }
 
 /// # Panics
 /// If it was not built.
 pub fn holdfastctl_bin() -> PathBuf {
-    ours("HOLDFASTCTL_BIN", "holdfastctl")
+    workspace_binary("HOLDFASTCTL_BIN", "holdfastctl")
 }
 
 /// The path in the variable, or the file beside this test's folder.
-fn ours(variable: &str, name: &str) -> PathBuf {
+fn workspace_binary(variable: &str, name: &str) -> PathBuf {
     if let Some(named) = named_by(variable) {
         return named;
     }

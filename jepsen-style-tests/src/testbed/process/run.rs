@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::command::command;
 
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandOutput {
@@ -69,7 +69,7 @@ pub fn run(program: &Path, args: &[String], stdin: &str, limit: Duration) -> Com
             child.wait().expect("a killed child ends");
             break None;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     };
     let stdout = out.join().expect("a reader does not panic");
     let stderr = err.join().expect("a reader does not panic");

@@ -186,9 +186,9 @@ pub struct CampaignResult {
 }
 
 pub fn campaign(plan: &FaultPlan, kind: WorkloadKind, mutant: ActiveMutant) -> CampaignResult {
-    let place = Arc::new(Mutex::new(None));
+    let report_slot = Arc::new(Mutex::new(None));
     let safety_checker = Arc::new(Mutex::new(RaftSafetyChecker::default()));
-    let (inside, heard, own) = (Arc::clone(&place), Arc::clone(&safety_checker), plan.clone());
+    let (inside, heard, own) = (Arc::clone(&report_slot), Arc::clone(&safety_checker), plan.clone());
     let attempt = try_run(plan.seed, plan.faults + TIME_BESIDES_FAULTS, mutant, move |trace| async move {
         let testbed = SimTestbed::start(&own, trace.clone(), heard);
         let done = campaign::run(Arc::clone(&testbed) as Arc<dyn Testbed>, &own, kind).await;
@@ -196,7 +196,7 @@ pub fn campaign(plan: &FaultPlan, kind: WorkloadKind, mutant: ActiveMutant) -> C
         testbed.end().await;
         *inside.lock() = Some(done);
     });
-    let report = place.lock().take();
+    let report = report_slot.lock().take();
     // Includes violations found before a panic.
     let mut troubles: Vec<Violation> =
         safety_checker.lock().violations().iter().map(|what| Violation::of("raft-safety", what)).collect();

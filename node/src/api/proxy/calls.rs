@@ -26,12 +26,12 @@ use crate::types::MemberId;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-struct Call {
+struct UnaryCall {
     kind: MethodKind,
     request: ReplayableRequest,
 }
 
-impl Call {
+impl UnaryCall {
     /// Decodes transactions, so it is not for the path of healthy members.
     fn is_read(&self) -> bool {
         let txn = || TxnRequest::decode(self.request.message()?).ok();
@@ -66,7 +66,7 @@ impl Proxy {
             Box::pin(async move {
                 let call = match ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await
                 {
-                    Ok(request) => Call { kind, request },
+                    Ok(request) => UnaryCall { kind, request },
                     Err(invalid) => return local.handle(invalid).await,
                 };
                 Ok(proxy.answer(&call, &local).await)
@@ -75,7 +75,7 @@ impl Proxy {
     }
 
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
-    async fn answer(self: &Arc<Self>, call: &Call, local: &rt::Handler) -> Response<Body> {
+    async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &rt::Handler) -> Response<Body> {
         let ops = self.context.ops();
         if ops.is_degraded()
             && let Some(response) = Box::pin(self.try_upstreams(call)).await
@@ -131,7 +131,7 @@ impl Proxy {
     }
 
     /// `None` if the call may still be executed elsewhere.
-    async fn try_upstreams(self: &Arc<Self>, call: &Call) -> Option<Response<Body>> {
+    async fn try_upstreams(self: &Arc<Self>, call: &UnaryCall) -> Option<Response<Body>> {
         let (ops, mut stopping) = (self.context.ops(), self.stopping.clone());
         let client = self.client(&call.request.head.headers, &call.request.head.extensions)?;
         for upstream in ops.upstreams().await {

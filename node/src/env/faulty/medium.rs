@@ -326,9 +326,10 @@ impl Medium {
     }
 
     pub fn sync_file(&mut self, inode: u64) {
-        let (mine, others) = std::mem::take(&mut self.unsynced).into_iter().partition(|change| change.affects(inode));
+        let (affected, others) =
+            std::mem::take(&mut self.unsynced).into_iter().partition(|change| change.affects(inode));
         self.unsynced = others;
-        for change in mine {
+        for change in affected {
             self.make_durable(change);
         }
     }
@@ -386,11 +387,11 @@ impl Medium {
     }
 
     pub fn sync_names(&mut self, dir: &Path) {
-        let (mine, others) = std::mem::take(&mut self.unsynced)
+        let (affected, others) = std::mem::take(&mut self.unsynced)
             .into_iter()
             .partition(|change| matches!(change, Change::Name(name) if name.touches(dir)));
         self.unsynced = others;
-        for change in mine {
+        for change in affected {
             self.make_durable(change);
         }
         self.remove_unreachable();

@@ -107,7 +107,7 @@ pub fn check_feature_level(settings: &Settings, answer: &HelloResponse) -> Resul
 
 /// Requests this node's identity from the members of an existing cluster.
 pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity, StartError> {
-    let mine = &settings.advertise_peer_urls;
+    let own_urls = &settings.advertise_peer_urls;
     let mut unknown_in = None;
     for _ in 0..JOIN_ATTEMPTS {
         let answers: Vec<_> =
@@ -120,7 +120,7 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
             answers.iter().try_for_each(|answer| check_feature_level(settings, answer))?;
             let cluster = ClusterId(first.cluster_id);
             let known = answers.iter().flat_map(|hello| &hello.members);
-            let this_member = known.rev().find(|member| member.peer_urls.iter().any(|url| mine.contains(url)));
+            let this_member = known.rev().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
             if let Some(own_entry) = this_member {
                 let member = MemberId(own_entry.id);
                 if !own_entry.client_urls.is_empty() {
@@ -133,7 +133,7 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
         rt::sleep(JOIN_RETRY_INTERVAL).await;
     }
     Err(StartError::Bootstrap(match unknown_in {
-        Some(cluster) => BootstrapError::NotAMember { cluster, urls: mine.clone() },
+        Some(cluster) => BootstrapError::NotAMember { cluster, urls: own_urls.clone() },
         None => BootstrapError::NoPeerReachable { urls: other_urls(settings) },
     }))
 }

@@ -283,20 +283,20 @@ mod tests {
 
     use super::*;
 
-    const MINE: u64 = 77;
+    const OWN: u64 = 77;
 
     fn initial_member(initial_members: u64) -> InitialMember {
         InitialMember {
             cluster: ClusterId(1),
             member: MemberId(1),
-            incarnation: Incarnation(MINE),
+            incarnation: Incarnation(OWN),
             initial_members: (1..=initial_members).collect(),
         }
     }
 
     /// An answer of a member that has not taken part in the cluster.
     fn fresh(id: u64) -> HelloResponse {
-        HelloResponse { member_id: id, is_fresh: true, recorded_incarnation: MINE, ..Default::default() }
+        HelloResponse { member_id: id, is_fresh: true, recorded_incarnation: OWN, ..Default::default() }
     }
 
     /// An answer of a member of a running cluster, with the incarnations of member 1 that it recorded and that were
@@ -352,7 +352,7 @@ mod tests {
             Ok(StartDecision::Register { leader: None })
         );
         // The quorum that bootstrapped the cluster knew this member's incarnation: no disk was lost.
-        let recorded_incarnation = HelloResponse { recorded_incarnation: MINE, ..member_with_data(2) };
+        let recorded_incarnation = HelloResponse { recorded_incarnation: OWN, ..member_with_data(2) };
         assert_eq!(
             initial_member(5).decide(&[recorded_incarnation, fresh(3), member_with_data(5)]),
             Ok(StartDecision::Start)
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn recorded_initial_member_may_start_late() {
-        assert_eq!(initial_member(3).decide(&[running(2, MINE, None)]), Ok(StartDecision::Start));
-        assert_eq!(initial_member(5).decide(&[running(2, MINE, None), fresh(3)]), Ok(StartDecision::Start));
+        assert_eq!(initial_member(3).decide(&[running(2, OWN, None)]), Ok(StartDecision::Start));
+        assert_eq!(initial_member(5).decide(&[running(2, OWN, None), fresh(3)]), Ok(StartDecision::Start));
     }
 
     #[test]
@@ -387,16 +387,16 @@ mod tests {
         assert_eq!(initial_member(3).decide(&[running(2, 0, Some(5))]), Err(StartRejection::StaleIncarnation));
         // Also if the cluster's version had no incarnations, and regardless of other new members.
         assert_eq!(
-            initial_member(3).decide(&[running(2, MINE, Some(0)), fresh(3)]),
+            initial_member(3).decide(&[running(2, OWN, Some(0)), fresh(3)]),
             Err(StartRejection::StaleIncarnation)
         );
         // The member was admitted, and lost power before it stored its identity.
-        assert_eq!(initial_member(3).decide(&[running(2, 0, Some(MINE))]), register());
+        assert_eq!(initial_member(3).decide(&[running(2, 0, Some(OWN))]), register());
     }
 
     #[test]
     fn removed_initial_member_is_rejected() {
-        let mut without = running(2, MINE, None);
+        let mut without = running(2, OWN, None);
         without.members.remove(0);
         assert_eq!(initial_member(3).decide(&[without, fresh(3)]), Err(StartRejection::Removed));
     }

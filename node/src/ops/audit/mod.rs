@@ -105,7 +105,7 @@ async fn audit_all(ops: &Ops, pace: Pace) -> Result<AuditResult, OpsError> {
 }
 
 impl Ops {
-    /// A place for an audit requested by an operator.
+    /// A permit for an audit requested by an operator.
     pub fn audit_permit(&self) -> Result<SemaphorePermit<'_>, OpsError> {
         self.inner.audit.requested.try_acquire().map_err(|_busy| OpsError::Overloaded)
     }

@@ -30,13 +30,13 @@ const KNOWN_KINDS_MAX: usize = 1024;
 pub struct Job {
     pub queue: usize,
     pub read: Option<ReadInfo>,
-    pub caller: Arc<Caller>,
+    pub caller: Arc<JobCaller>,
     /// Returns false if it was stopped.
     pub attempt: Box<dyn FnMut(&ReadAttempt<'_>) -> bool + Send>,
 }
 
 #[derive(Debug, Default)]
-pub struct Caller {
+pub struct JobCaller {
     pub is_gone: AtomicBool,
     /// Whether its work has started, and not been stopped.
     pub is_served: AtomicBool,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::scheduler::{Caller, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
+use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
@@ -141,7 +141,7 @@ async fn panic_ends_only_its_own_read() {
 }
 
 fn job(queue: usize) -> Job {
-    Job { queue, read: None, caller: Arc::new(Caller::default()), attempt: Box::new(|_attempt| true) }
+    Job { queue, read: None, caller: Arc::new(JobCaller::default()), attempt: Box::new(|_attempt| true) }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use openraft_rt::Instant as _;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use super::scheduler::{Caller, Job, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
+use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt::{self, Panicked, catch_unwind};
 
@@ -115,7 +115,7 @@ impl ClientPool {
             }
             true
         };
-        let caller = Arc::new(Caller::default());
+        let caller = Arc::new(JobCaller::default());
         let gone = GoneOnDrop(Arc::clone(&caller));
         self.shared.push(Job { queue, read, caller, attempt: Box::new(run_attempt) })?;
         let answered = match read {
@@ -143,7 +143,7 @@ impl ClientPool {
 }
 
 /// Marks a caller as gone.
-struct GoneOnDrop(Arc<Caller>);
+struct GoneOnDrop(Arc<JobCaller>);
 
 impl Drop for GoneOnDrop {
     fn drop(&mut self) {

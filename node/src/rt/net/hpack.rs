@@ -23,7 +23,7 @@ pub enum Authority {
 /// Searches the pseudo-header fields, which come first. Ignores field names from the dynamic table, because encoders
 /// use the static one.
 pub fn find_authority(block: &[u8]) -> Authority {
-    let mut reader = Reader { block, at: 0 };
+    let mut reader = BlockReader { block, at: 0 };
     loop {
         match reader.next_field() {
             Some(Field::Authority(value)) => return Authority::Literal(value),
@@ -48,12 +48,12 @@ fn is_regular(index: usize) -> bool {
     index > LAST_PSEUDO && index <= LAST_STATIC
 }
 
-struct Reader<'b> {
+struct BlockReader<'b> {
     block: &'b [u8],
     at: usize,
 }
 
-impl Reader<'_> {
+impl BlockReader<'_> {
     fn next_field(&mut self) -> Option<Field> {
         let name = match self.block.get(self.at)? {
             // A complete field from a table.
@@ -120,7 +120,7 @@ impl Reader<'_> {
 /// `None` if it contains characters that no authority has.
 pub fn decode_string(string: &[u8]) -> Option<Vec<u8>> {
     let is_huffman = string.first()? & 0x80 != 0;
-    let mut reader = Reader { block: string, at: 0 };
+    let mut reader = BlockReader { block: string, at: 0 };
     reader.integer(7)?;
     let bytes = &string[reader.at..];
     if is_huffman { decode_huffman(bytes) } else { Some(bytes.to_vec()) }

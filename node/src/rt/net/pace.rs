@@ -23,7 +23,7 @@ const UNREAD_FRAMES_MAX: usize = 16 * 1024;
 
 /// Limits the reads of one connection.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct ReadPacer {
     /// Frames read in this turn.
     frames: usize,
     /// Set when the turn is used up.
@@ -48,7 +48,7 @@ impl Wake for YieldWaker {
     }
 }
 
-impl Pace {
+impl ReadPacer {
     /// Ready when the connection may read on.
     pub fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.unread.is_some_and(|frames| frames >= UNREAD_FRAMES_MAX) {
@@ -104,7 +104,7 @@ mod tests {
 
     #[tokio::test]
     async fn reads_yield_to_other_tasks() {
-        let mut pace = Pace::default();
+        let mut pace = ReadPacer::default();
         let mut polls = 0;
         poll_fn(|context| {
             polls += 1;
@@ -122,7 +122,7 @@ mod tests {
 
     #[tokio::test]
     async fn reading_pauses_while_the_client_does_not_read() {
-        let mut pace = Pace::default();
+        let mut pace = ReadPacer::default();
         let mut polls = 0;
         poll_fn(|context| {
             polls += 1;

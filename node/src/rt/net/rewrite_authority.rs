@@ -22,7 +22,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::hpack::{self, Authority};
-use super::pace::Pace;
+use super::pace::ReadPacer;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
@@ -51,7 +51,7 @@ pub struct AuthorityRewriter {
     /// Nothing to do until this many bytes are held.
     needed_bytes: usize,
     /// Limits how fast frames are read.
-    pub pace: Pace,
+    pub pace: ReadPacer,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -54,14 +54,14 @@ impl BufferedEngineFactory {
 impl EngineFactory for BufferedEngineFactory {
     fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
         let buffer = Arc::new(WriteBuffer::new(self.below.open(dir)?, self.memtable_bytes_max)?);
-        Ok(Arc::new(BufferedEngine { flusher: Flusher::start(&buffer), buffer }))
+        Ok(Arc::new(BufferedEngine { flusher: MemtableFlusher::start(&buffer), buffer }))
     }
 }
 
 #[derive(Debug)]
 struct BufferedEngine {
     /// Dropped first, because its thread uses the buffer.
-    flusher: Option<Flusher>,
+    flusher: Option<MemtableFlusher>,
     buffer: Arc<WriteBuffer>,
 }
 
@@ -223,13 +223,13 @@ impl Engine for BufferedEngine {
 
 /// The thread that flushes frozen memtables.
 #[derive(Debug)]
-struct Flusher {
+struct MemtableFlusher {
     frozen: Option<mpsc::SyncSender<()>>,
     /// Disconnected when the thread has released the buffer.
     ended: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Flusher {
+impl MemtableFlusher {
     /// `None` without threads. Then writers flush.
     fn start(buffer: &Arc<WriteBuffer>) -> Option<Self> {
         if !rt::HAS_THREADS {
@@ -259,7 +259,7 @@ impl Flusher {
     }
 }
 
-impl Drop for Flusher {
+impl Drop for MemtableFlusher {
     /// Waits for the thread, because the files of the engine may be removed afterwards.
     fn drop(&mut self) {
         drop(self.frozen.take());

@@ -9,7 +9,7 @@
 //! record.
 //!
 //! ```text
-//! row  record       entry        place     later   decision
+//! row  record       entry        region    later   decision
 //!  1   good         good         -         -       keep
 //!  2   good         not good     -         -       corrupt entry: it was synced
 //!  3   blank        good         -         -       keep, write its index record: a power loss came before its sync
@@ -29,7 +29,7 @@
 //! # Segments
 //!
 //! ```text
-//! place          file      header    decision
+//! region         file      header    decision
 //! superseded     -         -         remove: purged, truncated, or still being created at the crash
 //! beyond meta    -         -         fail: it has entries that meta does not cover, so the vote is stale
 //! newest         missing   -         fail: its content is unknown
@@ -212,7 +212,7 @@ mod tests {
         [IndexRecordState::Good, IndexRecordState::Blank, IndexRecordState::Bad];
     const ENTRIES: [EntryState; 4] = [EntryState::Good, EntryState::Blank, EntryState::Bad, EntryState::Other];
 
-    /// The table above, one line per row: index records, entries, places, later, decision.
+    /// The table above, one line per row: index records, entries, regions, later, decision.
     const ROWS: [(&str, EntryAction); 11] = [
         ("G|G|DT|yn", EntryAction::Keep),
         ("G|BXO|DT|yn", EntryAction::KeepAsCorrupt),

@@ -203,7 +203,7 @@ fn agrees(held: &[Result<RawEntry, LogId>], log: &Wal, model: &Model, crashed: &
     for (position, (found, expected)) in held.iter().zip(&model.entries).enumerate() {
         match found {
             Ok(found) if found == expected => {}
-            other => return Err(format!("place {position}: {other:?}, not {:?}", expected.log_id)),
+            other => return Err(format!("position {position}: {other:?}, not {:?}", expected.log_id)),
         }
     }
     Ok(())

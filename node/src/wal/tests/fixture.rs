@@ -96,7 +96,7 @@ impl WalFixture {
 
     pub fn location(&self, index: u64, part: Part) -> FileRange {
         let seen = &self.locations[&index];
-        let frame = || seen.frame.clone().expect("the entry's place is known");
+        let frame = || seen.frame.clone().expect("the entry's position is known");
         match part {
             Part::IndexRecord => seen.index_record.clone(),
             Part::Frame => frame(),

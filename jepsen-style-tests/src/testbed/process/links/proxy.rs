@@ -15,7 +15,7 @@ use crate::testbed::NodeIndex;
 /// Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 4096;
 /// After a failed accept, for example without free file descriptors, and while the node is down.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Proxy {
     node: NodeIndex,
@@ -38,7 +38,7 @@ impl Proxy {
         while let Some(there) = self.is_node_listening().await {
             if !there {
                 // The port may be in use for a moment.
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             } else if let Ok(listener) = TcpListener::bind(self.at).await {
                 self.serve(listener, &mut news).await;
             }
@@ -70,7 +70,7 @@ impl Proxy {
                 }
                 (accepted, permit) = accept(&listener, &self.permits) => match (accepted, permit) {
                     (Some((socket, from)), Some(permit)) => self.take(socket, from, permit),
-                    _ => tokio::time::sleep(PAUSE).await,
+                    _ => tokio::time::sleep(RETRY_INTERVAL).await,
                 },
             }
         }
