@@ -2,13 +2,14 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run, until,
 };
 use holdfast_node::env::RealDisk;
-use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, Store};
+use holdfast_node::storage::{Batch, Column, Engine, EngineFactory, RocksEngineFactory, Scan, Store};
 use holdfast_node::types::value_checksum;
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -23,12 +24,16 @@ fn audit(cluster: &ProcessCluster, flags: &[&str]) -> CommandOutput {
     tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", LIMIT))
 }
 
+fn open_state(data_dir: &Path) -> Arc<dyn Engine> {
+    let state = Store::current_dir(&RealDisk, data_dir).expect("a state");
+    RocksEngineFactory::default().open(&state).expect("the member has stopped")
+}
+
 /// Replaces a value in the state of a stopped member by one of the same length, with the right checksums.
 /// `storage/column.rs` has the formats.
 fn replace_value(data_dir: &Path, old: &str, new: &str) {
     assert_eq!(old.len(), new.len());
-    let state = Store::current_dir(&RealDisk, data_dir).expect("a state");
-    let engine = RocksEngineFactory::default().open(&state).expect("the member has stopped");
+    let engine = open_state(data_dir);
     let mut found = None;
     let all = Scan { from: &[], to: None, backwards: false };
     let scanned = engine.view().scan(Column::History, all, &mut |rev, row| {
@@ -93,4 +98,41 @@ pub async fn wrong_value_is_found_and_repaired() {
     expect_code(&cluster, &["--now"], EQUAL).await;
     assert_eq!(read().await.as_deref(), Ok("value-17"));
     expect_code(&cluster, &[], EQUAL).await;
+}
+
+/// Leases are granted and revoked all the time, so members are equal only at the same log index.
+pub async fn lost_lease_and_role_are_found_and_repaired() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let client = cluster.client();
+    client.lease_grant_with_id(7, 600).await.expect("a lease");
+    let role = ["--endpoints", &cluster.endpoints().join(","), "role", "add", "reader"].map(str::to_owned);
+    assert_eq!(tokio::task::block_in_place(|| run(&holdfastctl_bin(), &role, "", LIMIT)).code, Some(0));
+    let churn = tokio::spawn(async move {
+        loop {
+            if let Ok(lease) = client.lease_grant(600).await {
+                let _may_fail = client.lease_revoke(lease.id).await;
+            }
+        }
+    });
+    for _ in 0..5 {
+        let ran = audit(&cluster, &["--now"]);
+        assert_ne!(ran.code, Some(DIFFERENT), "{}", ran.combined_output());
+    }
+    for (node, column, key) in [(1, Column::Lease, &7_u64.to_be_bytes()[..]), (2, Column::Auth, b"role/reader")] {
+        expect_code(&cluster, &["--now"], EQUAL).await;
+        cluster.terminate(node).await;
+        let engine = open_state(cluster.data_dir(node));
+        assert!(engine.view().get(column, key).expect("a whole state").is_some(), "{column:?}");
+        let mut batch = Batch::default();
+        batch.delete(column, key.to_vec());
+        engine.write(batch).and_then(|()| engine.flush()).expect("a write");
+        drop(engine);
+        cluster.restart(node).await;
+        let output = expect_code(&cluster, &["--now"], DIFFERENT).await.combined_output();
+        let different = format!("{} DIFFERENT", cluster.name(node));
+        assert!(output.lines().any(|line| line.contains("(leases") && line.contains(&different)), "{output}");
+        cluster.wait_for_log(node, "state repaired").await;
+    }
+    expect_code(&cluster, &["--now"], EQUAL).await;
+    churn.abort();
 }

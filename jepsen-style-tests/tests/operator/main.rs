@@ -181,6 +181,11 @@ async fn wrong_but_valid_value_is_found_by_comparison_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lost_lease_and_role_are_found_by_comparison_and_repaired() {
+    audit::lost_lease_and_role_are_found_and_repaired().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unreadable_directory_is_reported() {
     permissions::unreadable_data_dir(stopped_node(3).await).await;
 }

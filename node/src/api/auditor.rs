@@ -31,6 +31,15 @@ impl Auditor for AuditorService {
         Ok(Response::new(answer_to_wire(answer)))
     }
 
+    async fn hash_metadata(
+        &self,
+        request: Request<peer::HashMetadataRequest>,
+    ) -> Result<Response<peer::HashChunkResponse>, Status> {
+        let request = request.into_inner();
+        self.ops.peers().check(request.envelope.as_ref())?;
+        Ok(Response::new(answer_to_wire(self.ops.metadata_hash(request.index).await)))
+    }
+
     async fn report(&self, request: Request<peer::AuditReport>) -> Result<Response<peer::Blank>, Status> {
         let report = request.into_inner();
         self.ops.peers().check(report.envelope.as_ref())?;

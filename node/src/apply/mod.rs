@@ -9,6 +9,7 @@
 
 mod corrupt_entries;
 pub mod entry;
+mod markers;
 mod metrics;
 mod pending_parts;
 mod replay;
@@ -32,6 +33,7 @@ use crate::storage::{CachedRows, RowCache, Store};
 use crate::types::{LogId, MemberId};
 use crate::watch::WatchHub;
 pub use corrupt_entries::CorruptEntries;
+pub use markers::{MarkerPause, Markers};
 pub use metrics::ApplyMetrics;
 pub use pending_parts::{PartOutcome, PendingParts};
 pub use worker::{ApplyWorker, CommitIndex};
@@ -59,6 +61,7 @@ pub struct Applier {
     pub applied: rt::watch::Sender<LogId>,
     /// What this member has proposed, and waits for.
     pub pending_parts: PendingParts,
+    pub markers: Markers,
     pub stops: ApplyStops,
 }
 

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::markers::AwaitedMarker;
 use super::{Applier, entry};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::sometimes;
 use crate::metrics::DiskMetrics;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::state;
 use crate::storage::is_no_space;
 use crate::types::LogId;
 use crate::wal::{RawEntry, Wal, WalReadError};
@@ -112,6 +112,7 @@ impl ApplyWorker {
             self.applier.stops.needs_space.store(is_full, Ordering::Relaxed);
             match step {
                 Ok(Step::Applied) => is_reported = false,
+                Ok(Step::AtMarker(marker)) => marker.pause().await,
                 Ok(Step::UpToDate) => break,
                 Err(error) if is_full => {
                     if self.applier.halt.is_stopping() {
@@ -161,7 +162,9 @@ impl ApplyWorker {
             }
             read => read.map_err(|error| io::Error::other(format!("committed entry unreadable: {error}")))?,
         };
-        let entries = raw.into_iter().map(|raw| self.decode(raw)).collect::<io::Result<Vec<_>>>()?;
+        let mut entries = raw.iter().cloned().map(entry::decode).collect::<io::Result<Vec<_>>>()?;
+        let marker = self.applier.markers.truncate_after_first(&mut entries);
+        raw[..entries.len()].iter().for_each(|raw| self.emit_applied(raw));
         self.applier.apply(entries)?;
         let seconds = rt::elapsed_since(started).as_secs_f64();
         self.metrics.backend_commit.observe(seconds);
@@ -170,20 +173,21 @@ impl ApplyWorker {
         if seconds > SLOW_APPLY_S {
             state_metrics.slow_applies.inc();
         }
-        Ok(Step::Applied)
+        Ok(marker.map_or(Step::Applied, Step::AtMarker))
     }
 
-    fn decode(&self, raw: RawEntry) -> io::Result<state::CommittedEntry> {
+    fn emit_applied(&self, raw: &RawEntry) {
         safety_events::emit(self.applier.member, || SafetyEvent::Applied {
             log_id: raw.log_id,
             checksum: safety_events::checksum(raw.kind, &raw.payload),
         });
-        entry::decode(raw)
     }
 }
 
 enum Step {
     Applied,
+    /// Applied up to a marker.
+    AtMarker(AwaitedMarker),
     /// Nothing more can be applied now.
     UpToDate,
 }

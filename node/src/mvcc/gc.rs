@@ -23,7 +23,7 @@ use crate::env::mutant_active;
 use crate::storage::{Batch, Column, Scan, View};
 use crate::types::Revision;
 
-const GC_PROGRESS: &[u8] = b"swept";
+pub const GC_PROGRESS: &[u8] = b"swept";
 
 /// Write the batch, and run another step unless done.
 #[derive(Clone, Debug, PartialEq, Eq)]

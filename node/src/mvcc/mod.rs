@@ -45,7 +45,7 @@ pub use check_current::CurrentCheck;
 pub use chunk_hash::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, ChunkPass, ChunkStep, HistoryPoint};
 pub use error::ReadError;
 pub use event::{Event, RevisionEvents};
-pub use gc::{GcStep, gc_revision, gc_step};
+pub use gc::{GC_PROGRESS, GcStep, gc_revision, gc_step};
 pub use hash::{HashPass, HashStep, KvHash, hash_kv};
 pub use history::{HistoryChunk, history, history_of_key, scan_events};
 pub use import::import_event;

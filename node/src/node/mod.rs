@@ -46,7 +46,7 @@ pub use restore::{RestoreError, RestoreOptions, RestoreSummary, restore};
 #[cfg(not(madsim))]
 pub use verify::{Finding, Integrity, verify};
 
-use crate::apply::{Applier, ApplyMetrics, ApplyStops, PendingParts};
+use crate::apply::{Applier, ApplyMetrics, ApplyStops, Markers, PendingParts};
 use crate::env::{Disk, DiskLock};
 use crate::metrics::{self, EarlyMetrics, Metrics};
 use crate::node::io::Io;
@@ -278,6 +278,7 @@ async fn build(
         lease_epoch,
         applied: applied_seen,
         pending_parts: pending_parts.clone(),
+        markers: Markers::default(),
         stops: ApplyStops::default(),
     });
     let to_save = Arc::downgrade(peers.acknowledged());
@@ -315,6 +316,7 @@ async fn build(
         pending_parts,
         bootstrap_record: Arc::clone(&resolved.bootstrap_record),
         halt: io.halt.clone(),
+        markers: applier.markers.clone(),
         apply_needs_space: Arc::clone(&applier.stops.needs_space),
         metrics: metrics.raft.clone(),
         space_metrics: metrics.space.clone(),

@@ -65,7 +65,7 @@ pub use reads::{ReadKind, read_kind};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::ProposalOrigin;
-use crate::apply::{CorruptEntries, PendingParts};
+use crate::apply::{CorruptEntries, Markers, PendingParts};
 use crate::auth::AuthCache;
 use crate::env::{Disk, DiskLock, Halt};
 use crate::lease::LeaseTable;
@@ -163,6 +163,7 @@ pub struct OpsDeps {
     pub learners: LearnerPromotion,
     pub corrupt_entries: CorruptEntries,
     pub pending_parts: PendingParts,
+    pub markers: Markers,
     pub bootstrap_record: Arc<BootstrapRecord>,
     pub halt: Halt,
     /// Apply waits, because the state's disk is full.
@@ -250,7 +251,7 @@ impl Ops {
             gc_trigger,
             lease_promotion: leases::LeasePromotion::default(),
             removal: removal::Removal::default(),
-            audit: audit::AuditState::default(),
+            audit: audit::AuditState::new(deps.markers),
             apply_lag: apply_lag::ApplyLag::default(),
             upstreams: upstreams::Upstreams::new(),
         });
@@ -275,6 +276,7 @@ impl Ops {
         halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));
         halt.supervise("state-check", state_check::run(ops.clone()));
         halt.supervise("audit", audit::run(ops.clone()));
+        halt.supervise("audit-markers", audit::run_metadata_hashes(ops.clone()));
         if rt::KEEPS_CONNECTIONS {
             halt.supervise("leader-reachability", leader_reachability::run(ops.clone()));
         }

@@ -55,7 +55,7 @@ async fn last(session: &Session) -> Result<AuditOutcome, Failure> {
 /// Joins adjacent ranges with the same result.
 fn merge(ranges: &mut Vec<AuditedRange>, next: AuditedRange) {
     match ranges.last_mut() {
-        Some(last) if last.members == next.members => {
+        Some(last) if last.members == next.members && !next.is_metadata => {
             last.end = next.end;
             last.rows += next.rows;
             last.bytes += next.bytes;

@@ -13,8 +13,8 @@ use crate::storage::{Column, EngineError, View};
 /// A paced pass waits this many times as long as it works, so that it takes 2 % of a thread.
 const PACED_PAUSE: u32 = 49;
 /// How long a member may take to apply the entries before the hashed revision.
-const LAG_TIMEOUT: Duration = Duration::from_secs(10);
-const LAG_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const LAG_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LAG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How much of a member's time an audit takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Ops {
             let engine = self.store().engine();
             let step = rt::reads().run_step(move || {
                 let (started, view) = (rt::now(), engine.view());
-                let is_done = check.step(&*view, rows, &mut |key, meta| is_attached(&*view, key, meta));
+                let is_done = check.step(&*view, rows, &mut |key, meta| check_attachment(&*view, key, meta));
                 (check, is_done, rt::elapsed_since(started))
             });
             let (moved_on, is_done, took) = step.await?;
@@ -114,11 +114,32 @@ async fn pause(pace: Pace, took: Duration) {
 }
 
 /// The keys of a lease are listed separately, for its end.
-fn is_attached(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<(), ReadError> {
+fn check_attachment(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<(), ReadError> {
     let Some(lease) = meta.lease else { return Ok(()) };
-    if view.get(Column::LeaseKey, &lease::attachment(lease, key))?.is_some() {
+    // A snapshot of etcd can have keys whose lease is gone.
+    if view.get(Column::LeaseKey, &lease::attachment(lease, key))?.is_some() || lease::granted(view, lease)?.is_none() {
         return Ok(());
     }
     let detail = format!("missing row: column {}, key {}", Column::LeaseKey.name(), key.escape_ascii());
     Err(EngineError::Corrupt { detail }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::{EventRevision, Overlay};
+    use crate::storage::MetaRows;
+    use crate::types::{LeaseId, Revision};
+
+    #[test]
+    fn missing_attachment_is_damage_only_if_the_lease_exists() {
+        let mod_rev = EventRevision { main: Revision(2), sub: 0 };
+        let meta = KeyMeta { mod_rev, create_revision: Revision(2), version: 1, lease: Some(LeaseId(7)) };
+        let empty = MetaRows::default();
+        let mut state = Overlay::new(&empty);
+        check_attachment(&state, b"key", &meta).unwrap();
+        let (key, row) = lease::lease_row(LeaseId(7), 60);
+        state.put(Column::Lease, key, row);
+        assert!(check_attachment(&state, b"key", &meta).unwrap_err().is_corruption());
+    }
 }

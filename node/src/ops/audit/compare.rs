@@ -25,6 +25,8 @@ pub enum ChunkAnswer {
     Hash(ChunkHash),
     /// History is compacted at a higher revision than the requested one.
     Compacted(Revision),
+    /// The member passed the marker without a hash: it was busy, restarted, or installed a snapshot.
+    MarkerMissed,
     /// The member found its own data damaged.
     Damaged(String),
     /// The member cannot be compared now.
@@ -51,6 +53,7 @@ pub fn compare(
             None => (MemberResult::NotCompared, "no majority of the voters answered".to_owned()),
         },
         ChunkAnswer::Compacted(at) => (MemberResult::NotCompared, format!("compacted at {at}")),
+        ChunkAnswer::MarkerMissed => (MemberResult::NotCompared, "busy with another audit or a snapshot".to_owned()),
         ChunkAnswer::Damaged(detail) => (MemberResult::Unreadable, detail.clone()),
         ChunkAnswer::Unavailable(reason) => (MemberResult::NotCompared, reason.clone()),
     };
@@ -68,9 +71,11 @@ pub fn unequal_members(result: &AuditResult) -> usize {
 
 /// Adds a range to the result.
 pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
-    result.ranges += 1;
-    result.rows += range.rows;
-    result.bytes += range.bytes;
+    if !range.is_metadata {
+        result.ranges += 1;
+        result.rows += range.rows;
+        result.bytes += range.bytes;
+    }
     for found in &range.members {
         match result.members.iter_mut().find(|member| member.id == found.id) {
             // Results are numbered by severity.

@@ -5,17 +5,19 @@
 //!     for each 16 MiB of keys:   one member after the other: hash this range, of the history at <compaction, revision>
 //!                                (chunk.rs, mvcc/chunk_hash.rs)
 //!                                equal to a majority of the voters?  (compare.rs)
-//!     at the end of all keys:    result ---> every member; a different one marks its state as damaged
+//!     leases, users, alarms:     the same, as of a marker in the log (metadata.rs)
+//!     at the end:                result ---> every member; a different one marks its state as damaged
 //!                                            raft/state_repair.rs replaces it by that of a verified member
 //! ```
 //!
-//! - The hash at an agreed point is equal whenever it is computed, so nothing pauses.
+//! - The hash of keys at an agreed point is equal whenever it is computed, so nothing pauses.
 //! - Members that differ are repaired only from members that were equal to the majority in *all* ranges of the same
 //!   pass: a snapshot brings all ranges.
 //! - Without a majority nothing is repaired.
 
 mod chunk;
 mod compare;
+mod metadata;
 mod pass;
 mod wire;
 
@@ -30,14 +32,17 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use self::compare::{has_difference, unequal_members, verified_members};
+use self::metadata::MetadataHashes;
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
+use crate::apply::Markers;
 use crate::metrics::AuditMetrics;
 use crate::raft::Purpose;
 use crate::rt;
 use crate::types::{KeyRange, MemberId, RangeEnd};
 
 pub use chunk::Pace;
+pub use metadata::run as run_metadata_hashes;
 pub use pass::AuditPass;
 pub use wire::{answer_to_wire, request_from_wire};
 
@@ -54,6 +59,7 @@ pub struct AuditState {
     /// A pass over all keys is needed to repair a difference.
     full_wanted: Notify,
     requested: Semaphore,
+    metadata: MetadataHashes,
 }
 
 struct LastAudit {
@@ -61,9 +67,14 @@ struct LastAudit {
     result: AuditResult,
 }
 
-impl Default for AuditState {
-    fn default() -> Self {
-        Self { last: Mutex::default(), full_wanted: Notify::new(), requested: Semaphore::new(REQUESTED_MAX) }
+impl AuditState {
+    pub fn new(markers: Markers) -> Self {
+        Self {
+            last: Mutex::default(),
+            full_wanted: Notify::new(),
+            requested: Semaphore::new(REQUESTED_MAX),
+            metadata: MetadataHashes::new(markers),
+        }
     }
 }
 
@@ -182,8 +193,12 @@ impl Ops {
             let first = result.differences.iter().find(|range| {
                 range.members.iter().any(|one| one.id == self.member_id().0 && one.result() == MemberResult::Different)
             });
-            let key = first.map_or_else(String::new, |range| range.start.escape_ascii().to_string());
-            self.store().record_difference(&format!("data differs from the majority, from key {key:?} on"), verified);
+            let location = match first {
+                Some(range) if range.is_metadata => ", in leases, users, roles, alarms or members".to_owned(),
+                Some(range) => format!(", from key \"{}\" on", range.start.escape_ascii()),
+                None => String::new(),
+            };
+            self.store().record_difference(&format!("data differs from the majority{location}"), verified);
         }
         *self.inner.audit.last.lock() = Some(LastAudit { received_at: rt::now(), result });
     }

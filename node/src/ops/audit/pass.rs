@@ -13,7 +13,7 @@ use super::chunk::{ChunkRequest, Pace};
 use super::compare::{ChunkAnswer, add_range, compare, has_difference};
 use super::wire::{answer_from_wire, request_to_wire};
 use crate::env::safety_events::{self, SafetyEvent};
-use crate::mvcc::{Chunk, HistoryPoint, RevisionBounds};
+use crate::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
 use crate::ops::propose::with_timeout;
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::raft::{MemberList, Purpose};
@@ -23,11 +23,24 @@ use crate::types::{KeyRange, MemberId, Revision};
 /// A paced member takes seconds for a chunk; one with a slow disk, minutes. Lost connections end a call sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Markers in one pass. A member misses one while it hashes for another audit.
+const MARKERS_MAX: usize = 3;
+
+type Answers = BTreeMap<MemberId, ChunkAnswer>;
+
+/// What a member is to hash.
+enum HashRequest {
+    Chunk(ChunkRequest),
+    Metadata { index: u64 },
+}
+
 pub struct AuditPass {
     ops: Ops,
     pace: Pace,
     /// What is left. `None` at the end.
     rest: Option<Chunk>,
+    /// A pass over all keys ends with the rows without revisions.
+    is_metadata_left: bool,
     /// Members that did not answer, and why. They are not queried again in this pass, because that takes time.
     absent: BTreeMap<MemberId, String>,
     result: AuditResult,
@@ -36,40 +49,18 @@ pub struct AuditPass {
 impl AuditPass {
     pub fn new(ops: Ops, keys: &KeyRange, pace: Pace) -> Self {
         let result = AuditResult { started_unix_s: unix_s(), ..AuditResult::default() };
-        Self { ops, pace, rest: Some(Chunk::of_keys(keys)), absent: BTreeMap::new(), result }
+        let is_metadata_left = *keys == super::all_keys();
+        Self { ops, pace, rest: Some(Chunk::of_keys(keys)), is_metadata_left, absent: BTreeMap::new(), result }
     }
 
     /// Compares the next range. `None` at the end.
     pub async fn next(&mut self) -> Result<Option<AuditedRange>, OpsError> {
-        let Some(chunk) = self.rest.take() else { return Ok(None) };
         let members = self.ops.members();
-        let (at, answers) = self.hash_on_all(&members, &chunk).await?;
-        let hash =
-            answers.values().find_map(|answer| if let ChunkAnswer::Hash(hash) = answer { Some(hash) } else { None });
-        // Without any hash, the rest cannot be divided into ranges.
-        let end = hash.map_or_else(|| chunk.end.clone(), |hash| hash.end.clone());
-        let member_results = compare(&answers, &self.ops.replica().voter_sets());
-        let name = |id| members.get(id).map_or_else(String::new, |found| found.member.name.clone());
-        let range = AuditedRange {
-            start: Chunk::key_at(&chunk.start)?,
-            end: Chunk::key_at(&end)?,
-            revision: at.revision.0,
-            compact_revision: at.compacted.0,
-            rows: hash.map_or(0, |hash| hash.rows),
-            bytes: hash.map_or(0, |hash| hash.bytes),
-            members: member_results
-                .into_iter()
-                .map(|(id, (member_result, detail))| AuditedMember {
-                    id: id.0,
-                    name: name(id),
-                    result: member_result as i32,
-                    detail,
-                })
-                .collect(),
+        let range = match self.rest.take() {
+            Some(chunk) => self.compare_keys(&members, chunk).await?,
+            None if std::mem::take(&mut self.is_metadata_left) => self.compare_metadata(&members).await,
+            None => return Ok(None),
         };
-        if end != chunk.end {
-            self.rest = Some(Chunk { start: end, end: chunk.end });
-        }
         if has_difference(&range.members) {
             report_difference(&range);
             let revision = Revision(range.revision);
@@ -85,12 +76,56 @@ impl AuditPass {
         AuditResult { finished_unix_s: unix_s(), ..self.result }
     }
 
+    /// Compares the first part of `chunk`, and keeps the rest.
+    async fn compare_keys(&mut self, members: &MemberList, chunk: Chunk) -> Result<AuditedRange, OpsError> {
+        let (at, answers) = self.hash_on_all(members, &chunk).await?;
+        // Without any hash, the rest cannot be divided into ranges.
+        let end = first_hash(&answers).map_or_else(|| chunk.end.clone(), |hash| hash.end.clone());
+        let range = AuditedRange {
+            start: Chunk::key_at(&chunk.start)?,
+            end: Chunk::key_at(&end)?,
+            revision: at.revision.0,
+            compact_revision: at.compacted.0,
+            ..self.compare_answers(members, &answers)
+        };
+        if end != chunk.end {
+            self.rest = Some(Chunk { start: end, end: chunk.end });
+        }
+        Ok(range)
+    }
+
+    async fn compare_metadata(&self, members: &MemberList) -> AuditedRange {
+        let ids: Vec<_> = members.members.iter().map(|entry| entry.id).collect();
+        let mut answers = Answers::new();
+        for _ in 0..MARKERS_MAX {
+            let marker = self.ops.propose_marker().await;
+            let hashes = match &marker {
+                &Ok(index) => {
+                    join_all(ids.iter().map(|id| self.request_hash(*id, HashRequest::Metadata { index }))).await
+                }
+                Err(error) => vec![ChunkAnswer::Unavailable(format!("marker not committed: {error}")); ids.len()],
+            };
+            let is_final = marker.is_ok() && !hashes.contains(&ChunkAnswer::MarkerMissed);
+            answers = ids.iter().copied().zip(hashes).collect();
+            if is_final {
+                break;
+            }
+        }
+        AuditedRange { is_metadata: true, ..self.compare_answers(members, &answers) }
+    }
+
+    /// Sets the size of the range and the result of each member.
+    fn compare_answers(&self, members: &MemberList, answers: &Answers) -> AuditedRange {
+        let (rows, bytes) = first_hash(answers).map_or((0, 0), |hash| (hash.rows, hash.bytes));
+        let results = compare(answers, &self.ops.replica().voter_sets()).into_iter().map(|(id, (result, detail))| {
+            let name = members.get(id).map_or_else(String::new, |found| found.member.name.clone());
+            AuditedMember { id: id.0, name, result: result as i32, detail }
+        });
+        AuditedRange { rows, bytes, members: results.collect(), ..AuditedRange::default() }
+    }
+
     /// Repeated if a member has compacted its history further than this one.
-    async fn hash_on_all(
-        &mut self,
-        members: &MemberList,
-        chunk: &Chunk,
-    ) -> Result<(HistoryPoint, BTreeMap<MemberId, ChunkAnswer>), OpsError> {
+    async fn hash_on_all(&mut self, members: &MemberList, chunk: &Chunk) -> Result<(HistoryPoint, Answers), OpsError> {
         let (mut compacted, mut pace) = (Revision(0), self.pace);
         loop {
             let at = self.newest_point(compacted)?;
@@ -123,7 +158,7 @@ impl AuditPass {
     }
 
     /// The first member that can hash the range decides where it ends, then the others hash exactly that.
-    async fn hash_at(&self, members: &MemberList, request: &ChunkRequest) -> BTreeMap<MemberId, ChunkAnswer> {
+    async fn hash_at(&self, members: &MemberList, request: &ChunkRequest) -> Answers {
         let mut left: VecDeque<MemberId> = members.members.iter().map(|view| view.id).collect();
         if let Some(own) = left.iter().position(|id| *id == self.ops.member_id()) {
             left.swap(0, own);
@@ -132,7 +167,7 @@ impl AuditPass {
         while end.is_none()
             && let Some(member) = left.pop_front()
         {
-            let answer = self.request_hash(member, request.clone()).await;
+            let answer = self.request_hash(member, HashRequest::Chunk(request.clone())).await;
             if let ChunkAnswer::Hash(hash) = &answer {
                 end = Some(hash.end.clone());
             }
@@ -142,23 +177,30 @@ impl AuditPass {
         let exact = Chunk { start: request.chunk.start.clone(), end };
         let exact = ChunkRequest { chunk: exact, bytes_max: 0, ..request.clone() };
         let exact = &exact;
-        let others =
-            left.into_iter().map(|member| async move { (member, self.request_hash(member, exact.clone()).await) });
+        let others = left
+            .into_iter()
+            .map(|member| async move { (member, self.request_hash(member, HashRequest::Chunk(exact.clone())).await) });
         answers.extend(join_all(others).await);
         answers
     }
 
-    async fn request_hash(&self, member: MemberId, request: ChunkRequest) -> ChunkAnswer {
+    async fn request_hash(&self, member: MemberId, request: HashRequest) -> ChunkAnswer {
         if let Some(reason) = self.absent.get(&member) {
             return ChunkAnswer::Unavailable(reason.clone());
         }
         if member == self.ops.member_id() {
-            return self.ops.hash_chunk(request).await;
+            return match request {
+                HashRequest::Chunk(chunk) => self.ops.hash_chunk(chunk).await,
+                HashRequest::Metadata { index } => self.ops.metadata_hash(index).await,
+            };
         }
         let deadline = Deadline::after(CHUNK_TIMEOUT);
         let called = rt::timeout(CHUNK_TIMEOUT, Box::pin(self.call(member, request, deadline))).await;
         match called {
             Ok(Ok(response)) => answer_from_wire(response),
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                ChunkAnswer::Unavailable("it runs an earlier version".to_owned())
+            }
             Ok(Err(status)) => {
                 self.ops.note_failure(member, &status);
                 ChunkAnswer::Unavailable(status.message().to_owned())
@@ -170,14 +212,27 @@ impl AuditPass {
     async fn call(
         &self,
         member: MemberId,
-        request: ChunkRequest,
+        request: HashRequest,
         deadline: Deadline,
     ) -> Result<peer::HashChunkResponse, tonic::Status> {
         let peers = self.ops.peers();
         let mut client = AuditorClient::new(peers.channel_to(member.0, Purpose::Forwarding)?);
-        let request = request_to_wire(peers.envelope(member.0), request);
-        Ok(client.hash_chunk(with_timeout(request, deadline)).await?.into_inner())
+        let envelope = peers.envelope(member.0);
+        let response = match request {
+            HashRequest::Chunk(chunk) => {
+                client.hash_chunk(with_timeout(request_to_wire(envelope, chunk), deadline)).await
+            }
+            HashRequest::Metadata { index } => {
+                let request = peer::HashMetadataRequest { envelope: Some(envelope), index };
+                client.hash_metadata(with_timeout(request, deadline)).await
+            }
+        };
+        Ok(response?.into_inner())
     }
+}
+
+fn first_hash(answers: &Answers) -> Option<&ChunkHash> {
+    answers.values().find_map(|answer| if let ChunkAnswer::Hash(hash) = answer { Some(hash) } else { None })
 }
 
 fn unix_s() -> i64 {
@@ -199,6 +254,7 @@ fn report_difference(range: &AuditedRange) {
         start_key = %range.start.escape_ascii(),
         end_key = %range.end.escape_ascii(),
         revision = range.revision,
+        metadata = range.is_metadata,
         doc = "docs/OPERATIONS.md#members-differ",
         "members differ"
     );

@@ -45,6 +45,7 @@ pub fn answer_to_wire(answer: ChunkAnswer) -> peer::HashChunkResponse {
             bytes: hash.bytes,
         }),
         ChunkAnswer::Compacted(at) => Answer::Compacted(at.0),
+        ChunkAnswer::MarkerMissed => Answer::MarkerMissed(peer::Blank {}),
         ChunkAnswer::Damaged(detail) => Answer::Damage(detail),
         ChunkAnswer::Unavailable(reason) => Answer::Unavailable(reason),
     };
@@ -59,6 +60,7 @@ pub fn answer_from_wire(response: peer::HashChunkResponse) -> ChunkAnswer {
             Err(error) => invalid(&error),
         },
         Some(Answer::Compacted(at)) => ChunkAnswer::Compacted(Revision(at)),
+        Some(Answer::MarkerMissed(_)) => ChunkAnswer::MarkerMissed,
         Some(Answer::Damage(detail)) => ChunkAnswer::Damaged(detail),
         Some(Answer::Unavailable(reason)) => ChunkAnswer::Unavailable(reason),
         None => invalid(&"empty"),

@@ -43,8 +43,12 @@ impl Tabular for AuditOutcome {
         }
         let key = |key: &[u8]| String::from_utf8_lossy(&bytes.show(key)).escape_debug().to_string();
         let ranges = self.ranges.iter().map(|range| {
-            let end = if range.end.is_empty() { "(last key)".to_owned() } else { key(&range.end) };
-            vec![key(&range.start), end, range.rows.to_string(), go::size(range.bytes), range_text(range)]
+            let (start, end) = match &range.end[..] {
+                _ if range.is_metadata => ("(leases, users, alarms)".to_owned(), String::new()),
+                [] => (key(&range.start), "(last key)".to_owned()),
+                end => (key(&range.start), key(end)),
+            };
+            vec![start, end, range.rows.to_string(), go::size(range.bytes), range_text(range)]
         });
         Some(vec![members, Table::new(&["FROM KEY", "BEFORE KEY", "VERSIONS", "SIZE", "DATA"], ranges)])
     }
@@ -87,6 +91,7 @@ fn member(member: &AuditedMember) -> Object {
 
 fn range(range: &AuditedRange) -> Object {
     Object::default()
+        .always("is_metadata", range.is_metadata)
         .bytes("start", &range.start)
         .bytes("end", &range.end)
         .always("revision", range.revision)
