@@ -15,6 +15,7 @@ pub struct Latencies {
 pub struct Percentiles {
     pub p50_us: u32,
     pub p99_us: u32,
+    pub p999_us: u32,
     pub max_us: u32,
 }
 
@@ -34,12 +35,12 @@ impl Latencies {
     /// All zero if there are no latencies.
     pub fn percentiles(mut self) -> Percentiles {
         self.micros.sort_unstable();
-        Percentiles { p50_us: self.at(50), p99_us: self.at(99), max_us: self.micros.last().copied().unwrap_or(0) }
+        Percentiles { p50_us: self.at(500), p99_us: self.at(990), p999_us: self.at(999), max_us: self.at(1000) }
     }
 
     /// Nearest-rank percentile.
-    fn at(&self, percent: usize) -> u32 {
-        let rank = (self.micros.len() * percent).div_ceil(100);
+    fn at(&self, per_mille: usize) -> u32 {
+        let rank = (self.micros.len() * per_mille).div_ceil(1000);
         self.micros.get(rank.saturating_sub(1)).copied().unwrap_or(0)
     }
 }
@@ -54,7 +55,7 @@ mod tests {
         (1..=100).rev().for_each(|micros| one.push(Duration::from_micros(micros)));
         let mut all = Latencies::default();
         all.append(one);
-        assert_eq!(all.percentiles(), Percentiles { p50_us: 50, p99_us: 99, max_us: 100 });
+        assert_eq!(all.percentiles(), Percentiles { p50_us: 50, p99_us: 99, p999_us: 100, max_us: 100 });
     }
 
     #[test]

@@ -62,9 +62,9 @@ fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cas
     let kinds: Vec<_> = record.contenders.iter().map(|contender| contender.kind).collect();
     let mut summary = Table::new(summary_columns(&kinds));
     let mut details = Table::new(
-        ["value", "clients", "server", "op/s by round", "max ms", "server CPU µs/op", "generator CPU µs/op"]
+        ["value", "clients", "server", "op/s by round", "p99.9 ms", "max ms", "server CPU µs/op"]
             .into_iter()
-            .chain(["server RSS MiB", "errors", "leader changes"])
+            .chain(["generator CPU µs/op", "server RSS MiB", "errors", "leader changes"])
             .map(str::to_owned)
             .collect(),
     );
@@ -159,6 +159,7 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
         case.clients.to_string(),
         label.unwrap_or_default(),
         rates.join(", "),
+        number(rounds.median(|run| ms(run.measured.latency.p999_us)), 1),
         number(longest, 1),
         number(rounds.median(|run| run.measured.server_cpu_us()), 0),
         number(rounds.median(|run| run.measured.generator_cpu_us()), 0),
