@@ -26,7 +26,6 @@ mod authenticator;
 mod cluster;
 mod fencing;
 mod grpc_status;
-mod grpc_timeout;
 mod health;
 mod kv;
 mod large_response;
@@ -74,7 +73,6 @@ use tower_service::Service as _;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
-pub use grpc_timeout::{TIMEOUT_HEADER, parse_timeout, timeout_of};
 pub use large_response::large_body;
 pub use proxy::InboundCalls;
 pub use snapshot_stream::remove_leftover_checkpoints;

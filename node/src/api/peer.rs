@@ -12,9 +12,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::grpc_status;
-use super::grpc_timeout::timeout_of;
 use crate::ops::{CommandBatch, Deadline, Ops, OpsError, STILL_RUNNING, change_error_name, change_from_wire};
 use crate::raft::{MemberChangeError, REMOVED};
+use crate::rt;
 use crate::types::{LeaseId, MemberId};
 
 /// Maximum deadline of a forwarded request.
@@ -32,7 +32,7 @@ impl PeerService {
     /// Rejects messages for another member or cluster. Returns the sender's deadline.
     fn check_envelope(&self, metadata: &MetadataMap, envelope: Option<&peer::Envelope>) -> Result<Deadline, Status> {
         self.ops.peers().check(envelope)?;
-        let timeout = timeout_of(metadata.as_ref());
+        let timeout = rt::timeout_of(metadata.as_ref());
         let usual = Duration::from_millis(self.ops.limits().request_deadline_ms);
         Ok(Deadline::after(timeout.unwrap_or(usual).min(DEADLINE_MAX)))
     }

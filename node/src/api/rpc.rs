@@ -18,7 +18,6 @@ use tracing::Instrument;
 
 use super::audit::AuditLog;
 use super::authenticator::{Authenticator, Credentials};
-use super::grpc_timeout::timeout_of;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::{grpc_status, proxy, shutdown};
@@ -384,7 +383,7 @@ impl RpcMethod {
 
     fn call(&self, metadata: &MetadataMap, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
-        let client_timeout = timeout_of(metadata.as_ref());
+        let client_timeout = rt::timeout_of(metadata.as_ref());
         CallContext {
             caller: Caller::Anonymous,
             deadline: Deadline::after(client_timeout.unwrap_or(usual).min(DEADLINE_MAX)),

@@ -22,9 +22,9 @@ use super::json;
 use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert};
-use crate::api::{FromGateway, TIMEOUT_HEADER, large_body, parse_timeout, timeout_of};
+use crate::api::{FromGateway, large_body};
 use crate::ops::{Deadline, OpsError};
-use crate::rt;
+use crate::rt::{self, TIMEOUT_HEADER, parse_timeout, timeout_of};
 
 /// Prefix of headers for gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";

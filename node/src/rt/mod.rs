@@ -47,8 +47,8 @@ pub use backend::{
 pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
 pub use net::{
     BoundListener, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit,
-    NotConnected, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, Traffic, Windows, bind, connect,
-    connect_for, is_grpc, serve, set_call_under_way,
+    NotConnected, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, TIMEOUT_HEADER, Traffic, Windows, bind,
+    connect, connect_for, is_grpc, parse_timeout, serve, set_call_under_way, timeout_of,
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use test_rng::TestRng;

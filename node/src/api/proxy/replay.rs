@@ -8,8 +8,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use tonic::body::Body;
 
-use crate::api::{TIMEOUT_HEADER, parse_timeout};
-use crate::rt;
+use crate::rt::{self, TIMEOUT_HEADER, parse_timeout};
 
 /// The prefix of a gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;

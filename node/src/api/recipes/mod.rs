@@ -30,7 +30,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::grpc_timeout::timeout_of;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::rpc::{CallContext, RpcContext};
@@ -99,7 +98,7 @@ enum CreatedResources {
 }
 
 pub fn deadline_of(metadata: &MetadataMap) -> Option<Deadline> {
-    timeout_of(metadata.as_ref()).map(Deadline::after)
+    rt::timeout_of(metadata.as_ref()).map(Deadline::after)
 }
 
 impl LockRecipe {

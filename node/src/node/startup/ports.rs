@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status};
 
 use super::router::{SwappableRouter, reject, reject_early_request, starting_status};
 use super::status::StartupStatus;
+use crate::admin;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::{admin, api};
 
 /// How long a request may wait for the node to open.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ async fn wait_until_open(
 }
 
 fn wait_limit(request: &HttpRequest) -> Duration {
-    let client_timeout = api::timeout_of(request.headers());
+    let client_timeout = rt::timeout_of(request.headers());
     client_timeout.map_or(STARTUP_WAIT_MAX, |requested| (requested / STARTUP_WAIT_DIVISOR).min(STARTUP_WAIT_MAX))
 }
 

@@ -48,15 +48,15 @@ const NOT_TLS_RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an
 const NOT_TLS_READ_MAX: u64 = 64 * 1024;
 const NOT_TLS_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
-type Ready = mpsc::Sender<io::Result<ServerConnection>>;
-type WeakReady = mpsc::WeakSender<io::Result<ServerConnection>>;
+type Ready = mpsc::Sender<ServerConnection>;
+type WeakReady = mpsc::WeakSender<ServerConnection>;
 
 /// The accepted connections of a listener.
 pub fn incoming(
     listener: TcpListener,
     tls: Option<ServerTls>,
     connections: Connections,
-) -> BoxStream<'static, io::Result<ServerConnection>> {
+) -> BoxStream<'static, ServerConnection> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     rt::spawn(run_idle_checks(connections.clone(), ready.downgrade()));
     rt::spawn(accept(listener, tls, connections, ready));
@@ -96,7 +96,7 @@ async fn accept(listener: TcpListener, tls: Option<ServerTls>, connections: Conn
         match &rejections {
             None => {
                 // Closed if the server has stopped.
-                let _taken_or_closed = ready.send(Ok(ServerConnection::new(MaybeTlsStream::Plain(socket), None))).await;
+                let _taken_or_closed = ready.send(ServerConnection::new(MaybeTlsStream::Plain(socket), None)).await;
             }
             Some(rejections) => {
                 rt::spawn(complete_handshake(socket, from, Arc::clone(rejections), ready.clone()));
@@ -137,7 +137,7 @@ async fn complete_handshake(socket: Socket, from: SocketAddr, rejections: Arc<Re
     match shaken {
         Ok(Ok(Some(accepted))) => {
             // Closed if the server has stopped.
-            let _taken_or_closed = ready.send(Ok(accepted)).await;
+            let _taken_or_closed = ready.send(accepted).await;
         }
         // Probably a port check.
         Ok(Ok(None)) => {}

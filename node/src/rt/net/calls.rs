@@ -1,5 +1,6 @@
-//! Counts the active calls and streams of each connection.
+//! Passes the requests of a connection to its handler, counts its active calls and streams, and enforces timeouts.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -7,67 +8,52 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
+use hyper::body::Incoming;
 use pin_project_lite::pin_project;
 use tonic::Status;
 use tonic::body::Body;
-use tower_service::Service;
 
 use super::connections::Call;
 use super::partial::{IncomingMessage, PartialMessages};
 use super::server_connection::ConnectionInfo;
-
-/// Wraps a service in [`CountedCalls`].
-#[derive(Clone, Debug)]
-pub struct CountCallsLayer {
-    partial: PartialMessages,
-}
-
-impl CountCallsLayer {
-    pub fn new(partial_bytes_max: Option<usize>) -> Self {
-        Self { partial: PartialMessages::new(partial_bytes_max) }
-    }
-}
-
-impl<S> tower::Layer<S> for CountCallsLayer {
-    type Service = CountedCalls<S>;
-
-    fn layer(&self, inner: S) -> CountedCalls<S> {
-        CountedCalls { inner, partial: self.partial.clone() }
-    }
-}
+use super::{Handler, handler, is_grpc, timeout_of};
+use crate::rt;
 
 /// A request is active until its response was sent completely or dropped.
-#[derive(Clone, Debug)]
-pub struct CountedCalls<S> {
-    inner: S,
+pub struct ConnectionService {
+    handler: Handler,
+    info: ConnectionInfo,
     partial: PartialMessages,
 }
 
-impl<S> Service<http::Request<Body>> for CountedCalls<S>
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>>,
-{
-    type Response = http::Response<Body>;
-    type Error = S::Error;
-    type Future = ResponseFuture<S::Future>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
+impl ConnectionService {
+    pub fn new(handler: Handler, info: ConnectionInfo, partial: PartialMessages) -> Self {
+        Self { handler, info, partial }
     }
+}
 
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let call = ConnectionInfo::insert_extensions(request.extensions_mut())
-            .map(|connection| Arc::new(Call::new(connection)));
-        if let Some(call) = &call {
-            if request.body().is_end_stream() {
-                call.set_under_way();
-            } else {
-                request.extensions_mut().insert(UnreadCall(Arc::downgrade(call)));
-                let arriving = self.partial.of_request(super::is_grpc(request.headers()));
-                request = request.map(|body| Body::new(RequestBody { body, call: Arc::clone(call), arriving }));
-            }
+impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
+    type Response = http::Response<ResponseBody>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn call(&self, request: http::Request<Incoming>) -> ResponseFuture {
+        let (mut head, body) = request.into_parts();
+        head.extensions.insert(self.info.tcp.clone());
+        if let Some(certificate) = &self.info.certificate {
+            head.extensions.insert(certificate.clone());
         }
-        ResponseFuture { future: self.inner.call(request), call }
+        let call = Arc::new(Call::new(Arc::clone(&self.info.connection)));
+        let body = if body.is_end_stream() {
+            call.set_under_way();
+            Body::empty()
+        } else {
+            head.extensions.insert(UnreadCall(Arc::downgrade(&call)));
+            let arriving = self.partial.of_request(is_grpc(&head.headers));
+            Body::new(RequestBody { body, call: Arc::clone(&call), arriving })
+        };
+        let timeout = timeout_of(&head.headers).map(rt::sleep);
+        ResponseFuture { response: self.handler.handle(http::Request::from_parts(head, body)), timeout, call }
     }
 }
 
@@ -85,33 +71,35 @@ pub fn set_call_under_way(extensions: &http::Extensions) {
 
 pin_project! {
     /// The pending response headers.
-    pub struct ResponseFuture<F> {
+    pub struct ResponseFuture {
+        response: handler::ResponseFuture,
         #[pin]
-        future: F,
-        call: Option<Arc<Call>>,
+        timeout: Option<rt::Sleep>,
+        call: Arc<Call>,
     }
 }
 
-impl<F, E> Future for ResponseFuture<F>
-where
-    F: Future<Output = Result<http::Response<Body>, E>>,
-{
-    type Output = F::Output;
+impl Future for ResponseFuture {
+    type Output = Result<http::Response<ResponseBody>, Infallible>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let response = ready!(this.future.poll(context))?;
-        let call = this.call.take();
-        if let Some(call) = &call {
-            call.set_under_way();
-        }
-        Poll::Ready(Ok(response.map(|body| Body::new(ResponseBody { body, call }))))
+        let response = match (this.response.as_mut().poll(context), this.timeout.as_pin_mut()) {
+            (Poll::Ready(Ok(response)), _) => response,
+            (Poll::Pending, None) => return Poll::Pending,
+            (Poll::Pending, Some(timeout)) => {
+                ready!(timeout.poll(context));
+                Status::from_error(Box::new(tonic::TimeoutExpired(()))).into_http()
+            }
+        };
+        this.call.set_under_way();
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call) })))
     }
 }
 
 /// Detects when the request is complete, and limits partially received messages.
 struct RequestBody {
-    body: Body,
+    body: Incoming,
     call: Arc<Call>,
     arriving: Option<IncomingMessage>,
 }
@@ -140,7 +128,7 @@ impl http_body::Body for RequestBody {
         {
             arriving.receive(data)?;
         }
-        Poll::Ready(Some(frame))
+        Poll::Ready(Some(frame.map_err(|error| Status::from_error(error.into()))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -153,9 +141,9 @@ impl http_body::Body for RequestBody {
 }
 
 /// Marks a call as a stream when its response waits for more data.
-struct ResponseBody {
+pub struct ResponseBody {
     body: Body,
-    call: Option<Arc<Call>>,
+    call: Arc<Call>,
 }
 
 impl http_body::Body for ResponseBody {
@@ -164,8 +152,8 @@ impl http_body::Body for ResponseBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = Pin::new(&mut self.body).poll_frame(context);
-        if let (Poll::Pending, Some(call)) = (&frame, &self.call) {
-            call.set_stream();
+        if frame.is_pending() {
+            self.call.set_stream();
         }
         frame
     }

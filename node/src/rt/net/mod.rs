@@ -98,9 +98,11 @@ impl fmt::Display for NotConnected {
 
 impl Error for NotConnected {}
 
+mod grpc_timeout;
 mod handler;
 mod log_limit;
 mod tls;
+pub use grpc_timeout::{TIMEOUT_HEADER, parse_timeout, timeout_of};
 pub use handler::{Handler, is_grpc};
 pub use log_limit::{KeyedLogLimit, LogLimit};
 pub use tls::{PeerTls, ServerTls, ServerTlsConfig};

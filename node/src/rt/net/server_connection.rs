@@ -35,6 +35,15 @@ impl ServerConnection {
         Self { stream, certificate, authority_rewriter: AuthorityRewriter::default(), inspected: BytesMut::new() }
     }
 
+    pub fn info(&self) -> ConnectionInfo {
+        let socket = self.stream.get_ref().socket();
+        ConnectionInfo {
+            tcp: socket.tcp().connect_info(),
+            certificate: self.certificate.clone(),
+            connection: Arc::clone(socket.slot().connection()),
+        }
+    }
+
     /// Writes, then limits reads if the client does not take its responses.
     fn poll_and_pace<T>(&mut self, write: impl FnOnce(Pin<&mut BatchedWrites<MaybeTlsStream>>) -> T) -> T {
         let written = write(Pin::new(&mut self.stream));
@@ -105,35 +114,10 @@ impl AsyncWrite for ServerConnection {
     }
 }
 
-/// Attached to every request.
-#[derive(Clone, Debug)]
+/// What the requests of a connection know about it.
+#[derive(Debug)]
 pub struct ConnectionInfo {
-    tcp: TcpConnectInfo,
-    certificate: Option<ClientCertificate>,
-    connection: Arc<Connection>,
-}
-
-impl ConnectionInfo {
-    /// Inserts each part as its own extension. Returns the connection.
-    pub fn insert_extensions(extensions: &mut http::Extensions) -> Option<Arc<Connection>> {
-        let info = extensions.remove::<Self>()?;
-        extensions.insert(info.tcp);
-        if let Some(certificate) = info.certificate {
-            extensions.insert(certificate);
-        }
-        Some(info.connection)
-    }
-}
-
-impl Connected for ServerConnection {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> ConnectionInfo {
-        let socket = self.stream.get_ref().socket();
-        ConnectionInfo {
-            tcp: socket.tcp().connect_info(),
-            certificate: self.certificate.clone(),
-            connection: Arc::clone(socket.slot().connection()),
-        }
-    }
+    pub tcp: TcpConnectInfo,
+    pub certificate: Option<ClientCertificate>,
+    pub connection: Arc<Connection>,
 }

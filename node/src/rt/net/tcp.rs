@@ -1,14 +1,22 @@
-//! Serves gRPC over TCP with tonic, and HTTP/1 on the same port.
+//! Serves HTTP/2 and HTTP/1 on one TCP port.
+//!
+//! With hyper directly: tonic's server clones and boxes a stack of services for every request.
 
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 
+use futures::{FutureExt as _, StreamExt as _};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
 use tokio::net::{TcpListener, TcpSocket};
-use tonic::transport::Server;
+use tokio::sync::{mpsc, oneshot};
 
-use super::calls::CountCallsLayer;
+use super::calls::ConnectionService;
+use super::partial::PartialMessages;
 use super::{Handler, ServerOptions, ServerTls, accept};
+use crate::rt;
 
 /// Connections completed by the kernel before the server accepts them. Also limited by the system (Linux:
 /// `net.core.somaxconn`, 4096 by default).
@@ -47,21 +55,56 @@ pub async fn serve(
     options: ServerOptions,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let incoming = accept::incoming(bound.listener, bound.tls, options.connections);
-    Server::builder()
-        .layer(CountCallsLayer::new(options.partial_bytes_max))
-        .accept_http1(true)
+    let (builder, partial) = (builder(&options), PartialMessages::new(options.partial_bytes_max));
+    // Both channels only signal that their senders are dropped.
+    let (accepting, stopped) = oneshot::channel::<()>();
+    let (open, mut closed) = mpsc::channel::<()>(1);
+    let stopped = stopped.shared();
+    let mut incoming = Box::pin(accept::incoming(bound.listener, bound.tls, options.connections).take_until(stop));
+    while let Some(stream) = incoming.next().await {
+        let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone());
+        let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
+        let (stopped, open) = (stopped.clone(), open.clone());
+        rt::spawn(async move {
+            let mut connection = pin!(connection);
+            let result = tokio::select! {
+                biased;
+                _ = stopped => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
+                result = &mut connection => result,
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "connection failed");
+            }
+            drop(open);
+        });
+    }
+    // Closes the port first, so that clients go to another member.
+    drop((incoming, accepting, open));
+    closed.recv().await;
+    Ok(())
+}
+
+fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    // With a timer, the head of a request must arrive within 30 s.
+    builder.http1().timer(TokioTimer::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        // As grpc-go, which sends none.
+        .auto_date_header(false)
         .max_concurrent_streams(options.streams_max)
-        .http2_keepalive_interval(options.ping_interval)
-        .http2_keepalive_timeout(Some(options.ping_timeout))
-        .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_UNSEEN_MAX))
+        .keep_alive_interval(options.ping_interval)
+        .keep_alive_timeout(options.ping_timeout)
+        .max_pending_accept_reset_streams(GIVEN_UP_UNSEEN_MAX)
         // Counts over the connection's whole lifetime, so long ones would reach any limit. `pace.rs` limits the cost of
         // resets.
-        .http2_max_local_error_reset_streams(None)
-        .http2_max_header_list_size(METADATA_BYTES_MAX)
+        .max_local_error_reset_streams(None)
+        .max_header_list_size(METADATA_BYTES_MAX)
         .initial_stream_window_size(options.windows.stream_bytes)
-        .initial_connection_window_size(options.windows.connection_bytes)
-        .serve_with_incoming_shutdown(handler, incoming, stop)
-        .await
-        .map_err(io::Error::other)
+        .initial_connection_window_size(options.windows.connection_bytes);
+    builder
 }
