@@ -10,6 +10,8 @@
 #   HOLDFAST_BIN=target/debug/holdfast   the server
 #   PEERS_DIR=target/peers               folder with etcd and etcdutl, built by `make peers`
 #   COMPAT_DIR=target/compat             folder for programs and logs; kept for the next run
+#   APISERVER=v0.38.0                    `storage`: version of k8s.io/apiserver, instead of that in go/k8s/go.mod; if it
+#                                        needs a newer Go, also set GOTOOLCHAIN=go1.27.3
 #   TESTS=TestWatch                      `storage`: only tests whose name matches this
 #   OBJECTS=50000                        `objects`: number of custom resources
 #   PODS=900                             `pods`: size of the deployment
@@ -35,29 +37,32 @@ ln -sf "$peers/etcd" "$dir/bin/etcd-original"
 ln -sf "$peers/etcdutl" "$dir/bin/etcdutl"
 cd "$here/go/k8s"
 
-# A copy of k8s.io/apiserver with its package testserver replaced by ours. All programs are built with it, so that
-# nothing is compiled twice.
-read -r module version < <(go list -m -f '{{.Dir}} {{.Version}}' k8s.io/apiserver)
-source=$dir/apiserver-$version
-if [ ! -e "$source/go.mod" ]; then
-    cp -r "$module" "$source"
-    chmod -R u+w "$source"
-fi
-rm -f "$source/pkg/storage/etcd3/testserver/"*
-cp testserver/*.go "$source/pkg/storage/etcd3/testserver/"
-cp go.mod go.sum "$dir/"
-go mod edit -replace "k8s.io/apiserver=$source" "$dir/go.mod"
-
 # ---- the storage layer ----
 
 readonly packages=(storage/etcd3 storage/cacher storage/storagebackend/factory registry/generic/registry reconcilers)
 
+# Copies k8s.io/apiserver to $source, and replaces its package testserver by ours.
+copy_apiserver() {
+    version=${APISERVER:-$(go list -m -f '{{.Version}}' k8s.io/apiserver)}
+    source=$dir/apiserver-$version
+    if [ ! -d "$source" ]; then
+        # Outside of our module, whose `replace` lines would decide the version.
+        go -C / mod download "k8s.io/apiserver@$version"
+        rm -rf "$source.new"
+        cp -r --no-preserve=mode "$(go env GOMODCACHE)/k8s.io/apiserver@$version" "$source.new"
+        mv "$source.new" "$source"
+    fi
+    rm -f "$source/pkg/storage/etcd3/testserver/"*
+    cp testserver/*.go "$source/pkg/storage/etcd3/testserver/"
+}
+
 build_storage_tests() {
     local package
+    copy_apiserver
     mkdir -p "$dir/tests"
     for package in "${packages[@]}"; do
         echo "building the tests of k8s.io/apiserver/pkg/$package $version ..."
-        go test -modfile="$dir/go.mod" -c -o "$dir/tests/$(basename "$package").test" "k8s.io/apiserver/pkg/$package"
+        go -C "$source" test -vet=off -ldflags=-w -c -o "$dir/tests/$(basename "$package").test" "./pkg/$package"
     done
 }
 
@@ -67,23 +72,32 @@ run_tests() {
         -test.v -test.timeout 40m -test.run "$3" >"$4" 2>&1) || true
 }
 
-# The names of the failed tests in a log. An unfinished run counts as one.
+has_ended() { grep -qE '^(PASS|FAIL)$' "$1"; }
+
+# The names of the failed tests and subtests in a log. An unfinished run counts as one.
 failed_in() {
-    sed -nE 's/^--- FAIL: ([^ ]+) .*/\1/p' "$1" | sort -u
-    grep -qE '^(PASS|FAIL)$' "$1" || echo "$1-did-not-end"
+    {
+        sed -nE 's/^ *--- FAIL: ([^ ]+) .*/\1/p' "$1"
+        has_ended "$1" || echo "$1-did-not-end"
+    } | sort -u
 }
 
 # storage_tests <server> <package> <log>: runs the tests and repeats failed ones, because the machine may be busy.
-# Writes the names of those that fail twice to <log>.failed.
+# Writes the names of those that fail in the second run to <log>.failed.
 storage_tests() {
-    local log=$3
-    run_tests "$1" "$2" "${TESTS:-.}" "$log"
+    local log=$3 pattern=${TESTS:-.} passed
+    : >"$log.again"
+    run_tests "$1" "$2" "$pattern" "$log"
     failed_in "$log" >"$log.failed"
     if [ -s "$log.failed" ]; then
-        run_tests "$1" "$2" "^($(paste -sd'|' "$log.failed"))\$" "$log.again"
+        # After a panic or a timeout some tests have not run, so all are repeated.
+        if has_ended "$log"; then pattern="^($(grep -v / "$log.failed" | paste -sd'|'))\$"; fi
+        run_tests "$1" "$2" "$pattern" "$log.again"
         failed_in "$log.again" >"$log.failed"
     fi
-    echo "  $(basename "$log" .log): $(grep -c '^--- PASS: ' "$log" || true) passed, $(wc -l <"$log.failed") failed twice"
+    passed=$(sed -nE 's/^--- PASS: ([^ ]+) .*/\1/p' "$log" "$log.again" | sort -u | wc -l)
+    echo "  $(basename "$log" .log): $passed passed, $(wc -l <"$log.failed") tests or subtests failed when repeated"
+    failed_in "$log" | sed 's/^/    repeated: /'
     sed 's/^/    failed: /' "$log.failed"
 }
 
@@ -92,6 +106,7 @@ storage() {
     local package name worse=0
     # In memory, because each test starts a cluster.
     memory=$(mktemp -d -p "$(test -w /dev/shm && echo /dev/shm || echo "${TMPDIR:-/tmp}")")
+    trap 'rm -rf "$memory"' EXIT
     [ -x "$peers/etcd" ] || echo "SKIPPED: comparison with etcd: $peers/etcd not found; make peers"
     for package in "${packages[@]}"; do
         name=$dir/$(basename "$package")
@@ -102,7 +117,6 @@ storage() {
         comm -13 "$name-etcd.log.failed" "$name-holdfast.log.failed" >"$name.worse"
         [ ! -s "$name.worse" ] || { sed 's/^/    on Holdfast only: /' "$name.worse"; worse=1; }
     done
-    rm -rf "$memory"
     [ "$worse" = 0 ] || { echo "FAILED: Kubernetes' storage tests; logs are in $dir"; return 1; }
     echo "PASSED: Kubernetes' storage tests"
 }
@@ -113,7 +127,7 @@ build_control_plane() {
     local release
     release=$(go list -m -f '{{.Version}}' k8s.io/kubernetes)
     echo "building Kubernetes $release ..."
-    go build -modfile="$dir/go.mod" -ldflags "-X k8s.io/component-base/version.gitVersion=$release" -o "$dir/bin/" \
+    go build -ldflags "-w -X k8s.io/component-base/version.gitVersion=$release" -o "$dir/bin/" \
         k8s.io/kubernetes/cmd/{kubectl,kube-apiserver,kube-controller-manager,kube-scheduler} ./controlplane
 }
 

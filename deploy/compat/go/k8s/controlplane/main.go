@@ -224,6 +224,6 @@ func (p *controlPlane) check(ctx context.Context, workload *Workload, mirrors [2
 		return err
 	}
 	p.report("kubectl: %d objects in pages; hashes of all members are equal", counted)
-	fmt.Printf("\nPASSED: %d custom resources, no lost write, no missed event\n", workload.objects)
+	fmt.Printf("\nPASSED: %d custom resources, no lost write, watches match the list\n", workload.objects)
 	return nil
 }

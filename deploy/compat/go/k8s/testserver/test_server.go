@@ -6,10 +6,10 @@
 package testserver
 
 import (
+	"cmp"
 	"net/url"
 	"os"
 	"strconv"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,9 +19,19 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
+// T is the part of testing.TB that this package and its callers use.
+type T interface {
+	Cleanup(func())
+	Failed() bool
+	Fatal(args ...any)
+	Helper()
+	Logf(format string, args ...any)
+	TempDir() string
+}
+
 // NewTestConfig returns a configuration that a test may change before it passes it to RunEtcd. RunEtcd applies the
 // scheme of the client URLs, the TLS files, the quota and the interval of progress notifications.
-func NewTestConfig(t testing.TB) *embed.Config {
+func NewTestConfig(t T) *embed.Config {
 	config := embed.NewConfig()
 	client := url.URL{Scheme: "http", Host: "localhost"}
 	config.ListenClientUrls = []url.URL{client}
@@ -31,10 +41,20 @@ func NewTestConfig(t testing.TB) *embed.Config {
 }
 
 // RunEtcd starts a cluster and returns a client of all its members. The members are killed when the test ends.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+// A setting is a configuration or nil (k8s.io/apiserver 0.37), or a function that changes it (0.38).
+func RunEtcd(t T, settings ...any) *kubernetes.Client {
 	t.Helper()
-	if config == nil {
-		config = NewTestConfig(t)
+	config := NewTestConfig(t)
+	for _, setting := range settings {
+		switch setting := setting.(type) {
+		case nil:
+		case *embed.Config:
+			config = cmp.Or(setting, config)
+		case func(*embed.Config):
+			setting(config)
+		default:
+			t.Fatal("unknown kind of setting:", setting)
+		}
 	}
 	members, err := strconv.Atoi(os.Getenv("TEST_ETCD_MEMBERS"))
 	if err != nil {
