@@ -91,7 +91,7 @@ use rpc::RpcContext;
 
 /// The newest etcd release that the tests compare with. Clients parse it and reject old ones, so it has no suffix
 /// (docs/decisions/0017-reported-version.md).
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 pub const HOLDFAST_VERSION: &str = env!("CARGO_PKG_VERSION");
 
