@@ -49,6 +49,11 @@ fn failover_under_many_seeds() {
 }
 
 #[test]
+fn elections_with_slow_disks_under_many_seeds() {
+    under_many_seeds(sim::slow_disk_election);
+}
+
+#[test]
 fn catching_up_under_many_seeds() {
     under_many_seeds(sim::catch_up);
 }

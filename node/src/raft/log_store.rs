@@ -26,6 +26,7 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::convert;
+use super::election_backoff::ElectionBackoff;
 use super::flusher::{Flusher, WalTask};
 use super::fsync_monitor::FsyncMonitor;
 use super::index_sync;
@@ -62,6 +63,7 @@ pub struct LogStore {
     corrupt_entries: CorruptEntries,
     snapshot_fallback: SnapshotFallback,
     fsync_monitor: FsyncMonitor,
+    election_backoff: ElectionBackoff,
     /// The commit index has changed and is not written yet.
     has_committed: Arc<AtomicBool>,
     halt: Halt,
@@ -121,6 +123,7 @@ impl LogStore {
             corrupt_entries,
             snapshot_fallback,
             fsync_monitor,
+            election_backoff: ElectionBackoff::default(),
             has_committed,
             halt,
             metrics,
@@ -135,6 +138,10 @@ impl LogStore {
 
     pub fn fsync_monitor(&self) -> &FsyncMonitor {
         &self.fsync_monitor
+    }
+
+    pub fn election_backoff(&self) -> &ElectionBackoff {
+        &self.election_backoff
     }
 
     /// Halts the node with the reason, because openraft stops for good on storage errors and reports little.
@@ -363,8 +370,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &OpenraftVote) -> io::Result<()> {
-        let vote = convert::vote(vote);
-        self.run_task(|done| WalTask::SaveVote(vote, done)).await
+        let (vote, started) = (convert::vote(vote), rt::now());
+        self.run_task(|done| WalTask::SaveVote(vote, done)).await?;
+        self.election_backoff.record_vote(vote, rt::elapsed_since(started));
+        Ok(())
     }
 
     /// Written by the flusher after its current task, and not synced, so it may lag.

@@ -20,6 +20,7 @@ mod checkpoints;
 mod conformance;
 mod convert;
 mod core_monitor;
+mod election_backoff;
 mod entry_admission;
 mod entry_copies;
 mod entry_inquiry;

@@ -27,11 +27,13 @@ use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
 use super::convert;
+use super::election_backoff::ElectionBackoff;
 use super::entry_admission;
 use super::flow::{Flow, Flows};
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
 use super::receivers::Receivers;
+use super::runtime;
 use super::snapshot::{self, SnapshotFiles};
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{Member, TypeConfig};
@@ -53,6 +55,7 @@ pub struct PeerNetwork {
     peers: PeerPool,
     snapshot_fallback: SnapshotFallback,
     receivers: Receivers,
+    election_backoff: ElectionBackoff,
     reachability: PeerReachability,
     flows: Flows,
     metrics: ReplicationMetrics,
@@ -64,6 +67,7 @@ impl PeerNetwork {
         peers: PeerPool,
         snapshot_fallback: SnapshotFallback,
         receivers: Receivers,
+        election_backoff: ElectionBackoff,
         metrics: ReplicationMetrics,
         peer_metrics: PeerMetrics,
     ) -> Self {
@@ -71,6 +75,7 @@ impl PeerNetwork {
             peers,
             snapshot_fallback,
             receivers,
+            election_backoff,
             reachability: PeerReachability::default(),
             flows: Flows::default(),
             metrics,
@@ -89,6 +94,7 @@ impl PeerNetwork {
             unanswered_since: None,
             snapshot_fallback: self.snapshot_fallback.clone(),
             receivers: self.receivers.clone(),
+            election_backoff: self.election_backoff.clone(),
             reachability: self.reachability.clone(),
             flows: self.flows.clone(),
             metrics: self.metrics.clone(),
@@ -125,6 +131,7 @@ pub struct PeerConnection {
     unanswered_since: Option<rt::Instant>,
     snapshot_fallback: SnapshotFallback,
     receivers: Receivers,
+    election_backoff: ElectionBackoff,
     reachability: PeerReachability,
     flows: Flows,
     metrics: ReplicationMetrics,
@@ -390,7 +397,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Vote)?;
-        let answer = self.call(Purpose::Vote, option.hard_ttl(), client.vote(self.vote_request(&request))).await;
+        runtime::cancel_enclosing_timeout();
+        let timeout = option.hard_ttl() + self.election_backoff.extra_time();
+        let answer = self.call(Purpose::Vote, timeout, client.vote(self.vote_request(&request))).await;
         if mutant_active!(QuorumOffByOne) && answer.is_err() {
             return Ok(VoteResponse::new(request.vote, request.last_log_id, true));
         }
@@ -407,6 +416,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.election_backoff.is_waiting() {
+            return Err(broken("election in progress"));
+        }
         let mut client = self.client(Purpose::Vote)?;
         let answer = self.call(Purpose::Vote, option.hard_ttl(), client.pre_vote(self.vote_request(&request))).await?;
         vote_response(answer)
@@ -562,8 +574,14 @@ mod tests {
     fn connection_uses_the_new_address_of_its_member_if_the_old_one_fails() {
         let peers = PeerPool::in_memory();
         let metrics = Metrics::new(&NodeLabels::default());
-        let network =
-            PeerNetwork::new(peers.clone(), empty_fallback(), Receivers::default(), metrics.raft, metrics.peers);
+        let network = PeerNetwork::new(
+            peers.clone(),
+            empty_fallback(),
+            Receivers::default(),
+            ElectionBackoff::default(),
+            metrics.raft,
+            metrics.peers,
+        );
         let at = |url: &str| Member { peer_urls: vec![url.to_owned()], ..Member::default() };
         // The second address is invalid: the error shows its use.
         let connection = network.to(2, &at("http://127.0.0.1:1"), Purpose::Append);

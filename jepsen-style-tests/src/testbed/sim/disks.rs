@@ -1,4 +1,4 @@
-//! Scenarios of disks that hang or lose power.
+//! Scenarios of disks that are slow, hang or lose power.
 
 use std::time::Duration;
 
@@ -14,6 +14,9 @@ use crate::testbed::NodeIndex;
 const HANG: Duration = Duration::from_secs(60);
 /// Until writes succeed again and another member leads.
 const OUTAGE_MAX: Duration = Duration::from_secs(3);
+/// Each disk call takes 160 to 800 ms; openraft waits 150 ms for a vote.
+const SLOW_DISK_LATENCY: Duration = Duration::from_millis(800);
+const SLOW_OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// Of disk calls without faults.
 const DEFAULT_DISK_LATENCY: Duration = Duration::from_micros(1500);
 
@@ -53,6 +56,28 @@ pub async fn hung_disk(trace: Trace) {
     madsim::time::sleep(HANG).await;
     assert_eq!(cluster.leader(), Some(next), "leadership moved again");
     put_many(&cluster, 80..100, &mut acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The leader dies while one or both of the other members take longer for a vote than openraft waits. They elect one.
+pub async fn slow_disk_election(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..10, &mut acked).await;
+    for slow_members in 1..=2 {
+        cluster.converge().await;
+        let leader = cluster.wait_leader(None).await;
+        for offset in 1..=slow_members {
+            nemesis::set_disk_latency(cluster.machine_id((leader + offset) % 3), SLOW_DISK_LATENCY);
+        }
+        cluster.kill(leader);
+        let begun = madsim::time::Instant::now();
+        let written = madsim::time::timeout(SLOW_OUTAGE_MAX, put_without(&cluster, leader, 10..12, &mut acked)).await;
+        written.expect("no write in time");
+        trace.log(format!("writes work after {:?} with {slow_members} slow disks", begun.elapsed()));
+        (0..3).for_each(|index| heal_disk(&cluster, index));
+        cluster.restart(leader);
+    }
     check_everything(&cluster, &trace, &acked).await;
 }
 
