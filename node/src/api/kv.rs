@@ -78,14 +78,14 @@ impl KvService {
         if !request.serializable {
             self.context.read_barrier(&call).await?;
         }
-        let (start_by, caller) = (call.deadline, call.caller);
+        let (start_by, caller, state_id) = (call.deadline, call.caller, ops.store().installs());
         // The newest version of one key is cheap to read on the async thread. Ranges may be large, and old revisions
         // may skip many deleted rows.
         if request.range_end.is_empty() && request.revision <= 0 {
             // Loading the auth state would take as long as the read.
             let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&caller);
             let engine = ops.store().engine();
-            let mut response = read_range(&*engine.view(), &self.page_counts, &request, caller_to_authorize)?;
+            let mut response = read_range(&*engine.view(), &self.page_counts, state_id, &request, caller_to_authorize)?;
             self.context.complete_header(&mut response.header);
             return Ok(response.into());
         }
@@ -93,7 +93,7 @@ impl KvService {
         let kind = read_kind((&request.range_end, request.limit, request.sort_target, request.count_only));
         let (context, page_counts) = (self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
-            let mut response = read_range(view, &page_counts, &request, Some(&caller))?;
+            let mut response = read_range(view, &page_counts, state_id, &request, Some(&caller))?;
             context.complete_header(&mut response.header);
             convert(response, view)
         };
@@ -241,13 +241,14 @@ impl KvService {
 fn read_range(
     view: &dyn View,
     page_counts: &PageCounts,
+    state_id: u64,
     request: &RangeRequest,
     caller_to_authorize: Option<&Caller>,
 ) -> Result<RangeResponse, Status> {
     if let Some(caller) = caller_to_authorize {
         authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))?;
     }
-    Ok(page_counts.range(view, request)?)
+    Ok(page_counts.range(view, state_id, request)?)
 }
 
 /// Read-only transactions are not replicated. Guards can be checked only in apply.

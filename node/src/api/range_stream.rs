@@ -15,6 +15,7 @@ use super::shutdown::TerminationSignal;
 use crate::auth::{self, KeyRequest};
 use crate::mvcc::RangeChunks;
 use crate::ops::read_kind;
+use crate::rt;
 use crate::state::validate;
 
 type Chunks = Streaming<RangeStreamResponse>;
@@ -37,7 +38,9 @@ pub fn chunks(
         let (mut position, mut upstream) = (RangeChunks::new(reader.request.clone()), None);
         let mut stopping = reader.stopping.clone();
         loop {
-            let chunk = match stopping.or_stopped(reader.next(&mut position, &mut upstream)).await {
+            let next = rt::timeout(reader.call.long_deadline.remaining(), reader.next(&mut position, &mut upstream));
+            let next = async { next.await.unwrap_or_else(|_elapsed| Err(grpc_status::timed_out())) };
+            let chunk = match stopping.or_stopped(next).await {
                 Ok(chunk) => chunk,
                 Err(status) => {
                     call_record.finish(Some(&status));

@@ -26,6 +26,7 @@ const BOUNDS_BYTES_MAX: usize = 4096;
 /// The number of keys from `start` to `end` at `revision`.
 #[derive(Clone, Debug)]
 struct Count {
+    state_id: u64,
     revision: i64,
     start: Bytes,
     end: Bytes,
@@ -37,12 +38,13 @@ struct Count {
 pub struct PageCounts(Mutex<VecDeque<Count>>);
 
 impl PageCounts {
-    /// The same response as [`range()`]. `view` must show committed revisions only.
-    pub fn range(&self, view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
+    /// The same response as [`range()`]. `view` must show committed revisions only. `state_id` must change when
+    /// the state is replaced, because a repair changes the keys of earlier revisions.
+    pub fn range(&self, view: &dyn View, state_id: u64, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
         if !KeySelector::new(request).is_page() || request.key.len() + request.range_end.len() > BOUNDS_BYTES_MAX {
             return range(view, request);
         }
-        let response = match self.nearest_before(request) {
+        let response = match self.nearest_before(state_id, request) {
             Some(earlier) => page_after(view, request, earlier)?,
             None => range(view, request)?,
         };
@@ -52,16 +54,17 @@ impl PageCounts {
             let (start, end) = (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
             let mut counts = self.0.lock();
             counts.truncate(COUNTS_MAX - 1);
-            counts.push_front(Count { revision, start, end, keys: response.count });
+            counts.push_front(Count { state_id, revision, start, end, keys: response.count });
         }
         Ok(response)
     }
 
     /// Not always the page just before: clients spread their requests over the members.
-    fn nearest_before(&self, request: &RangeRequest) -> Option<Count> {
+    fn nearest_before(&self, state_id: u64, request: &RangeRequest) -> Option<Count> {
         let counts = self.0.lock();
-        let same_list =
-            counts.iter().filter(|count| count.revision == request.revision && count.end == request.range_end);
+        let same_list = counts.iter().filter(|count| {
+            count.state_id == state_id && count.revision == request.revision && count.end == request.range_end
+        });
         same_list.filter(|count| count.start <= request.key).max_by_key(|count| &count.start).cloned()
     }
 }

@@ -21,6 +21,7 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
@@ -87,6 +88,7 @@ pub struct Store {
     /// States of a higher level are rejected.
     supported: FeatureLevel,
     current: RwLock<Arc<Generation>>,
+    installs: AtomicU64,
     /// Locked during an install.
     next_generation: Mutex<u64>,
     /// Locked while a checkpoint is written or removed.
@@ -126,6 +128,7 @@ impl Store {
             supported,
             current: RwLock::new(current),
             next_generation: Mutex::new(generation + 1),
+            installs: AtomicU64::new(0),
             checkpointing: Mutex::new(()),
         })
     }
@@ -145,6 +148,11 @@ impl Store {
     /// The current state. Do not keep the reference: after an install, it would keep the old state open.
     pub fn engine(&self) -> Arc<dyn Engine> {
         self.current.read().clone()
+    }
+
+    /// How often the state was replaced, for caches. A view that is taken after this call is not of an earlier state.
+    pub fn installs(&self) -> u64 {
+        self.installs.load(Ordering::SeqCst)
     }
 
     /// What is damaged in the current state. It still serves what can be read.
@@ -214,6 +222,7 @@ impl Store {
         };
         write_pointer(&*self.disk, &state, generation)?;
         let old = std::mem::replace(&mut *self.current.write(), new.clone());
+        self.installs.fetch_add(1, Ordering::SeqCst);
         old.retire();
         Ok(new)
     }
