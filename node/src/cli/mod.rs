@@ -28,7 +28,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use holdfast_node::api::{ETCD_VERSION, HOLDFAST_VERSION};
 use holdfast_node::config::{FlagKind, FlagSpec, SETTINGS};
-use holdfast_node::env::{make_files_private, raise_open_files_limit};
+use holdfast_node::env::{disable_huge_pages, make_files_private, raise_open_files_limit};
 
 /// The process ended as requested.
 pub const EXIT_OK: u8 = 0;
@@ -38,6 +38,7 @@ pub const EXIT_START_FAILED: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 
 pub fn run() -> ExitCode {
+    disable_huge_pages();
     make_files_private();
     // If this fails, fewer client connections are allowed; the log has the number.
     let _raised_or_not = raise_open_files_limit();

@@ -27,5 +27,5 @@ pub use halt::Halt;
 pub(crate) use mutants::mutant_active;
 pub use output::{Output, Priority, flush_outputs, lines_lost};
 pub(crate) use probe::sometimes;
-pub use real::{RealDisk, exit_now, make_files_private, restart_now};
+pub use real::{RealDisk, disable_huge_pages, exit_now, make_files_private, restart_now};
 pub use scratch::ScratchDisk;
