@@ -48,6 +48,10 @@ const RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
 const MANIFEST_BYTES: usize = 1024 * 1024;
 
+/// Size of the first level of the columns without values. A flush adds about a megabyte from all over their keys, and
+/// every fourth flush rewrites this level. RocksDB's default of 256 MiB suits far larger flushes.
+const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
+
 /// Files are compacted soon if half of this many consecutive rows are deletions.
 const DELETIONS_WINDOW: usize = 1024;
 
@@ -224,6 +228,10 @@ impl RocksEngineFactory {
         options.set_write_buffer_size(self.limits.memtables_bytes_max);
         options.set_max_write_buffer_number(3);
         options.set_arena_block_size((self.limits.memtables_bytes_max / 256).clamp(4 * 1024, 256 * 1024));
+        if column != Column::History {
+            options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
+            options.set_target_file_size_base(BASE_LEVEL_BYTES / 2);
+        }
         match column {
             // Point reads, often of missing keys, which the bloom filters answer.
             Column::Current => {
