@@ -3,6 +3,7 @@
 //!
 //! Snapshots have no token secret. The first authentication creates one (`api/auth.rs`).
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -53,12 +54,12 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
         pending_bytes += event.kv.key.len() + event.kv.value.len();
         pending.push(event);
         if pending.len() >= STEP_EVENTS || pending_bytes >= STEP_BYTES {
-            write_events(engine, &std::mem::take(&mut pending))?;
+            write_events(engine, &leases, &std::mem::take(&mut pending))?;
             pending_bytes = 0;
         }
         Ok(())
     })?;
-    write_events(engine, &pending)?;
+    write_events(engine, &leases, &pending)?;
     let mut compacted = file.compacted()?;
     newest = newest.max(compacted.unwrap_or(newest));
     if let Some(by) = bump {
@@ -81,7 +82,11 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
     Ok(ImportSummary { revision: newest.0, keys: count(engine)?, leases: leases.len() as u64 })
 }
 
-fn write_events(engine: &dyn Engine, events: &[SnapshotEvent]) -> Result<(), ImportError> {
+fn write_events(
+    engine: &dyn Engine,
+    leases: &BTreeMap<LeaseId, i64>,
+    events: &[SnapshotEvent],
+) -> Result<(), ImportError> {
     let view = engine.view();
     let mut overlay = Overlay::new(&*view);
     for SnapshotEvent { rev, kind, kv } in events {
@@ -89,10 +94,9 @@ fn write_events(engine: &dyn Engine, events: &[SnapshotEvent]) -> Result<(), Imp
         if let Some(lease) = previous.and_then(|previous| previous.lease) {
             overlay.delete(Column::LeaseKey, lease::attachment(lease, &kv.key));
         }
-        // After a crash of etcd, the lease may be missing. Then the key does not expire, unless a client grants a
-        // lease with that ID.
+        // After a crash of etcd, the lease may be missing. Then the key does not expire.
         let lease = LeaseId(kv.lease);
-        if *kind == EventKind::Put && kv.lease != 0 {
+        if *kind == EventKind::Put && leases.contains_key(&lease) {
             overlay.put(Column::LeaseKey, lease::attachment(lease, &kv.key), Bytes::new());
         }
         // Discards the undo information.

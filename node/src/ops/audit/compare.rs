@@ -78,6 +78,12 @@ pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
     }
     for found in &range.members {
         match result.members.iter_mut().find(|member| member.id == found.id) {
+            // Keys must be repaired also while members run an earlier version, or no marker can be committed.
+            Some(member) if range.is_metadata && found.result() == MemberResult::NotCompared => {
+                if member.result() == MemberResult::Equal {
+                    member.detail = format!("keys only; leases and users not compared: {}", found.detail);
+                }
+            }
             // Results are numbered by severity.
             Some(member) if member.result < found.result => *member = found.clone(),
             Some(_) => {}
@@ -185,5 +191,20 @@ mod tests {
         assert!(has_difference(&result.members) && result.differences.len() == 2 && result.rows == 20);
         add_range(&mut result, &range([MemberResult::Disputed; 3]));
         assert_eq!(verified_members(&result), Vec::<u64>::new());
+    }
+
+    #[test]
+    fn uncompared_metadata_leaves_a_member_verified() {
+        let range = |is_metadata, result: MemberResult| {
+            let member = AuditedMember { id: 1, result: result as i32, ..AuditedMember::default() };
+            AuditedRange { is_metadata, members: vec![member], ..AuditedRange::default() }
+        };
+        let mut result = AuditResult::default();
+        add_range(&mut result, &range(false, MemberResult::Equal));
+        add_range(&mut result, &range(true, MemberResult::NotCompared));
+        assert_eq!(verified_members(&result), [1]);
+        assert!(result.members[0].detail.starts_with("keys only"));
+        add_range(&mut result, &range(true, MemberResult::Different));
+        assert!(verified_members(&result).is_empty());
     }
 }

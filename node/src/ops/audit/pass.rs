@@ -103,6 +103,8 @@ impl AuditPass {
                 &Ok(index) => {
                     join_all(ids.iter().map(|id| self.request_hash(*id, HashRequest::Metadata { index }))).await
                 }
+                // Keeps the hashes of an earlier marker.
+                Err(_) if !answers.is_empty() => continue,
                 Err(error) => vec![ChunkAnswer::Unavailable(format!("marker not committed: {error}")); ids.len()],
             };
             let is_final = marker.is_ok() && !hashes.contains(&ChunkAnswer::MarkerMissed);
