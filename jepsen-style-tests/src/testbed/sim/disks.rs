@@ -16,7 +16,7 @@ const HANG: Duration = Duration::from_secs(60);
 const OUTAGE_MAX: Duration = Duration::from_secs(3);
 /// Each disk call takes 160 to 800 ms; openraft waits 150 ms for a vote.
 const SLOW_DISK_LATENCY: Duration = Duration::from_millis(800);
-const SLOW_OUTAGE_MAX: Duration = Duration::from_secs(30);
+const SLOW_ELECTION_MAX: Duration = Duration::from_secs(30);
 /// Of disk calls without faults.
 const DEFAULT_DISK_LATENCY: Duration = Duration::from_micros(1500);
 
@@ -60,6 +60,8 @@ pub async fn hung_disk(trace: Trace) {
 }
 
 /// The leader dies while one or both of the other members take longer for a vote than openraft waits. They elect one.
+///
+/// The disks are healed before the next write: with all disk calls this slow, leaders do not last (docs/TESTING.md).
 pub async fn slow_disk_election(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     let mut acked = Acked::new();
@@ -72,10 +74,11 @@ pub async fn slow_disk_election(trace: Trace) {
         }
         cluster.kill(leader);
         let begun = madsim::time::Instant::now();
-        let written = madsim::time::timeout(SLOW_OUTAGE_MAX, put_without(&cluster, leader, 10..12, &mut acked)).await;
-        written.expect("no write in time");
-        trace.log(format!("writes work after {:?} with {slow_members} slow disks", begun.elapsed()));
+        let elected = madsim::time::timeout(SLOW_ELECTION_MAX, cluster.wait_leader(Some(leader))).await;
+        let elected = elected.expect("no leader in time");
+        trace.log(format!("n{} leads after {:?} with {slow_members} slow disks", elected + 1, begun.elapsed()));
         (0..3).for_each(|index| heal_disk(&cluster, index));
+        put_without(&cluster, leader, 10..12, &mut acked).await;
         cluster.restart(leader);
     }
     check_everything(&cluster, &trace, &acked).await;
