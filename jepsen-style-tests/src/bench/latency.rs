@@ -62,7 +62,10 @@ mod tests {
     fn percentiles_of_one_and_no_value() {
         let mut one = Latencies::default();
         one.push(Duration::from_secs(7200));
-        assert_eq!(one.percentiles(), Percentiles { p50_us: u32::MAX, p99_us: u32::MAX, max_us: u32::MAX });
+        assert_eq!(
+            one.percentiles(),
+            Percentiles { p50_us: u32::MAX, p99_us: u32::MAX, p999_us: u32::MAX, max_us: u32::MAX }
+        );
         assert_eq!(Latencies::default().percentiles(), Percentiles::default());
     }
 }

@@ -200,7 +200,7 @@ mod tests {
     use crate::bench::target::BenchTarget;
 
     fn run(kind: BenchKind, round: u32, scale: f64, p99_us: u32) -> KubernetesRun {
-        let latency = Percentiles { p50_us: 1, p99_us, max_us: p99_us };
+        let latency = Percentiles { p50_us: 1, p99_us, p999_us: p99_us, max_us: p99_us };
         let operation_latency =
             OperationLatency { operation: MeasuredOperation::Write(WriteKind::RenewLease), count: 5, latency };
         let measured = KubernetesMeasurements {
