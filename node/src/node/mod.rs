@@ -261,14 +261,12 @@ async fn build(
 ) -> Result<Ops, StartError> {
     let (applied_seen, applied) = rt::watch::channel(opened.applied.unwrap_or_default());
     let (lease_epoch, leases) = (rt::now(), Arc::new(Mutex::new(opened.leases)));
-    let hub = WatchHub::new(opened.revision, settings.limits.clone());
-    let pending_parts = PendingParts::new(peers.member_id());
     let applier = Arc::new(Applier {
         store: Arc::clone(&opened.store),
         row_cache: RowCache::new(ROW_CACHE_BYTES_MAX),
         state_machine: state::StateMachine { supported: settings.feature_level },
         leases: Arc::clone(&leases),
-        hub: Arc::clone(&hub),
+        hub: WatchHub::new(opened.revision, settings.limits.clone()),
         auth_cache: Arc::clone(&opened.auth),
         halt: io.halt.clone(),
         member: peers.member_id(),
@@ -277,7 +275,7 @@ async fn build(
         metrics: ApplyMetrics::new(metrics.state.clone()),
         lease_epoch,
         applied: applied_seen,
-        pending_parts: pending_parts.clone(),
+        pending_parts: PendingParts::new(peers.member_id()),
         markers: Markers::default(),
         stops: ApplyStops::default(),
     });
@@ -306,14 +304,14 @@ async fn build(
         locks,
         leases,
         lease_epoch,
-        hub,
+        hub: Arc::clone(&applier.hub),
         auth_cache: opened.auth,
         limits: settings.limits.clone(),
         timing: settings.timing.clone(),
         auto_compaction: settings.auto_compaction,
         learners: settings.learners,
         corrupt_entries: opened.corrupt_entries,
-        pending_parts,
+        pending_parts: applier.pending_parts.clone(),
         bootstrap_record: Arc::clone(&resolved.bootstrap_record),
         halt: io.halt.clone(),
         markers: applier.markers.clone(),

@@ -140,8 +140,8 @@ impl LogStore {
         &self.fsync_monitor
     }
 
-    pub fn election_backoff(&self) -> &ElectionBackoff {
-        &self.election_backoff
+    pub fn election_backoff(&self) -> ElectionBackoff {
+        self.election_backoff.clone()
     }
 
     /// Halts the node with the reason, because openraft stops for good on storage errors and reports little.

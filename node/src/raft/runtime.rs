@@ -29,7 +29,7 @@ pub async fn supervised<F: Future>(halt: Halt, future: F) -> F::Output {
     HALT.scope(halt, future).await
 }
 
-/// Cancels the timeout that openraft has put around the calling future, which must have its own. openraft has no setting
+/// Cancels the timeout that openraft puts around the calling future, which must have its own. openraft has no setting
 /// for the timeout of votes.
 pub fn cancel_enclosing_timeout() {
     let _no_timeout = IS_TIMEOUT_CANCELED.try_with(|is_canceled| is_canceled.set(true));

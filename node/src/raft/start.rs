@@ -127,8 +127,7 @@ impl Replica {
         let (log_disk, flusher) = (log.fsync_monitor().clone(), log.flusher_queue());
         checkpoints.remove_old().map_err(|error| RaftStopped(error.to_string()))?;
         let (raft_metrics, peer_metrics) = (deps.metrics.raft.clone(), deps.metrics.peers.clone());
-        let (peers, fallback, backoff) =
-            (deps.peers.clone(), snapshot_fallback.clone(), log.election_backoff().clone());
+        let (peers, fallback, backoff) = (deps.peers.clone(), snapshot_fallback.clone(), log.election_backoff());
         let network = PeerNetwork::new(peers, fallback, checkpoints.receivers(), backoff, raft_metrics, peer_metrics);
         let machine = StateMachineAdapter::new(
             Arc::clone(&deps.applier),
