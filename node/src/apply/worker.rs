@@ -112,7 +112,10 @@ impl ApplyWorker {
             self.applier.stops.needs_space.store(is_full, Ordering::Relaxed);
             match step {
                 Ok(Step::Applied) => is_reported = false,
-                Ok(Step::AtMarker(marker)) => marker.pause().await,
+                Ok(Step::AtMarker(marker)) => {
+                    is_reported = false;
+                    marker.pause().await;
+                }
                 Ok(Step::UpToDate) => break,
                 Err(error) if is_full => {
                     if self.applier.halt.is_stopping() {

@@ -78,7 +78,7 @@ pub async fn slow_disk_election(trace: Trace) {
         let elected = elected.expect("no leader in time");
         trace.log(format!("n{} leads after {:?} with {slow_members} slow disks", elected + 1, begun.elapsed()));
         (0..3).for_each(|index| heal_disk(&cluster, index));
-        put_without(&cluster, leader, 10..12, &mut acked).await;
+        put_without(&cluster, leader, 10 * slow_members..10 * slow_members + 2, &mut acked).await;
         cluster.restart(leader);
     }
     check_everything(&cluster, &trace, &acked).await;

@@ -151,8 +151,9 @@ mod tests {
     #[test]
     fn hash_covers_column_key_and_value() {
         let rows: [(&[u8], _); 4] = [(b"a", "bc"), (b"ab", "c"), (b"ab", "d"), (b"ac", "d")];
-        let hashes = COLUMNS.into_iter().flat_map(|column| rows.map(|(key, value)| hash_with(column, key, value)));
-        assert_eq!(hashes.collect::<BTreeSet<_>>().len(), COLUMNS.len() * rows.len());
+        let columns = [Column::Lease, Column::LeaseKey, Column::Meta, Column::Auth];
+        let hashes = columns.into_iter().flat_map(|column| rows.map(|(key, value)| hash_with(column, key, value)));
+        assert_eq!(hashes.collect::<BTreeSet<_>>().len(), columns.len() * rows.len());
     }
 
     #[test]

@@ -7,16 +7,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 
-use futures::{FutureExt as _, StreamExt as _};
+use futures::StreamExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::calls::ConnectionService;
 use super::partial::PartialMessages;
 use super::{Handler, ServerOptions, ServerTls, accept};
 use crate::rt;
+use crate::rt::watch::WatchReceiver as _;
 
 /// Connections completed by the kernel before the server accepts them. Also limited by the system (Linux:
 /// `net.core.somaxconn`, 4096 by default).
@@ -57,19 +58,18 @@ pub async fn serve(
 ) -> io::Result<()> {
     let (builder, partial) = (builder(&options), PartialMessages::new(options.partial_bytes_max));
     // Both channels only signal that their senders are dropped.
-    let (accepting, stopped) = oneshot::channel::<()>();
+    let (accepting, stopped) = rt::watch::channel(());
     let (open, mut closed) = mpsc::channel::<()>(1);
-    let stopped = stopped.shared();
     let mut incoming = Box::pin(accept::incoming(bound.listener, bound.tls, options.connections).take_until(stop));
     while let Some(stream) = incoming.next().await {
         let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone());
         let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
-        let (stopped, open) = (stopped.clone(), open.clone());
+        let (mut stopped, open) = (stopped.clone(), open.clone());
         rt::spawn(async move {
             let mut connection = pin!(connection);
             let result = tokio::select! {
                 biased;
-                _ = stopped => {
+                _ = stopped.changed() => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
