@@ -335,7 +335,7 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
         ..Member::default()
     };
     let started = rt::now();
-    tracing::info!(voters = ops.members().voters().count(), "waiting for leader");
+    tracing::info!("waiting for leader");
     ops.publish(member).await;
     // These log lines are etcd's: its own tests, and scripts, wait for them.
     tracing::info!(

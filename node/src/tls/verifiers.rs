@@ -55,7 +55,7 @@ pub fn skip_verification(provider: &CryptoProvider) -> Arc<dyn ServerCertVerifie
 
 /// For the log.
 #[derive(Debug, thiserror::Error)]
-#[error("certificate name not allowed: {shown:?}, allowed {allowed:?}")]
+#[error("certificate name not allowed: {shown:?}, allowed: {allowed}")]
 struct NameNotAllowed {
     shown: String,
     allowed: AllowedCertNames,

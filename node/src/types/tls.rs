@@ -70,6 +70,16 @@ pub enum AllowedCertNames {
     Hosts(Vec<String>),
 }
 
+impl std::fmt::Display for AllowedCertNames {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::All => f.write_str("any name"),
+            Self::CommonNames(names) => write!(f, "common name {}", names.join(" or ")),
+            Self::Hosts(hosts) => write!(f, "host {}", hosts.join(" or ")),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
     V1_2,
