@@ -54,6 +54,11 @@ fn elections_with_slow_disks_under_many_seeds() {
 }
 
 #[test]
+fn followers_with_slow_disks_under_many_seeds() {
+    under_many_seeds(sim::slow_followers);
+}
+
+#[test]
 fn catching_up_under_many_seeds() {
     under_many_seeds(sim::catch_up);
 }

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use crate::rt;
 
 /// Time for a follower to sync and answer, without the transfer.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(2000);
+pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(2000);
 
 /// The rate before the first measurement.
 const INITIAL_RATE: u64 = 1024 * 1024;

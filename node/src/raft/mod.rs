@@ -30,6 +30,7 @@ mod file_digests;
 mod flow;
 mod flusher;
 mod fsync_monitor;
+mod heartbeat;
 mod index_sync;
 mod invariants;
 mod keep_connected;

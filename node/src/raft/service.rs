@@ -18,10 +18,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::checkpoints::Checkpoints;
 use super::entry_admission::{self, EntryAdmission};
+use super::fsync_monitor::FsyncMonitor;
 use super::peers::PeerPool;
 use super::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use super::types::{OpenraftVote, TypeConfig};
-use super::{Raft, Replica, convert, entry_inquiry, entry_repair};
+use super::{Raft, Replica, convert, entry_inquiry, entry_repair, heartbeat};
 use crate::apply::CorruptEntries;
 use crate::env::{mutant_active, sometimes};
 use crate::metrics::PeerMetrics;
@@ -39,6 +40,7 @@ pub struct RaftService {
     transfer: Arc<Mutex<Option<IncomingSnapshot>>>,
     checkpoints: Checkpoints,
     log: Arc<Wal>,
+    fsync_monitor: FsyncMonitor,
     applied: rt::watch::Receiver<LogId>,
     corrupt_entries: CorruptEntries,
     admission: EntryAdmission,
@@ -54,6 +56,7 @@ impl RaftService {
             transfer: Arc::new(Mutex::new(None)),
             checkpoints: replica.checkpoints.clone(),
             log: Arc::clone(&replica.log),
+            fsync_monitor: replica.fsync_monitor.clone(),
             applied: replica.applied.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
             admission: replica.admission.clone(),
@@ -182,7 +185,7 @@ impl RaftApi for RaftService {
         self.peers.acknowledged().merge(self.peers.member_id(), &message.acknowledged);
         let request = convert::append_from_wire(message).map_err(invalid_message)?;
         self.admission.admit_append(request.entries.len(), bytes).await?;
-        let response = self.raft.append_entries(request).await.map_err(stopped)?;
+        let response = heartbeat::answer(&self.raft, &self.log, &self.fsync_monitor, request).await.map_err(stopped)?;
         let data_dir_id = self.data_dir_id();
         Ok(Response::new(peer::AppendResponse { data_dir_id, ..convert::append_response_to_wire(&response) }))
     }

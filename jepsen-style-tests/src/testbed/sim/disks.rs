@@ -6,7 +6,7 @@ use holdfast_node::env::CrashPolicy;
 use holdfast_node::env::probe::{self, Probe};
 use holdfast_node::rt::nemesis;
 
-use super::scenarios::{Acked, check_everything, put_many, put_without};
+use super::scenarios::{Acked, check_everything, put_many, put_with_timeout, put_without, read};
 use super::{ClusterOptions, SimCluster, Trace};
 use crate::testbed::NodeIndex;
 
@@ -17,6 +17,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(3);
 /// Each disk call takes 160 to 800 ms; openraft waits 150 ms for a vote.
 const SLOW_DISK_LATENCY: Duration = Duration::from_millis(800);
 const SLOW_ELECTION_MAX: Duration = Duration::from_secs(30);
+const SLOW_PUT_TIMEOUT: Duration = Duration::from_secs(7);
 /// Of disk calls without faults.
 const DEFAULT_DISK_LATENCY: Duration = Duration::from_micros(1500);
 
@@ -59,9 +60,8 @@ pub async fn hung_disk(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
-/// The leader dies while one or both of the other members take longer for a vote than openraft waits. They elect one.
-///
-/// The disks are healed before the next write: with all disk calls this slow, leaders do not last (docs/TESTING.md).
+/// The leader dies while one or both of the other members take longer for a vote than openraft waits. They elect one,
+/// which commits writes.
 pub async fn slow_disk_election(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     let mut acked = Acked::new();
@@ -74,13 +74,41 @@ pub async fn slow_disk_election(trace: Trace) {
         }
         cluster.kill(leader);
         let begun = madsim::time::Instant::now();
-        let elected = madsim::time::timeout(SLOW_ELECTION_MAX, cluster.wait_leader(Some(leader))).await;
-        let elected = elected.expect("no leader in time");
-        trace.log(format!("n{} leads after {:?} with {slow_members} slow disks", elected + 1, begun.elapsed()));
+        let put = put_with_timeout(&cluster, Some(leader), 10 * slow_members, SLOW_PUT_TIMEOUT, &mut acked);
+        madsim::time::timeout(SLOW_ELECTION_MAX, put).await.expect("no write in time");
+        trace.log(format!("writes are back after {:?} with {slow_members} slow disks", begun.elapsed()));
         (0..3).for_each(|index| heal_disk(&cluster, index));
-        put_without(&cluster, leader, 10 * slow_members..10 * slow_members + 2, &mut acked).await;
         cluster.restart(leader);
     }
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// Both followers take longer for a sync than the leader waits for a heartbeat. Under constant writes the leader stays,
+/// and its linearizable reads do not wait for the followers' disks.
+pub async fn slow_followers(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..5, &mut acked).await;
+    cluster.converge().await;
+    let (leader, (key, value)) = (cluster.wait_leader(None).await, acked[0].clone());
+    for offset in 1..=2 {
+        nemesis::set_disk_latency(cluster.machine_id((leader + offset) % 3), SLOW_DISK_LATENCY);
+    }
+    let writes = async {
+        for number in 5..10 {
+            put_with_timeout(&cluster, None, number, SLOW_PUT_TIMEOUT, &mut acked).await;
+        }
+    };
+    let reads = async {
+        for _ in 0..50 {
+            let found = madsim::time::timeout(SLOW_DISK_LATENCY / 5, read(&cluster, leader, key.clone())).await;
+            assert_eq!(found.expect("a read waited for a disk"), Some(Some(value.clone())));
+            assert_eq!(cluster.leader(), Some(leader));
+            madsim::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    futures::join!(writes, reads);
+    (0..3).for_each(|index| heal_disk(&cluster, index));
     check_everything(&cluster, &trace, &acked).await;
 }
 

@@ -16,6 +16,17 @@ pub(super) type Acked = Vec<(Bytes, Bytes)>;
 
 /// Tries the nodes in turn, except `not`.
 pub(super) async fn put_until_acked(cluster: &SimCluster, not: Option<NodeIndex>, number: usize, acked: &mut Acked) {
+    put_with_timeout(cluster, not, number, Duration::from_secs(1), acked).await;
+}
+
+/// [`put_until_acked`] with another `timeout` for each attempt.
+pub(super) async fn put_with_timeout(
+    cluster: &SimCluster,
+    not: Option<NodeIndex>,
+    number: usize,
+    timeout: Duration,
+    acked: &mut Acked,
+) {
     let nodes: Vec<NodeIndex> = (0..cluster.len()).filter(|index| Some(*index) != not).collect();
     for attempt in 0.. {
         // A separate key for each attempt, as one without response may still take effect later.
@@ -25,7 +36,7 @@ pub(super) async fn put_until_acked(cluster: &SimCluster, not: Option<NodeIndex>
         let request = PutRequest { key: key.clone(), value: value.clone(), ..PutRequest::default() };
         let put = cluster.client().spawn(async move {
             let mut client = SimCluster::kv(index);
-            rt::timeout(Duration::from_secs(1), client.put(request)).await
+            rt::timeout(timeout, client.put(request)).await
         });
         if let Ok(Ok(Ok(_))) = put.await {
             acked.push((key, value));

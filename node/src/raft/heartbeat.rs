@@ -1,0 +1,82 @@
+//! Answers heartbeats while the log is being synced.
+//!
+//! openraft answers a heartbeat only when all earlier entries are synced, and the leader waits one heartbeat interval
+//! for it. With slower syncs a leader would lose its quorum at each write, and every linearizable read would wait for a
+//! follower's disk. But the answer confirms only the term and the entry that the heartbeat names, so it is sent as soon
+//! as those two are durable.
+
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tokio::sync::oneshot;
+
+use super::flow::ANSWER_TIMEOUT;
+use super::fsync_monitor::FsyncMonitor;
+use super::types::{OpenraftVote, TypeConfig};
+use super::{Raft, convert};
+use crate::rt;
+use crate::types::{LogId, Vote};
+use crate::wal::Wal;
+
+/// Passes the request to openraft. Requests with entries get openraft's answer.
+pub async fn answer(
+    raft: &Raft,
+    log: &Wal,
+    fsync_monitor: &FsyncMonitor,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let vote = request.vote;
+    let needs_no_sync = request.entries.is_empty()
+        && is_durable(log, convert::vote(&vote), request.prev_log_id.as_ref().map(convert::log_id));
+    // A member whose disk hangs must not count toward the leader's quorum.
+    let is_disk_hung = fsync_monitor.current_wait(rt::now()) >= ANSWER_TIMEOUT;
+    tokio::select! {
+        // The core takes the heartbeat first, which resets its election timer and advances its commit index.
+        biased;
+        response = raft.append_entries(request) => response,
+        true = has_vote(raft, vote), if needs_no_sync && !is_disk_hung => Ok(AppendEntriesResponse::Success),
+    }
+}
+
+/// Reads the vote first: once it is saved, so are the truncations of all earlier leaders.
+fn is_durable(log: &Wal, vote: Vote, entry: Option<LogId>) -> bool {
+    let is_synced = |entry: LogId| log.last_synced().or(log.purged()).is_some_and(|last| last.index >= entry.index);
+    log.vote() == Some(vote) && entry.is_none_or(|entry| log.log_id_at(entry.index) == Some(entry) && is_synced(entry))
+}
+
+/// Does not use `with_raft_state`, which logs an error when it is canceled.
+async fn has_vote(raft: &Raft, vote: OpenraftVote) -> bool {
+    let (sender, current) = oneshot::channel();
+    let sent = raft.external_request(move |state| {
+        let _canceled = sender.send(*state.vote_ref());
+    });
+    sent.await.is_ok() && current.await == Ok(vote)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::env::FaultyDisk;
+    use crate::types::{ClusterId, MemberId};
+    use crate::wal::{RawEntry, WalIdentity, WalOptions};
+
+    #[test]
+    fn only_a_saved_vote_and_a_synced_entry_are_confirmed() {
+        let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
+        let options = WalOptions { slots: 8, data_bytes: 640, ..WalOptions::default() };
+        let (log, _) = Wal::open(Arc::new(FaultyDisk::new(1)), Path::new("/log"), options, identity).unwrap();
+        let (vote, log_id) = (Vote { term: 2, node: 2, committed: true }, LogId { term: 2, index: 0 });
+        assert!(!is_durable(&log, vote, None));
+        log.save_vote(vote).unwrap();
+        log.append(&[RawEntry { log_id, kind: 0, payload: "x".into() }]).unwrap();
+        assert!(is_durable(&log, vote, None));
+        assert!(!is_durable(&log, vote, Some(log_id)));
+        log.sync().unwrap();
+        assert!(is_durable(&log, vote, Some(log_id)));
+        assert!(!is_durable(&log, vote, Some(LogId { term: 1, ..log_id })));
+        log.save_vote(Vote { term: 3, node: 3, committed: false }).unwrap();
+        assert!(!is_durable(&log, vote, Some(log_id)));
+    }
+}
