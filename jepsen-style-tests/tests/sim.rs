@@ -259,6 +259,11 @@ fn leader_with_corrupt_log_under_many_seeds() {
 }
 
 #[test]
+fn all_states_damaged_under_many_seeds() {
+    under_many_seeds(sim::all_states_damaged);
+}
+
+#[test]
 fn only_whole_copy_is_down_under_many_seeds() {
     under_many_seeds(sim::only_whole_copy_is_down);
 }

@@ -11,6 +11,9 @@ use rand::{Rng as _, RngExt as _};
 use serde::{Deserialize, Serialize};
 
 const BLOCK_BYTES: usize = 4096;
+/// Smaller table files have too few blocks for three ranges.
+const TABLE_BYTES_MIN: u64 = 16 * 1024;
+const TABLE_DAMAGE_PERCENT: u64 = 10;
 const CHUNK_BYTES: [usize; 3] = [4096, 64 * 1024, 1024 * 1024];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -36,12 +39,14 @@ pub enum Scenario {
     LostEntry,
     /// Every third chunk of the log files, others on each member
     LogChunks,
+    /// Blocks of the state's table files, in another third on each member; the log is purged
+    StateRanges,
     /// Every third 4 KiB chunk of all files, others on each member
     AllChunks,
 }
 
 impl Scenario {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Bit,
         Self::Block,
         Self::RunningBlock,
@@ -52,6 +57,7 @@ impl Scenario {
         Self::EntryCopies,
         Self::LostEntry,
         Self::LogChunks,
+        Self::StateRanges,
         Self::AllChunks,
     ];
 
@@ -67,6 +73,7 @@ impl Scenario {
             Self::EntryCopies => "copies of the last four log entries, each whole on one member",
             Self::LostEntry => "the same, but all copies of one entry: the cluster must wait",
             Self::LogChunks => "each third chunk of the log files, others on each member",
+            Self::StateRanges => "another key range of the state on each member, log purged",
             Self::AllChunks => "each third 4 KiB chunk of all files, others on each member",
         }
     }
@@ -80,6 +87,11 @@ impl Scenario {
     /// entry survive on one of them.
     pub fn needs_new_cluster(self) -> bool {
         self == Self::LogChunks
+    }
+
+    /// Whether the log must not have the damaged data.
+    pub fn needs_purged_log(self) -> bool {
+        self == Self::StateRanges
     }
 
     /// Whether single log entries are damaged, which all members must have, and none in its state.
@@ -127,6 +139,7 @@ impl Scenario {
                 }
                 Ok(vec![format!("chunks of {chunk} bytes")])
             }
+            Self::StateRanges => (0..3).map(|third| damage_tables(member(third), third, random)).collect(),
             Self::AllChunks => {
                 for (index, dir) in data_dirs.iter().enumerate() {
                     for file in files_of(dir)? {
@@ -252,6 +265,26 @@ fn damage_block(dir: &Path, random: &mut StdRng) -> io::Result<String> {
     }
     file.write_all_at(&junk, start)?;
     Ok(format!("{}: {} at byte {start}", show(&path), if is_random { "junk" } else { "zeros" }))
+}
+
+/// Zeros a part of each large table file, within one third of its data blocks. After a defragmentation each column is
+/// one file, so that equal thirds have about equal keys on all members.
+pub fn damage_tables(dir: &Path, third: usize, random: &mut StdRng) -> io::Result<String> {
+    // The last fifth of a file may be its index. The gaps between the thirds are larger than a block.
+    let from_percent = 30 * third as u64 + random.random_range(0..5);
+    let mut damaged = 0;
+    for path in files_of(&dir.join("state"))? {
+        let percent_bytes = fs::metadata(&path)?.len() / 100;
+        if path.extension().is_some_and(|ending| ending == "sst") && percent_bytes >= TABLE_BYTES_MIN / 100 {
+            let zeros = vec![0; (TABLE_DAMAGE_PERCENT * percent_bytes) as usize];
+            File::options().write(true).open(&path)?.write_all_at(&zeros, from_percent * percent_bytes)?;
+            damaged += 1;
+        }
+    }
+    if damaged == 0 {
+        return Err(io::Error::other(format!("{} has no large table file", dir.display())));
+    }
+    Ok(format!("{}: {damaged} table files from {from_percent} %", show(dir)))
 }
 
 /// Zeros chunks `index`, `index + members`, ...

@@ -21,6 +21,7 @@ use std::time::Instant;
 
 pub use args::CorruptionArgs;
 use damage::Scenario;
+pub use damage::damage_tables;
 use record::CorruptionRecord;
 use round::{Outcome, Testbed};
 use thiserror::Error;
@@ -85,9 +86,9 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
         }
         let scenario = scenarios[number % scenarios.len()];
         // A cluster that did not recover is replaced.
-        let mut bed = match testbed.take().filter(|_| !scenario.needs_new_cluster()) {
+        let mut bed = match testbed.take().filter(|bed| bed.suits(scenario)) {
             Some(bed) => bed,
-            None => Testbed::start(args.holdfast.as_deref()).await,
+            None => Testbed::start(args.holdfast.as_deref(), scenario).await,
         };
         let round = bed.round(scenario, seed).await;
         println!("seed {seed}, {}: {round}", scenario.title());

@@ -86,6 +86,7 @@ impl Problem {
 /// A cluster whose content is known.
 pub struct Testbed {
     cluster: ProcessCluster,
+    is_log_purged: bool,
     writes: u64,
     /// The value and revision of each key.
     newest: BTreeMap<String, (String, i64)>,
@@ -94,13 +95,21 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    pub async fn start(program: Option<&Path>) -> Self {
+    pub async fn start(program: Option<&Path>, scenario: Scenario) -> Self {
         let mut spec = ProcessClusterSpec::holdfast(MEMBERS);
         spec.program = program.map(Path::to_owned);
+        let is_log_purged = scenario.needs_purged_log();
+        if is_log_purged {
+            spec = spec.flag("--snapshot-count", 100).flag("--snapshot-catchup-entries", 10);
+        }
         let cluster = ProcessCluster::start(&spec).await;
-        let mut bed = Self { cluster, writes: 0, newest: BTreeMap::new(), history: Vec::new() };
+        let mut bed = Self { cluster, is_log_purged, writes: 0, newest: BTreeMap::new(), history: Vec::new() };
         bed.write(FIRST_WRITES).await;
         bed
+    }
+
+    pub fn suits(&self, scenario: Scenario) -> bool {
+        !scenario.needs_new_cluster() && self.is_log_purged == scenario.needs_purged_log()
     }
 
     /// Keeps data and logs.
@@ -137,6 +146,9 @@ impl Testbed {
                 self.write(1).await;
             }
             self.cluster.wait_equal_hashes().await;
+        }
+        if self.is_log_purged {
+            self.cluster.defragment_all().await;
         }
         let last = self.history[self.history.len() - LAST_ENTRIES..].iter().map(|(_, _, value)| value.clone());
         let last: Vec<String> = last.collect();

@@ -21,6 +21,7 @@ mod no_quorum;
 mod permissions;
 mod quota;
 mod stale_disk;
+mod state_merge;
 mod survivor;
 mod tools;
 
@@ -168,6 +169,11 @@ async fn members_with_different_corrupt_entries_repair_one_another() {
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_entries_that_were_never_committed_are_dropped_without_a_leader() {
     corruption::uncommitted_entries().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_states_of_all_members_are_merged() {
+    state_merge::merged_once_each_part_is_available().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Applies the log from its first entry into an empty state, which then replaces a damaged one.
+//! Applies the log into an empty or merged state, which then replaces a damaged one.
 
 use std::io;
 

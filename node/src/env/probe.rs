@@ -68,6 +68,7 @@ probes! {
     GuardRejected "a guard rejected a write"
     ApplyBlockedByDamage "apply came upon a damaged part of the state"
     StateRepaired "a damaged state was replaced by a whole one"
+    StatesMerged "a state was merged from the damaged states of several members"
     StateFlushedLate "a restart found a state older than its log"
     // ---- reads and writes ----
     ReadWithoutQuorum "a read found no quorum"

@@ -77,6 +77,16 @@ pub fn gc_revision(view: &dyn View) -> Result<Revision, ReadError> {
     Ok(if progress.is_done() { progress.goal } else { Revision(0) })
 }
 
+/// The last compaction for which GC has deleted any row.
+pub(super) fn gc_goal(view: &dyn View) -> Result<Revision, ReadError> {
+    Ok(GcProgress::load(view)?.goal)
+}
+
+/// For a state that is built without the rows that this compaction removes.
+pub fn set_gc_done(batch: &mut Batch, goal: Revision) {
+    batch.put(Column::Meta, GC_PROGRESS, GcProgress { goal, next: EventRevision::start_of(goal.next()) }.encode());
+}
+
 /// Checks up to `limit` events and returns the rows to delete. The batch is not logged, and no read depends on it.
 pub fn gc_step(view: &dyn View, limit: usize) -> Result<GcStep, ReadError> {
     let goal = RevisionBounds::load(view)?.oldest();

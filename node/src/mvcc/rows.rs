@@ -93,6 +93,12 @@ impl KeyMeta {
         }
     }
 
+    pub(super) fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(EventRevision::BYTES + KEY_META_BYTES);
+        self.encode_to(&mut bytes);
+        bytes.freeze()
+    }
+
     fn encode_to(&self, bytes: &mut BytesMut) {
         bytes.put_slice(&self.mod_rev.encode());
         encode_key_meta(bytes, self);

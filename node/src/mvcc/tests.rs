@@ -5,6 +5,7 @@ mod chunk_hash;
 mod cost;
 mod pages;
 mod past;
+mod salvage;
 
 use std::cell::Cell;
 use std::path::Path;

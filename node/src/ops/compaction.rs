@@ -23,6 +23,8 @@ const GC_STEP_ROWS_MAX: usize = 1000;
 const GC_STEP_INTERVAL: Duration = Duration::from_millis(2);
 /// Polling interval for GC and flushes.
 const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// GC pauses this long in a damaged state, because a merge (`raft/state_merge/`) needs the rows that it started with.
+const GC_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Maximum unflushed tombstones, in any column: scans step over them, until a flush drops them.
 const UNFLUSHED_DELETIONS_MAX: u64 = 10_000;
 /// Samples per retention period.
@@ -76,8 +78,14 @@ impl Ops {
 
 /// Runs GC, as long as the node.
 pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
-    let mut is_waiting = false;
+    let (mut is_waiting, mut whole_at) = (false, rt::now());
     loop {
+        if ops.store().damage().is_none() || ops.peers().others().is_empty() {
+            whole_at = rt::now();
+        } else if rt::elapsed_since(whole_at) < GC_REPAIR_PAUSE_MAX {
+            rt::sleep(GC_POLL_INTERVAL).await;
+            continue;
+        }
         let stepped = run_gc_step(&ops).await;
         let was_waiting = std::mem::replace(&mut is_waiting, stepped.as_ref().is_err_and(OpsError::is_disk_full));
         match stepped {

@@ -58,6 +58,8 @@ struct Inner {
     /// Entries that openraft keeps behind a snapshot.
     catch_up_entries: u64,
     receivers: Receivers,
+    /// Each further reference keeps the log: see [`Checkpoints::keep_log`].
+    log_keepers: Arc<()>,
     /// Locked while a checkpoint is made or a snapshot installed, so that the newest checkpoint never goes back.
     changing: Mutex<FileDigests>,
     list: Mutex<List>,
@@ -106,6 +108,7 @@ impl Checkpoints {
             snapshot_fallback,
             catch_up_entries: deps.timing.catch_up_entries,
             receivers: Receivers::default(),
+            log_keepers: Arc::default(),
             changing: Mutex::default(),
             list: Mutex::default(),
             is_started: AtomicBool::default(),
@@ -116,6 +119,16 @@ impl Checkpoints {
     /// The members that receive one of these checkpoints.
     pub fn receivers(&self) -> Receivers {
         self.inner.receivers.clone()
+    }
+
+    pub fn store(&self) -> &Arc<Store> {
+        &self.inner.store
+    }
+
+    /// Postpones checkpoints, and so purges, until the result is dropped. The limits are those for snapshot receivers.
+    #[must_use]
+    pub fn keep_log(&self) -> impl Send + use<> {
+        Arc::clone(&self.inner.log_keepers)
     }
 
     pub fn newest(&self) -> Option<Snapshot> {
@@ -213,13 +226,14 @@ impl Checkpoints {
 }
 
 impl Inner {
-    /// Whether a member that receives a snapshot needs entries that openraft would purge after the next checkpoint.
+    /// Whether a snapshot receiver or a repair needs entries that openraft would purge after the next checkpoint.
     fn is_log_needed(&self) -> bool {
         let log = &self.log;
         let (Some(first), Some(last)) = (log.first(), log.last()) else { return false };
         let acknowledged = |member| self.peers.acknowledged().of(member).and_then(|record| record.last);
         let kept_from = last.index.saturating_sub(self.catch_up_entries);
-        if !self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
+        let is_kept = Arc::strong_count(&self.log_keepers) > 1;
+        if !is_kept && !self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
             return false;
         }
         let is_within_limits = log.stored_bytes() < KEPT_LOG_BYTES_MAX
@@ -236,7 +250,8 @@ impl Inner {
         let is_needed = is_within_limits && !self.snapshot_fallback.is_active();
         if is_needed {
             sometimes!(CheckpointPostponed);
-            tracing::info!(reason = "a member receives the last one", "checkpoint postponed");
+            let reason = if is_kept { "the state is being rebuilt" } else { "a member receives the last one" };
+            tracing::info!(reason, "checkpoint postponed");
         }
         is_needed
     }
@@ -417,6 +432,7 @@ mod tests {
         let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
         let log = Wal::open(Arc::clone(&disk), Path::new("/wal"), WalOptions::default(), identity).unwrap().0;
         Inner {
+            log_keepers: Arc::default(),
             store,
             disk,
             log: Arc::new(log),

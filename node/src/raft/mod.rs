@@ -50,6 +50,7 @@ mod snapshot;
 mod snapshot_fallback;
 mod start;
 mod state_machine;
+mod state_merge;
 mod state_repair;
 mod types;
 

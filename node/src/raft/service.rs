@@ -22,7 +22,7 @@ use super::fsync_monitor::FsyncMonitor;
 use super::peers::PeerPool;
 use super::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use super::types::{OpenraftVote, TypeConfig};
-use super::{Raft, Replica, convert, entry_inquiry, entry_repair, heartbeat};
+use super::{Raft, Replica, convert, entry_inquiry, entry_repair, heartbeat, state_merge};
 use crate::apply::CorruptEntries;
 use crate::env::{mutant_active, sometimes};
 use crate::metrics::PeerMetrics;
@@ -342,6 +342,16 @@ impl RaftApi for RaftService {
         self.admit(message.envelope.as_ref())?;
         let applied = *self.applied.borrow_watched();
         Ok(Response::new(entry_inquiry::answer(&self.raft, &self.log, applied, message).await?))
+    }
+
+    async fn fetch_rows(
+        &self,
+        request: Request<peer::FetchRowsRequest>,
+    ) -> Result<Response<peer::FetchRowsResponse>, Status> {
+        let message = request.into_inner();
+        self.admit(message.envelope.as_ref())?;
+        let wanted = message.wanted.ok_or_else(|| Status::invalid_argument("request without the wanted rows"))?;
+        Ok(Response::new(state_merge::read_rows(self.checkpoints.store(), wanted).await?))
     }
 
     async fn fetch_snapshot(

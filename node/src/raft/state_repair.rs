@@ -5,14 +5,15 @@
 //!                                       |     if they have purged them; dropped if they were never committed
 //!                                       |     (entry_inquiry.rs)
 //!   damage found (storage/damage.rs) ---+--> the log has every entry: it is applied into an empty state
-//!                                       '--> else a snapshot from a peer that covers all that is missing here
+//!                                       +--> else a snapshot from a peer that covers all that is missing here
+//!                                       '--> else the readable parts of all members' states (state_merge/)
 //!
 //!   apply pauses --> the new state is verified and installed --> apply continues
 //! ```
 //!
 //! Meanwhile the member keeps its vote, applies entries as long as it can, and serves what it can read. A peer verifies
-//! its own state before it sends a snapshot, so damage does not spread. Without such a peer, this member stays as it is
-//! and tries again.
+//! its own state before it sends a snapshot, so damage does not spread. If a part is whole on no member, this one
+//! stays as it is and tries again.
 
 use std::io;
 use std::path::PathBuf;
@@ -31,11 +32,12 @@ use super::entry_repair::restore_from;
 use super::flusher::WalTask;
 use super::peers::PeerPool;
 use super::snapshot::{Attempts, FetchError, IncomingSnapshot, SnapshotFiles, SnapshotReceiver, fetch, try_each_peer};
+use super::state_merge::{self, MergeError};
 use crate::apply::{Applier, CommitIndex};
 use crate::env::{Disk, Halt, sometimes};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::storage::Store;
+use crate::storage::{Engine, Store};
 use crate::types::MemberId;
 use crate::wal::Wal;
 
@@ -43,6 +45,9 @@ use crate::wal::Wal;
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After a failed merge, the next one waits this many times as long as it took, because it may copy all data again.
+const MERGE_PAUSE: u32 = 4;
 
 pub struct StateRepair {
     /// Weak, because the flusher ends with openraft.
@@ -67,6 +72,13 @@ enum RepairError {
     Peers(String),
     #[error(transparent)]
     Disk(#[from] io::Error),
+    #[error(transparent)]
+    Merge(#[from] MergeError),
+}
+
+struct FailedMerge {
+    error: RepairError,
+    retry_at: rt::Instant,
 }
 
 /// Resolves when the current state is damaged. Reads of any thread find out, so this polls.
@@ -85,9 +97,9 @@ impl StateRepair {
             }
             self.candidacy.update();
             let started = rt::now();
-            let mut attempts = Attempts::default();
+            let (mut attempts, mut failed_merge) = (Attempts::default(), None);
             while self.is_needed() {
-                let repaired = self.repair().await;
+                let repaired = self.repair(&mut failed_merge).await;
                 // Apply was paused, or may continue now.
                 self.committed.recheck();
                 self.candidacy.update();
@@ -145,7 +157,7 @@ impl StateRepair {
             && self.raft.server_metrics().borrow_watched().state == ServerState::Leader
     }
 
-    async fn repair(&self) -> Result<(), RepairError> {
+    async fn repair(&self, failed_merge: &mut Option<FailedMerge>) -> Result<(), RepairError> {
         if !self.applier.corrupt_entries.is_empty() {
             self.restore_entries().await;
             if !self.is_needed() {
@@ -155,13 +167,39 @@ impl StateRepair {
         // After a comparison of members, only verified ones are sources.
         let sources = self.applier.store.repair_sources();
         if sources.is_none() && self.applier.can_replay(&self.log) {
-            return self.repair_from_log().await;
+            return self.rebuild("raft log", |_| async { Ok(()) }).await;
         }
         let members = possible_sources(self.peers.others(), sources.as_deref());
         if members.is_empty() {
             return Err(RepairError::NoPeer);
         }
-        try_each_peer(&self.peers, members, |member| self.repair_from_peer(member)).await.map_err(RepairError::Peers)
+        let Err(reasons) = try_each_peer(&self.peers, members, |member| self.repair_from_peer(member)).await else {
+            return Ok(());
+        };
+        // A state that differs from the majority's has no part that can be trusted.
+        if sources.is_some() || self.applier.store.damage().is_none() {
+            return Err(RepairError::Peers(reasons));
+        }
+        if failed_merge.as_ref().is_none_or(|failed| rt::now() >= failed.retry_at) {
+            let started = rt::now();
+            let error = self.repair_by_merge().await.err();
+            let retry_at = rt::now() + rt::elapsed_since(started) * MERGE_PAUSE;
+            *failed_merge = error.map(|error| FailedMerge { error, retry_at });
+        }
+        match failed_merge {
+            Some(failed) => Err(RepairError::Peers(format!("merge: {}; snapshot: {reasons}", failed.error))),
+            None => Ok(()),
+        }
+    }
+
+    async fn repair_by_merge(&self) -> Result<(), RepairError> {
+        let store = &self.applier.store;
+        let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
+        let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
+        rt::spawn_blocking(check_space).await??;
+        self.rebuild("merge", |target| async move { state_merge::merge(store, &self.peers, &target).await }).await?;
+        sometimes!(StatesMerged);
+        Ok(())
     }
 
     fn inquiry(&self) -> EntryInquiry<'_> {
@@ -182,28 +220,47 @@ impl StateRepair {
         }
     }
 
-    /// Applies the whole log into an empty state.
-    async fn repair_from_log(&self) -> Result<(), RepairError> {
-        let dir = self.snapshot_receiver.rebuilt_dir();
-        let (applier, log, disk, to) =
-            (Arc::clone(&self.applier), Arc::clone(&self.log), Arc::clone(&self.disk), dir.clone());
-        let most = move || {
-            if disk.exists(&to)? {
-                disk.remove_dir_all(&to)?;
-            }
-            let engine = applier.store.create_empty(&to).map_err(io::Error::other)?;
-            applier.replay(&log, engine.as_ref())?;
-            Ok::<_, io::Error>(engine)
+    /// Lets `fill` write into an empty state, applies the rest of the log to it, and installs it.
+    async fn rebuild<F>(&self, source: &str, fill: impl FnOnce(Arc<dyn Engine>) -> F) -> Result<(), RepairError>
+    where
+        F: Future<Output = Result<(), MergeError>>,
+    {
+        let (dir, _kept_log) = (self.snapshot_receiver.rebuilt_dir(), self.checkpoints.keep_log());
+        self.remove_rebuilt().await?;
+        let (store, to) = (Arc::clone(&self.applier.store), dir.clone());
+        let engine = rt::spawn_blocking(move || store.create_empty(&to)).await?.map_err(io::Error::other)?;
+        let build = async {
+            fill(Arc::clone(&engine)).await?;
+            // Twice, so that apply pauses only for the entries that arrived during the first time.
+            self.replay_into(&engine).await?;
+            let pause = self.applier.pause().await?;
+            self.replay_into(&engine).await?;
+            Ok(pause)
         };
-        let engine = rt::spawn_blocking(most).await??;
-        let _pause = self.applier.pause().await?;
-        let (applier, log) = (Arc::clone(&self.applier), Arc::clone(&self.log));
-        let rest = move || {
+        let built = build.await;
+        // Closing waits for the disk.
+        rt::spawn_blocking(move || drop(engine)).await?;
+        match built {
+            Ok(_pause) => self.replace_state(dir, source).await,
+            Err(error) => {
+                self.remove_rebuilt().await?;
+                Err(error)
+            }
+        }
+    }
+
+    async fn replay_into(&self, engine: &Arc<dyn Engine>) -> io::Result<()> {
+        let (applier, log, engine) = (Arc::clone(&self.applier), Arc::clone(&self.log), Arc::clone(engine));
+        let replay = move || {
             applier.replay(&log, engine.as_ref())?;
             engine.flush().map_err(io::Error::other)
         };
-        rt::spawn_blocking(rest).await??;
-        self.replace_state(dir, "raft log").await
+        rt::spawn_blocking(replay).await?
+    }
+
+    async fn remove_rebuilt(&self) -> io::Result<()> {
+        let (disk, dir) = (Arc::clone(&self.disk), self.snapshot_receiver.rebuilt_dir());
+        rt::spawn_blocking(move || if disk.exists(&dir)? { disk.remove_dir_all(&dir) } else { Ok(()) }).await?
     }
 
     /// Fetches a snapshot while entries are applied, and then, with apply paused, only what has changed since.

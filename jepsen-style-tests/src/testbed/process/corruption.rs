@@ -53,6 +53,14 @@ impl ProcessCluster {
         (cluster, corrupt)
     }
 
+    /// Writes all data of each member into its table files, and compacts them.
+    pub async fn defragment_all(&self) {
+        self.wait_equal_hashes().await;
+        for endpoint in self.endpoints() {
+            self.client().defragment(&endpoint).await.expect("a healthy member");
+        }
+    }
+
     /// Flips a bit of a value in the log of a node that does not run.
     pub fn flip_logged_value(&self, node: NodeIndex, value: &[u8]) -> CorruptLog {
         flip_logged_value(node, &self.data_dir(node).join("wal"), value)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_node::env::{CrashPolicy, Disk, FaultyDisk};
 use holdfast_node::rt;
+use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 use holdfast_node::wal::WalOptions;
 
 use super::cluster::LOG_SLOTS;
@@ -151,6 +152,51 @@ pub async fn only_whole_copy_is_down(trace: Trace) {
     cluster.restart(leader);
     put_many(&cluster, 20..30, &mut acked).await;
     check_everything(&cluster, &trace, &acked).await;
+}
+
+/// Each value is whole on one member only, and the log is purged. The members merge their states while clients write,
+/// and while one of them loses power.
+pub async fn all_states_damaged(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let (mut acked, mut written) = (Acked::new(), 0);
+    while (0..3).any(|node| purged_at(&cluster, node) <= Some(0)) {
+        put_many(&cluster, written..written + 30, &mut acked).await;
+        written += 30;
+    }
+    cluster.converge().await;
+    (0..3).for_each(|node| damage_rows(cluster.server(node).expect("it runs").ops().store(), node));
+    let power_loss = async {
+        madsim::time::sleep(Duration::from_millis(rt::random_u64() % 1000)).await;
+        let node = (rt::random_u64() % 3) as NodeIndex;
+        cluster.crash(node, CrashPolicy::KeepSubset);
+        cluster.restart(node);
+    };
+    futures::join!(put_many(&cluster, written..written + 60, &mut acked), power_loss);
+    madsim::time::sleep(Duration::from_secs(20)).await;
+    for node in 0..3 {
+        assert_eq!(cluster.server(node).expect("it runs").ops().store().damage(), None, "n{}", node + 1);
+    }
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// Cuts off the last byte of two in three rows of History, and of every third range of Versions and Current.
+fn damage_rows(store: &Store, node: NodeIndex) {
+    let (engine, mut batch) = (store.engine(), Batch::default());
+    for column in [Column::History, Column::Versions, Column::Current] {
+        let mut number = 0;
+        let mut damage = |key: &[u8], row: &[u8]| {
+            let is_damaged = if column == Column::History { number % 3 != node } else { number / 5 % 3 == node };
+            if is_damaged {
+                batch.put(column, key.to_vec(), row[..row.len() - 1].to_vec());
+            }
+            number += 1;
+            ScanStep::Next
+        };
+        let all = Scan { from: b"", to: None, backwards: false };
+        engine.view().seek_scan(column, all, &mut damage).expect("a whole state");
+    }
+    engine.write(batch).and_then(|()| engine.flush()).expect("a write");
+    store.record_damage("rows damaged by the test");
 }
 
 fn purged_at(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {

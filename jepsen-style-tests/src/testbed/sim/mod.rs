@@ -30,7 +30,7 @@ mod watches;
 pub use bootstrap::{interrupted_bootstrap, lost_initial_member};
 pub use changes::interrupted_membership_change;
 pub use cluster::{ClusterOptions, SimCluster};
-pub use corruption::{CorruptionTime, leader_with_corrupt_log, only_whole_copy_is_down};
+pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
 pub use scenarios::{catch_up, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};

@@ -209,6 +209,11 @@ impl SnapshotReceiver {
         let length_of = |name: &str| transfer.files.iter().find(|file| file.name == name).map_or(0, |file| file.length);
         let parts = missing_parts.parts.iter();
         let missing: u64 = parts.map(|part| length_of(&part.name).saturating_sub(part.offset)).sum();
+        self.check_space_for(missing)
+    }
+
+    /// Fails unless this many bytes fit on the disk, with a reserve.
+    pub fn check_space_for(&self, missing: u64) -> io::Result<()> {
         let free = self.disk.free_bytes(&self.root)?;
         if missing == 0 || free >= missing.saturating_add(FREE_BYTES_MIN) {
             return Ok(());
