@@ -49,7 +49,7 @@ pub enum Error {
     InvalidArgument(String),
 
     /// A snapshot arrived incomplete or corrupt. What was written so far must not be used.
-    #[error("snapshot corrupt: {0}; delete it and save another")]
+    #[error("snapshot incomplete or corrupt: {0}; save another")]
     Snapshot(String),
 
     /// The caller's writer failed.

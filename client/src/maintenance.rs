@@ -103,7 +103,8 @@ impl Client {
     /// Writes a snapshot of the member at `endpoint` to `writer` and verifies its digest.
     ///
     /// # Errors
-    /// [`Error::Snapshot`] if it is incomplete or corrupt: what was written must then not be used.
+    /// [`Error::Snapshot`] if it is incomplete or corrupt, or the member's error. After any error, what was written must
+    /// not be used.
     pub async fn snapshot(
         &self,
         endpoint: &str,
@@ -123,8 +124,7 @@ impl Client {
         loop {
             let piece =
                 rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stream.message()).await.map_err(|_| stream_idle_error(endpoint))?;
-            let Some(piece) = piece.map_err(|status| Error::Snapshot(format!("transfer interrupted: {status}")))?
-            else {
+            let Some(piece) = piece.map_err(to_error)? else {
                 break;
             };
             writer.write_all(&piece.blob).await?;

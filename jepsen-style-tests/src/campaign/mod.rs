@@ -217,9 +217,9 @@ impl Samples {
 
 fn describe_violation(violation: &monotonic::Violation, seen: &[StatusSample]) -> String {
     let [one, other] = match violation {
-        monotonic::Violation::TermWentBack { sightings }
-        | monotonic::Violation::RevisionWentBack { sightings }
-        | monotonic::Violation::TwoLeaders { sightings, .. } => *sightings,
+        monotonic::Violation::TermWentBack { samples }
+        | monotonic::Violation::RevisionWentBack { samples }
+        | monotonic::Violation::TwoLeaders { samples, .. } => *samples,
     };
     format!("{violation:?}: {:?}, then {:?}", seen[one], seen[other])
 }

@@ -22,12 +22,12 @@ pub struct StatusSample {
     pub role: RaftRole,
 }
 
-/// `status_samples` are indexes, the earlier one first.
+/// `samples` are indexes, the earlier one first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
-    TermWentBack { sightings: [usize; 2] },
-    RevisionWentBack { sightings: [usize; 2] },
-    TwoLeaders { term: u64, sightings: [usize; 2] },
+    TermWentBack { samples: [usize; 2] },
+    RevisionWentBack { samples: [usize; 2] },
+    TwoLeaders { term: u64, samples: [usize; 2] },
 }
 
 #[must_use]
@@ -37,18 +37,18 @@ pub fn check(seen: &[StatusSample]) -> Vec<Violation> {
     let mut leaders: BTreeMap<u64, usize> = BTreeMap::new();
     for (at, now) in seen.iter().enumerate() {
         if let Some(before) = latest.insert(now.member, at) {
-            let sightings = [before, at];
+            let samples = [before, at];
             if now.term < seen[before].term {
-                violations.push(Violation::TermWentBack { sightings });
+                violations.push(Violation::TermWentBack { samples });
             }
             if now.run == seen[before].run && now.revision < seen[before].revision {
-                violations.push(Violation::RevisionWentBack { sightings });
+                violations.push(Violation::RevisionWentBack { samples });
             }
         }
         if now.role == RaftRole::Leader {
             let first = *leaders.entry(now.term).or_insert(at);
             if seen[first].member != now.member {
-                violations.push(Violation::TwoLeaders { term: now.term, sightings: [first, at] });
+                violations.push(Violation::TwoLeaders { term: now.term, samples: [first, at] });
             }
         }
     }
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn restart_and_leader_change_pass() {
-        let sightings = [
+        let samples = [
             seen(1, 1, 1, 5, RaftRole::Leader),
             seen(2, 1, 1, 4, RaftRole::Follower),
             seen(1, 2, 1, 3, RaftRole::Follower),
@@ -73,16 +73,16 @@ mod tests {
             seen(1, 2, 2, 6, RaftRole::Follower),
             seen(2, 1, 2, 6, RaftRole::Leader),
         ];
-        assert_eq!(check(&sightings), []);
+        assert_eq!(check(&samples), []);
     }
 
     #[test]
     fn decreasing_terms_and_revisions_are_reported() {
         let term = [seen(1, 1, 2, 5, RaftRole::Follower), seen(1, 2, 1, 5, RaftRole::Follower)];
-        assert_eq!(check(&term), [Violation::TermWentBack { sightings: [0, 1] }]);
+        assert_eq!(check(&term), [Violation::TermWentBack { samples: [0, 1] }]);
         let revision = [seen(1, 1, 2, 5, RaftRole::Follower), seen(1, 1, 2, 4, RaftRole::Follower)];
-        assert_eq!(check(&revision), [Violation::RevisionWentBack { sightings: [0, 1] }]);
+        assert_eq!(check(&revision), [Violation::RevisionWentBack { samples: [0, 1] }]);
         let leaders = [seen(1, 1, 2, 5, RaftRole::Leader), seen(2, 1, 2, 5, RaftRole::Leader)];
-        assert_eq!(check(&leaders), [Violation::TwoLeaders { term: 2, sightings: [0, 1] }]);
+        assert_eq!(check(&leaders), [Violation::TwoLeaders { term: 2, samples: [0, 1] }]);
     }
 }

@@ -54,7 +54,7 @@ pub enum Fault {
     Kill { nodes: Vec<NodeIndex> },
     /// Processes are frozen, connections stay open.
     Pause { nodes: Vec<NodeIndex> },
-    /// `remaining` determines which unsynced writes survive. End: the nodes are restarted.
+    /// `left` determines which unsynced writes survive. End: the nodes are restarted.
     PowerLoss { nodes: Vec<NodeIndex>, left: CrashPolicy },
     /// Complete on return.
     Restart { node: NodeIndex, stop: Stop },

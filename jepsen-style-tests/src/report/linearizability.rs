@@ -8,7 +8,7 @@ use crate::history::{Operation, timeline_svg};
 
 const PROPERTY: &str = "linearizable";
 
-/// `report_bad_response` returns the object of an action, `check_history` runs the checker; undecided counts as a
+/// `object` returns the object of an action, `check` runs the checker; undecided counts as a
 /// violation.
 pub fn linearizability_violation<A: Clone + fmt::Display>(
     operations: &[Operation<A>],

@@ -245,6 +245,8 @@ pub async fn rejects_with_reason() {
         assert!(begun.elapsed() < LIMIT, "{}\n{}", target.logs(0), target.logs(1));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let reported = (0..2).any(|index| target.log_text(index).contains("cluster ID mismatch"));
+    let reported = (0..2).any(|index| {
+        ["cluster ID mismatch", "same snapshot"].iter().all(|words| target.log_text(index).contains(words))
+    });
     assert!(reported, "{}\n{}", target.logs(0), target.logs(1));
 }

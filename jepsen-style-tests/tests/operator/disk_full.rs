@@ -98,6 +98,7 @@ pub async fn writes_resume_without_loss() {
 async fn no_flush_on_a_full_disk(cluster: &ProcessCluster, client: &Client) {
     let endpoint = cluster.endpoint(0);
     let rejected = client.snapshot(&endpoint, &mut tokio::io::sink()).await.expect_err("a checkpoint flushes");
+    assert!(!rejected.to_string().contains("corrupt"), "{rejected}");
     assert!(rejected.to_string().contains(NO_SPACE), "{rejected}");
     let rejected = client.defragment(&endpoint).await.expect_err("it flushes, too");
     assert!(rejected.to_string().contains(NO_SPACE), "{rejected}");

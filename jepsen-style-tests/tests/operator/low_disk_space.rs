@@ -111,7 +111,7 @@ pub async fn one_member() {
     let warnings = fixture.client.topology().await.expect("the topology").warnings;
     let data_path = fixture.disks[0].root().join("data").display().to_string();
     let has_details =
-        |warning: &String| [&name, "zone a", &data_path, "MB missing"].iter().all(|word| warning.contains(*word));
+        |warning: &String| [&name, "zone a", &data_path, "MB more needed"].iter().all(|word| warning.contains(*word));
     assert!(warnings.iter().any(has_details), "{warnings:?}");
     fixture.put(50).await;
     fixture.cluster.wait_caught_up(0).await;
@@ -244,7 +244,7 @@ async fn full_leader_transfers_leadership_to_low_space_member() {
     let Some(fixture) = SmallDiskCluster::set(3).await else { return };
     fixture.disks.iter().for_each(|disk| disk.fill(SHORT));
     for node in 0..3 {
-        fixture.cluster.wait_for_log(node, "disk space short").await;
+        fixture.cluster.wait_for_log(node, "disk space low").await;
     }
     let full = fixture.cluster.wait_leader(None).await;
     fixture.disks[full].fill(0);

@@ -161,7 +161,7 @@ impl Authenticator {
         }
     }
 
-    /// Checks that `identify` has the required access. Catches up with the leader before rejecting, in case a
+    /// Checks that `caller` has the required access. Catches up with the leader before rejecting, in case a
     /// permission was just granted.
     pub async fn authorize(&self, caller: &Caller, needs: &[RequiredAccess], deadline: Deadline) -> Result<(), Status> {
         if !self.inner.ops.auth_cache().is_enabled() {

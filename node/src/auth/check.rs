@@ -82,7 +82,7 @@ pub enum AccessError {
     Engine(#[from] EngineError),
 }
 
-/// Whether `identify` has all of `needs` in `view`, from which `state` must be read too.
+/// Whether `caller` has all of `needs` in `view`, from which `state` must be read too.
 ///
 /// Uses the current permissions, so role changes require no new authentication. Only a password change or a recreated
 /// user does.

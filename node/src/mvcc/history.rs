@@ -61,7 +61,7 @@ pub fn history(view: &dyn View, from: Revision, upto: Revision, limit_bytes: usi
     Ok(reading.finish())
 }
 
-/// Same for one key, at the cost of its events only. Reads values only for the event types selected by `wants`.
+/// Same for one key, at the cost of its events only. Reads values only for the event types selected by `includes`.
 pub fn history_of_key(
     view: &dyn View,
     key: &[u8],

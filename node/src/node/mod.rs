@@ -345,7 +345,8 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
         "published local member to cluster through raft"
     );
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
-    tracing::info!(name = settings.name, urls = ?settings.advertise_client_urls, "ready to serve client requests");
+    let urls = settings.advertise_client_urls.join(",");
+    tracing::info!(name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {
         if let Some(address) = url.strip_prefix("http://") {
             tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");

@@ -133,7 +133,7 @@ pub async fn read_acknowledged(settings: &Settings, io: &Io) -> Result<Arc<Ackno
     .await
 }
 
-/// Reads the identity of this node, or determines it. An initial member may have to wait for others; `front` answers
+/// Reads the identity of this node, or determines it. An initial member may have to wait for others; `router` answers
 /// their queries meanwhile.
 pub async fn resolve_identity(
     settings: &Settings,

@@ -159,7 +159,8 @@ impl Assessment {
                 let fatal =
                     self.zones.iter().filter(|zone| !zone.has_quorum_without_zone).map(|zone| zone.zone.as_str());
                 let fatal = fatal.collect::<Vec<_>>().join(" or ");
-                format!("AT RISK: {up}; writes work, but stop if zone {fatal} is lost")
+                let full = self.full_disks.iter().map(|member| format!("; not counted, disk full: {member}"));
+                format!("AT RISK: {up}; writes work, but stop if zone {fatal} is lost{}", full.collect::<String>())
             }
             Availability::ReadOnly(alarm) => {
                 let cause = self.quota_excess.as_deref().unwrap_or("holdfastctl alarm list");
@@ -222,6 +223,10 @@ mod tests {
         for (layout, begin) in [
             ("a:ok* b:ok c:ok", "OK: 3 of 3 voters up"),
             ("a:ok* b:ok c:?", "AT RISK: 2 of 3 voters up; writes work, but stop if zone a or b"),
+            (
+                "a:ok* b:ok c:space-paused",
+                "AT RISK: 2 of 3 voters up; writes work, but stop if zone a or b is lost; not counted, disk full: n3",
+            ),
             ("a:ok* b:? c:?", "NO QUORUM: 1 of 3 voters up, 2 needed"),
             ("a:ok b:ok c:?", "NO LEADER: 2 of 3 voters up"),
             // The leader has just gone down.

@@ -169,7 +169,7 @@ impl Ops {
     }
 }
 
-/// `before` is the previous level, for hysteresis. `is_outcome_unknown` is whether the last check failed: only the
+/// `before` is the previous level, for hysteresis. `is_unknown` is whether the last check failed: only the
 /// first failure in a row is logged.
 fn check(disk: &dyn Disk, dirs: &[&Path], before: SpaceLevel, is_unknown: &mut bool) -> SpaceStatus {
     let was_unknown = std::mem::take(is_unknown);
@@ -261,13 +261,14 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
                 free_bytes,
                 missing_bytes,
                 doc = "docs/OPERATIONS.md#disk-full",
-                "disk space still short"
+                "disk space still low"
             );
         }
         SpaceLevel::Short => {
-            tracing::warn!(%dir, free_bytes, missing_bytes, doc = DOC, "disk space short");
+            tracing::warn!(%dir, free_bytes, missing_bytes, doc = DOC, "disk space low");
         }
         SpaceLevel::Critical => {
+            let cause = (!cause.is_empty()).then_some(cause.as_str());
             tracing::error!(%dir, free_bytes, missing_bytes, cause, doc = DOC, "disk almost full");
         }
     }

@@ -88,7 +88,8 @@ async fn log_unreachable_leader(ops: &Ops, known: &mut Option<MemberId>) {
         Err(_elapsed) => "no answer".to_owned(),
     };
     let (peer_name, urls) = (ops.peers().name_of(leader), ops.peers().addresses_of(leader.0));
-    tracing::warn!(peer_id = %leader, peer_name, ?urls, error, doc = DOC, "leader unreachable, requests rejected");
+    let urls = urls.join(",");
+    tracing::warn!(peer_id = %leader, peer_name, urls, error, doc = DOC, "leader unreachable, requests rejected");
 }
 
 pub async fn run(ops: Ops) {

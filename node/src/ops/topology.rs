@@ -285,7 +285,7 @@ fn member_warnings(rows: &[TopologyMember]) -> Vec<String> {
     let short_of_space = |row: &TopologyMember| {
         let space = row.space.as_ref().filter(|space| space.level != SpaceLevel::Enough)?;
         let zone = if row.entry.member.zone.is_empty() { "none" } else { &row.entry.member.zone };
-        Some(format!("disk space short: member {}, zone {zone}, {space}", row.entry.member.name))
+        Some(format!("disk space low: member {}, zone {zone}, {space}", row.entry.member.name))
     };
     rows.iter().flat_map(|row| [warn(row), short_of_space(row)]).flatten().collect()
 }

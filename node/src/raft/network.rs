@@ -397,6 +397,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Vote)?;
+        self.reachability.begin_term(convert::vote(&request.vote).term);
         runtime::cancel_enclosing_timeout();
         let timeout = option.hard_ttl() + self.election_backoff.extra_time();
         let answer = self.call(Purpose::Vote, timeout, client.vote(self.vote_request(&request))).await;

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,9 +27,16 @@ pub struct PeerReachability {
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
+    /// Of this member's last candidacy.
+    term: Arc<AtomicU64>,
 }
 
 impl PeerReachability {
+    /// Logs the next failure of each member at once: a follower sends nothing, so it misses the end of an outage.
+    pub fn begin_term(&self, term: u64) {
+        self.term.store(term, Ordering::Relaxed);
+    }
+
     /// Records that a member answered a call with entries.
     pub fn answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
         if self.ends_outage(member) {
@@ -55,7 +63,7 @@ impl PeerReachability {
             tracing::warn!(
                 peer_id = %MemberId(member),
                 peer_name,
-                ?urls,
+                urls = urls.join(","),
                 error = why,
                 doc = "docs/OPERATIONS.md#peer-unreachable",
                 "peer unreachable"
@@ -85,7 +93,7 @@ impl PeerReachability {
     fn is_first_failure(&self, member: u64, now: rt::Instant) -> bool {
         self.rejected.lock().remove(&member);
         // One limit for all errors, because they differ between attempts.
-        self.unreachable.admit(member, "", now).is_some()
+        self.unreachable.admit(member, &self.term.load(Ordering::Relaxed).to_string(), now).is_some()
     }
 
     /// False while rejections continue: the leader causes one whenever it has entries to send.
@@ -119,7 +127,7 @@ mod tests {
     #[test]
     fn answered_heartbeat_ends_only_an_outage_of_heartbeats() {
         let reach = PeerReachability::default();
-        let is_down = || reach.unreachable.clone().admit(2, "", rt::now()).is_none();
+        let is_down = || !reach.is_first_failure(2, rt::now());
         let answer_heartbeat = || reach.heartbeat_answered(2, String::new);
         reach.heartbeats_unanswered(2, "n2", &[]);
         assert!(is_down());
@@ -130,5 +138,14 @@ mod tests {
         reach.heartbeats_unanswered(2, "n2", &[]);
         answer_heartbeat();
         assert!(!is_down(), "it was down as a whole, and is back");
+    }
+
+    #[test]
+    fn outage_is_logged_again_in_a_new_term() {
+        let (reachability, now) = (PeerReachability::default(), rt::now());
+        assert!(reachability.is_first_failure(2, now));
+        reachability.begin_term(3);
+        assert!(reachability.is_first_failure(2, now));
+        assert!(!reachability.is_first_failure(2, now));
     }
 }

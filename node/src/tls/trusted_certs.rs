@@ -32,7 +32,7 @@ impl TrustedCerts {
         Self { certificates: certificates.into(), revoked: revoked.into() }
     }
 
-    /// Called after verification failed with `rejection`. Succeeds if the certificate is trusted, valid now and allowed
+    /// Called after verification failed with `error`. Succeeds if the certificate is trusted, valid now and allowed
     /// for this role.
     pub fn accept_if_trusted(
         &self,

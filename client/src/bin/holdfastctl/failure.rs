@@ -153,6 +153,7 @@ fn hints(error: &Error, advice: Advice) -> Vec<&'static str> {
 
 /// For errors that an operator must resolve.
 fn hint(error: &Error) -> Option<&'static str> {
+    const UNTRUSTED_CERT: &str = "--cert is not signed by a CA in the server's --trusted-ca-file";
     let message = error.message();
     let known = [
         (
@@ -170,8 +171,13 @@ fn hint(error: &Error) -> Option<&'static str> {
             "the target must be a voter that is up and has caught up; `topology` shows which are",
         ),
         ("user name is empty", "authentication is on: use --user NAME:PASSWORD"),
-        ("UnknownIssuer", "set --cacert to the authority of the servers' certificates"),
-        ("BadSignature", "--cacert has another authority of the same name: use that of the servers' certificates"),
+        ("UnknownIssuer", "set --cacert to the CA of the servers' certificates"),
+        ("BadSignature", "--cacert has another CA of the same name: use that of the servers' certificates"),
+        ("alert: CertificateRequired", "the server requires a client certificate: set --cert and --key"),
+        ("alert: CertificateExpired", "--cert has expired or is not valid yet: renew it, and compare the clocks"),
+        ("alert: CertificateUnknown", "the server does not allow the name in --cert; is this its peer port?"),
+        ("alert: UnknownCA", UNTRUSTED_CERT),
+        ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
         (
@@ -224,5 +230,14 @@ mod tests {
         assert!(get.contains("--consistency=s") && get.contains("OPERATIONS.md#quorum-loss"), "{get}");
         assert!(!hints_after("get k --consistency=s", &unavailable).contains("--consistency=s"));
         assert!(!hints_after("put k v", &unavailable).contains("--consistency=s"));
+    }
+
+    #[test]
+    fn rejected_client_certificate_names_the_flag() {
+        for alert in ["CertificateRequired", "CertificateUnknown", "UnknownCA", "DecryptError"] {
+            let message = format!("transport error: received fatal alert: {alert}");
+            let hints = hints_after("topology", &Error::Unavailable { code: Code::Unavailable, message });
+            assert!(hints.contains("--cert"), "{alert}: {hints}");
+        }
     }
 }

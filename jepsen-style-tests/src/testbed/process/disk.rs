@@ -100,7 +100,7 @@ impl SmallDisk {
         numbers[0] * numbers[1]
     }
 
-    /// Leaves at most `remaining` bytes free.
+    /// Leaves at most `left` bytes free.
     pub fn fill(&self, left: u64) {
         let path = self.root.join(FILLING);
         // Most of it without writing, if the file system supports that.

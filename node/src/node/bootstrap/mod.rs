@@ -41,8 +41,9 @@ pub enum BootstrapError {
     )]
     NotAMember { cluster: ClusterId, urls: Vec<String> },
     #[error(
-        "cluster ID mismatch: {url} has {found}, --initial-cluster and --initial-cluster-token give {wanted}; \
-         correct them, or join with `holdfastctl member add` and --initial-cluster-state existing"
+        "cluster ID mismatch: {url} has {found}, this member {wanted}; all need the same --initial-cluster and \
+         --initial-cluster-token, and after a restore the same snapshot and --bump-revision; to join a running \
+         cluster, use `holdfastctl member add` and --initial-cluster-state existing"
     )]
     ClusterMismatch { url: String, found: ClusterId, wanted: ClusterId },
     #[error("cluster ID mismatch: members of --initial-cluster have {first} and {second}")]

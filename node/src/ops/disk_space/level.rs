@@ -122,7 +122,7 @@ impl fmt::Display for SpaceStatus {
         let Self { dir, free_bytes, missing_bytes, cause, .. } = self;
         let (free, missing) = (ByteSize(*free_bytes), ByteSize(*missing_bytes));
         match cause.as_str() {
-            "" => write!(out, "{free} free in {}, {missing} missing", dir.display()),
+            "" => write!(out, "{free} free in {}, {missing} more needed", dir.display()),
             cause => write!(out, "{cause} in {}, {free} free", dir.display()),
         }
     }
@@ -159,7 +159,7 @@ mod tests {
     fn missing_bytes_are_reported() {
         let status = SpaceStatus::of(Path::new("/data"), 100 * MIB, SpaceLevel::Enough);
         let status = SpaceStatus { is_full: true, ..status };
-        assert_eq!(status.to_string(), "105 MB free in /data, 298 MB missing");
+        assert_eq!(status.to_string(), "105 MB free in /data, 298 MB more needed");
         assert_eq!(SpaceStatus::from_wire(status.to_wire()), status);
         assert_eq!(SpaceStatus::of(Path::new("/data"), 384 * MIB, SpaceLevel::Short).missing_bytes, 0);
     }

@@ -100,7 +100,7 @@ impl Head {
 
 enum BlockRewrite {
     Unchanged,
-    /// These frames replace the first `wait_until_replaced` bytes.
+    /// These frames replace the first `replaced` bytes.
     Rewritten {
         frames: BytesMut,
         replaced: usize,

@@ -12,7 +12,7 @@
 //! ```
 //!
 //! `power N` fails everything after N more disk changes, until the crash; `sync-fails` fails the next sync.
-//! `progress_revision` saves the disk, `rewind` restores it, `wipe` replaces it. `live` applies a fault to the running
+//! `mark` saves the disk, `rewind` restores it, `wipe` replaces it. `live` applies a fault to the running
 //! log.
 //!
 //! A FILE is in the log's directory; `seg:N` is the segment that starts at N. Without `live`, `flip` and other faults

@@ -23,7 +23,7 @@ pub(crate) fn duration(time: Duration) -> String {
     }
 }
 
-/// `ns` in a unit of `proposal` nanoseconds, without trailing zeros.
+/// `ns` in a unit of `unit` nanoseconds, without trailing zeros.
 fn decimal(ns: u128, unit: u128, name: &str) -> String {
     let (whole, rest) = (ns / unit, ns % unit);
     let width = unit.ilog10() as usize;
