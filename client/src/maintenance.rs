@@ -103,8 +103,8 @@ impl Client {
     /// Writes a snapshot of the member at `endpoint` to `writer` and verifies its digest.
     ///
     /// # Errors
-    /// [`Error::Snapshot`] if it is incomplete or corrupt, or the member's error. After any error, what was written must
-    /// not be used.
+    /// [`Error::Snapshot`] if it is incomplete or corrupt, or the member's error. After any error, what was written
+    /// must not be used.
     pub async fn snapshot(
         &self,
         endpoint: &str,

@@ -40,6 +40,7 @@ pub async fn merged_once_each_part_is_available() {
         assert!(found.expect("a read").kvs == written, "member {index} has other keys");
     }
     assert_eq!(cluster.wait_equal_hashes().await, hash);
+    client.lease_keep_alive_once(lease).await.expect("the leader renews leases");
     client.lease_revoke(lease).await.expect("the lease exists");
     let left = client.get("key/").prefix().await.expect("a read").kvs;
     assert!(left.iter().eq(written.iter().filter(|kv| kv.lease == 0)), "the lease had other keys");

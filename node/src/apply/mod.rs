@@ -166,7 +166,7 @@ impl Applier {
         self.metrics.count_keys(&self.store, &self.state_lock);
         self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.update(&auth);
-        *self.leases.lock() = leases;
+        self.leases.lock().replace(leases, rt::elapsed_since(self.lease_epoch));
         self.hub.reset(revision);
         if let Some(applied) = applied {
             let before = *self.applied.borrow_watched();

@@ -25,6 +25,9 @@ impl Applier {
                 return Ok(());
             }
             let raw = log.read(next..end.min(next + ENTRIES_MAX), BYTES_MAX).map_err(io::Error::other)?;
+            if raw.is_empty() {
+                return Err(io::Error::other(format!("log entry {next} missing: a snapshot has replaced the state")));
+            }
             let entries = raw.into_iter().map(entry::decode).collect::<io::Result<Vec<_>>>()?;
             let effects =
                 self.state_machine.apply_answering(view.as_ref(), &entries, &|_| false).map_err(io::Error::other)?;

@@ -105,6 +105,23 @@ impl LeaseTable {
         }
     }
 
+    /// Takes over the leases of a new state. On a leader they restart, except those whose expiry is proposed already.
+    pub fn replace(&mut self, loaded: Self, now: Duration) {
+        if !self.is_promoted {
+            *self = loaded;
+            return;
+        }
+        let differs = |id: &LeaseId| self.granted_ttl(*id) != loaded.granted_ttl(*id);
+        let revoked = self.ids().filter(differs).map(|id| LeaseChange::Revoked { id });
+        let granted = loaded.leases.iter().filter(|(id, _)| differs(id));
+        let granted = granted.map(|(id, lease)| LeaseChange::Granted { id: *id, ttl_s: lease.ttl.as_secs() as i64 });
+        let changes: Vec<_> = revoked.chain(granted).collect();
+        self.apply_changes(&changes, now);
+        for id in loaded.ids() {
+            self.renew(id, now);
+        }
+    }
+
     /// Called when leadership is lost.
     pub fn demote(&mut self) {
         self.is_promoted = false;

@@ -39,7 +39,7 @@ impl Version {
         self.row.meta.mod_rev
     }
 
-    /// Adds this version and its row of History. Returns `false`, and adds nothing, if `event` is damaged or another one.
+    /// Adds this version and its row of History. Adds nothing and returns `false` unless `event` verifies.
     pub fn restore(&self, event: Bytes, batch: &mut Batch) -> bool {
         let VersionRow { kind, meta, checksum } = self.row;
         let is_valid = decode_verified(self.rev(), &event).is_ok_and(|event| {
@@ -105,12 +105,12 @@ impl VersionPage {
         Ok(Self { versions, end: last.map(|last| last.row_key) })
     }
 
-    /// The longer of two pages with the same start. `None` if they differ in the range that both have.
-    pub fn merge(self, other: Self) -> Option<Self> {
+    /// The shorter of two pages with the same start, which both confirm. `None` if they differ in its range.
+    pub fn intersect(self, other: Self) -> Option<Self> {
         let is_shorter = self.end.as_ref().is_some_and(|end| other.covers(end));
         let (shorter, longer) = if is_shorter { (self, other) } else { (other, self) };
         let common = longer.versions.iter().take_while(|version| shorter.covers(&version.row_key));
-        common.eq(&shorter.versions).then_some(longer)
+        common.eq(&shorter.versions).then_some(shorter)
     }
 
     fn covers(&self, position: &Bytes) -> bool {

@@ -268,7 +268,7 @@ mod tests {
         members[1].space =
             Some(SpaceStatus { dir: "/data".into(), missing_bytes: 5_000_000, ..SpaceStatus::default() });
         let found = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None);
-        let expected = "no write is possible until there is space on n2 (0 B free in /data, 5.0 MB missing)";
+        let expected = "no write is possible until there is space on n2 (0 B free in /data, 5.0 MB more needed)";
         assert!(found.summary().starts_with("NO SPACE: 1 of 3 voters"), "{}", found.summary());
         assert!(found.summary().ends_with(expected), "{}", found.summary());
     }

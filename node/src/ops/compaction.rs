@@ -80,9 +80,10 @@ impl Ops {
 pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
     let (mut is_waiting, mut whole_at) = (false, rt::now());
     loop {
-        if ops.store().damage().is_none() || ops.peers().others().is_empty() {
+        if ops.store().damage().is_none() || ops.store().is_different() || ops.peers().others().is_empty() {
             whole_at = rt::now();
         } else if rt::elapsed_since(whole_at) < GC_REPAIR_PAUSE_MAX {
+            flush_deletions(&ops).await;
             rt::sleep(GC_POLL_INTERVAL).await;
             continue;
         }

@@ -280,4 +280,22 @@ mod tests {
         assert!(matches!(renew_in(&mut table, &[ID], now), Err(OpsError::NotLeader { .. })));
         assert!(matches!(remaining_in(&table, ID, now), Err(OpsError::NotLeader { .. })));
     }
+
+    #[test]
+    fn leader_keeps_serving_leases_after_its_state_is_replaced() {
+        let table_of = |leases: &[(i64, i64)]| {
+            let mut table = LeaseTable::default();
+            for &(id, ttl_s) in leases {
+                table.apply_changes(&[LeaseChange::Granted { id: LeaseId(id), ttl_s }], Duration::ZERO);
+            }
+            table
+        };
+        let (mut table, now) = (table_of(&[(1, 2), (2, 10), (3, 10)]), Duration::from_secs(5));
+        table.promote(Duration::ZERO, Duration::ZERO);
+        assert_eq!(table.take_expired(now, 10), [LeaseId(1)]);
+        table.replace(table_of(&[(1, 2), (2, 10), (4, 20)]), now);
+        assert!(table.is_expiring(LeaseId(1)));
+        assert_eq!(renew_in(&mut table, &[2, 3, 4].map(LeaseId), now).unwrap(), Some(vec![10, 0, 20]));
+        assert_eq!(table.take_expired(now * 4, 10), [LeaseId(2)]);
+    }
 }

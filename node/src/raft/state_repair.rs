@@ -15,6 +15,7 @@
 //! its own state before it sends a snapshot, so damage does not spread. If a part is whole on no member, this one
 //! stays as it is and tries again.
 
+use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -99,7 +100,11 @@ impl StateRepair {
             let started = rt::now();
             let (mut attempts, mut failed_merge) = (Attempts::default(), None);
             while self.is_needed() {
-                let repaired = self.repair(&mut failed_merge).await;
+                let repaired = tokio::select! {
+                    biased;
+                    repaired = self.repair(&mut failed_merge) => repaired,
+                    never = self.track_candidacy() => match never {},
+                };
                 // Apply was paused, or may continue now.
                 self.committed.recheck();
                 self.candidacy.update();
@@ -125,6 +130,14 @@ impl StateRepair {
                 return self.halt.restart("a membership change in the raft log was corrupt at startup");
             }
             self.replace_checkpoint();
+        }
+    }
+
+    /// Apply may come upon the damage at any time of a long repair. From then on this member must not lead.
+    async fn track_candidacy(&self) -> Infallible {
+        loop {
+            rt::sleep(POLL_INTERVAL).await;
+            self.candidacy.update();
         }
     }
 
@@ -182,7 +195,10 @@ impl StateRepair {
         }
         if failed_merge.as_ref().is_none_or(|failed| rt::now() >= failed.retry_at) {
             let started = rt::now();
-            let error = self.repair_by_merge().await.err();
+            // A peer that was whole at the last attempt has failed to send a snapshot since.
+            let last_error = failed_merge.as_ref().map(|failed| &failed.error);
+            let prefers_snapshot = !matches!(last_error, Some(RepairError::Merge(MergeError::WholePeer(_))));
+            let error = self.repair_by_merge(prefers_snapshot).await.err();
             let retry_at = rt::now() + rt::elapsed_since(started) * MERGE_PAUSE;
             *failed_merge = error.map(|error| FailedMerge { error, retry_at });
         }
@@ -192,12 +208,13 @@ impl StateRepair {
         }
     }
 
-    async fn repair_by_merge(&self) -> Result<(), RepairError> {
+    async fn repair_by_merge(&self, prefers_snapshot: bool) -> Result<(), RepairError> {
         let store = &self.applier.store;
         let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
         let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
         rt::spawn_blocking(check_space).await??;
-        self.rebuild("merge", |target| async move { state_merge::merge(store, &self.peers, &target).await }).await?;
+        let merge = |target| async move { state_merge::merge(store, &self.peers, &target, prefers_snapshot).await };
+        self.rebuild("merge", merge).await?;
         sometimes!(StatesMerged);
         Ok(())
     }

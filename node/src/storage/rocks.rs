@@ -435,11 +435,13 @@ fn write_error(message: String, dir: &Path) -> EngineError {
     message_error(message, dir)
 }
 
-/// RocksDB's errors are text. A file missing from disk counts as corruption: the state must come from elsewhere.
+/// RocksDB's errors are text. A missing file or an unreadable sector counts as corruption: the state must come from
+/// elsewhere.
 fn message_error(message: String, dir: &Path) -> EngineError {
     if ["No space left on device", QUOTA_EXCEEDED].iter().any(|sign| message.contains(sign)) {
         EngineError::NoSpace { dir: dir.to_owned() }
     } else if ["Corruption", "checksum mismatch", "No such file or directory"].iter().any(|sign| message.contains(sign))
+        || (message.contains("While pread") && message.contains("Input/output error"))
     {
         EngineError::Corrupt { detail: in_dir(&message, dir) }
     } else {

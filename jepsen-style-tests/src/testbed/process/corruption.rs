@@ -54,7 +54,7 @@ impl ProcessCluster {
     }
 
     /// Writes all data of each member into its table files, and compacts them.
-    pub async fn defragment_all(&self) {
+    pub async fn defragment_all(&mut self) {
         self.wait_equal_hashes().await;
         for endpoint in self.endpoints() {
             self.client().defragment(&endpoint).await.expect("a healthy member");

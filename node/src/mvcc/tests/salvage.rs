@@ -46,7 +46,7 @@ fn pages_of_members_with_other_damage_gc_and_writes_add_up() {
             let (mut merged, mut next) = (Vec::new(), Some(Bytes::new()));
             while let Some(start) = next {
                 let pages = members.iter().flat_map(|engine| VersionPage::read(&*engine.view(), at, &start, rows_max));
-                let page = pages.reduce(|page, other| page.merge(other).expect("members agree")).unwrap();
+                let page = pages.reduce(|page, other| page.intersect(other).expect("members agree")).unwrap();
                 merged.extend(page.versions);
                 next = page.end;
             }
@@ -66,12 +66,14 @@ fn member_that_lacks_rows_returns_no_page() {
 }
 
 #[test]
-fn pages_that_differ_are_not_merged() {
+fn only_rows_that_both_pages_confirm_are_taken() {
     let engine = member(WRITES);
+    let short = first_page(&*engine, 0, 5).unwrap();
+    assert_eq!(first_page(&*engine, 0, 9).unwrap().intersect(short.clone()), Some(short));
     for (rows, other_rows) in [(5, 1000), (1000, 5), (5, 5)] {
         let mut lacking = first_page(&*engine, 0, rows).unwrap();
         lacking.versions.remove(4);
-        assert_eq!(lacking.merge(first_page(&*engine, 0, other_rows).unwrap()), None);
+        assert_eq!(lacking.intersect(first_page(&*engine, 0, other_rows).unwrap()), None);
     }
 }
 

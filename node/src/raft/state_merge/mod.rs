@@ -33,6 +33,8 @@ pub use source::read_rows;
 /// Attempts for one page. Meanwhile a peer may reach the revision, or start again.
 const PAGE_ATTEMPTS: usize = 3;
 const PAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A peer is skipped this many times as long as its failed call took, so that timeouts cost little.
+const UNREACHABLE_PAUSE: u32 = 10;
 /// Rows of the copied columns in one batch.
 const BATCH_ROWS_MAX: usize = 4096;
 
@@ -46,20 +48,26 @@ pub enum MergeError {
     KeysLost(Bytes),
     #[error("key \"{}\" at revision {revision} is unreadable on all members that answer", .key.escape_ascii())]
     ValueLost { key: Bytes, revision: Revision },
-    #[error("members differ in the keys from \"{}\" on", .0.escape_ascii())]
-    Disputed(Bytes),
+    #[error("members differ in the keys from \"{}\" on: {}", .key.escape_ascii(), .members.join(" and "))]
+    Disputed { key: Bytes, members: [String; 2] },
     #[error(transparent)]
     Engine(#[from] EngineError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Fills the empty `target` with the state that this member would have now without its damage.
-pub async fn merge(store: &Arc<Store>, peers: &PeerPool, target: &Arc<dyn Engine>) -> Result<(), MergeError> {
+/// Fills the empty `target` with the state that this member would have now without its damage. With
+/// `prefers_snapshot`, gives up as soon as a peer has a whole state.
+pub async fn merge(
+    store: &Arc<Store>,
+    peers: &PeerPool,
+    target: &Arc<dyn Engine>,
+    prefers_snapshot: bool,
+) -> Result<(), MergeError> {
     let (own, to) = (store.engine(), Arc::clone(target));
     let (index, bounds) = rt::spawn_blocking(move || copy_metadata(&*own.view(), &*to)).await??;
     let members = std::iter::once(peers.member_id().0).chain(peers.others()).collect();
-    let merge = Merge { store, peers, target, members, index, bounds, unreachable: Mutex::default() };
+    let merge = Merge { store, peers, target, members, index, bounds, prefers_snapshot, unreachable: Mutex::default() };
     let (mut next, mut last) = (Some(Bytes::new()), None);
     while let Some(start) = next {
         let VersionPage { versions, end } = merge.copy_page_with_retries(&start).await?;
@@ -125,8 +133,9 @@ struct Merge<'a> {
     /// The applied index of the merged state.
     index: u64,
     bounds: RevisionBounds,
-    /// Called again only when a page fails without them, because each call may take the whole timeout.
-    unreachable: Mutex<BTreeMap<u64, Status>>,
+    prefers_snapshot: bool,
+    /// When to call each of them again.
+    unreachable: Mutex<BTreeMap<u64, rt::Instant>>,
 }
 
 impl Merge<'_> {
@@ -166,20 +175,23 @@ impl Merge<'_> {
             return Err(MergeError::NoPeer);
         }
         let first_key = || Chunk::key_at(start).unwrap_or_default();
-        let mut agreed: Option<VersionPage> = None;
+        let mut agreed: Option<(u64, VersionPage)> = None;
         for (member, answer) in self.members.iter().zip(answers) {
             let Ok(FetchRowsResponse { rows, end, whole_index, .. }) = answer else { continue };
-            if whole_index >= Some(self.index) {
+            if whole_index >= Some(self.index) && (self.prefers_snapshot || *member == self.members[0]) {
                 return Err(MergeError::WholePeer(self.peers.name_or_id(*member)));
             }
             let versions = rows.into_iter().map(|row| Version::decode(row.key, row.value)).collect::<Result<_, _>>()?;
             let page = VersionPage { versions, end };
             agreed = Some(match agreed {
-                Some(agreed) => agreed.merge(page).ok_or_else(|| MergeError::Disputed(first_key()))?,
-                None => page,
+                Some((first, agreed)) => {
+                    let members = [first, *member].map(|member| self.peers.name_or_id(member));
+                    (first, agreed.intersect(page).ok_or_else(|| MergeError::Disputed { key: first_key(), members })?)
+                }
+                None => (*member, page),
             });
         }
-        agreed.ok_or_else(|| MergeError::KeysLost(first_key()))
+        agreed.map(|(_, page)| page).ok_or_else(|| MergeError::KeysLost(first_key()))
     }
 
     /// Writes the versions whose events are whole on `member`, and returns the others.
@@ -213,12 +225,13 @@ impl Merge<'_> {
         if member == self.peers.member_id().0 {
             return read_rows(self.store, wanted).await;
         }
-        if let Some(status) = self.unreachable.lock().get(&member) {
-            return Err(status.clone());
+        let started = rt::now();
+        if self.unreachable.lock().get(&member).is_some_and(|retry_at| started < *retry_at) {
+            return Err(Status::unavailable("the last call failed"));
         }
         source::fetch_rows(self.peers, member, wanted).await.inspect_err(|status| {
             if !matches!(status.code(), Code::DataLoss | Code::FailedPrecondition) {
-                self.unreachable.lock().insert(member, status.clone());
+                self.unreachable.lock().insert(member, rt::now() + rt::elapsed_since(started) * UNREACHABLE_PAUSE);
             }
         })
     }

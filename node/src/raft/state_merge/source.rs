@@ -16,7 +16,7 @@ use crate::types::Revision;
 use crate::{rt, state};
 
 /// Rows that are read for one response.
-const ROWS_MAX: usize = if cfg!(madsim) { 8 } else { 2048 };
+const ROWS_MAX: usize = 2048;
 /// Size at which a response with events ends. A single larger one is still sent.
 const BYTES_MAX: usize = 1024 * 1024;
 /// Time for a peer to read the rows from a failing disk and send them.

@@ -10,8 +10,8 @@ use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, Options};
 use tempfile::TempDir;
 
-use super::{DELETIONS_WINDOW, RocksEngineFactory, write_error};
-use crate::storage::{Batch, Column, Engine, EngineFactory, Scan, is_no_space};
+use super::{DELETIONS_WINDOW, RocksEngineFactory, message_error, write_error};
+use crate::storage::{Batch, Column, Engine, EngineError, EngineFactory, Scan, is_no_space};
 
 const KEYS: usize = 20_000;
 
@@ -93,4 +93,11 @@ fn writers_wait_for_space_only_if_rocksdb_resumes() {
     let waits = |message: &str| is_no_space(&write_error(message.to_owned(), Path::new("/state")));
     assert!(waits("IO error: No space left on device: While appending to file: 000018.sst"));
     assert!(!waits("IO error: While appending to file: 000018.sst: Disk quota exceeded"));
+}
+
+#[test]
+fn unreadable_sector_is_corruption_but_a_failed_write_is_not() {
+    let is_corrupt = |text: &str| matches!(message_error(text.into(), Path::new("/")), EngineError::Corrupt { .. });
+    assert!(is_corrupt("IO error: While pread offset 0 len 4096: 000018.sst: Input/output error"));
+    assert!(!is_corrupt("IO error: While appending to file: 000018.sst: Input/output error"));
 }
