@@ -154,7 +154,9 @@ fn highest_rates(record: &KubernetesRecord) -> String {
     let rate = |scale: f64| number(record.plan.writes_per_second() * scale, 0);
     for HighestRate { kind, scale, runs } in &record.highest_rates {
         // The planned rate itself was measured in the rounds.
-        let all: Vec<_> = record.runs.iter().filter(|run| run.kind == *kind).chain(runs).collect();
+        let all = record.runs.iter().filter(|run| run.kind == *kind).chain(runs);
+        // Without a failed first attempt at the highest rate.
+        let all: Vec<_> = all.filter(|run| run.scale != *scale || run.is_sustained(&record.plan)).collect();
         let at = |scale: f64, of: fn(&KubernetesRun) -> f64, decimals| {
             number(median(all.iter().filter(|run| run.scale == scale).map(|run| of(run)).collect()), decimals)
         };
@@ -246,8 +248,8 @@ mod tests {
 
     #[test]
     fn highest_rate_is_shown_with_next_failed_one() {
-        let runs =
-            [(2.0, 3000), (4.0, 9_000_000), (4.0, 7_000_000)].map(|(scale, p99)| run(BenchKind::Etcd, 0, scale, p99));
+        let runs = [(2.0, 8_000_000), (2.0, 3000), (4.0, 9_000_000), (4.0, 7_000_000)]
+            .map(|(scale, p99)| run(BenchKind::Etcd, 0, scale, p99));
         let highest_rate = HighestRate { kind: BenchKind::Etcd, scale: 2.0, runs: runs.to_vec() };
         let text = highest_rates(&record(Vec::new(), vec![highest_rate]));
         let row = text.lines().last().expect("a row").replace(' ', "");
