@@ -111,6 +111,7 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("absent-counted-short") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::only_whole_copy_is_down))
             }
+            Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
             Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::watch_on_lagging_member))

@@ -29,7 +29,9 @@ pub async fn channel(cluster: &ProcessCluster, node: usize) -> Channel {
 }
 
 pub async fn token(cluster: &ProcessCluster, node: usize, user: &str, password: &str) -> Result<String, Status> {
-    let request = AuthenticateRequest { name: user.to_owned(), password: password.to_owned() };
+    let mut request = Request::new(AuthenticateRequest { name: user.to_owned(), password: password.to_owned() });
+    // Without a quorum, a login without a deadline waits up to a minute.
+    request.set_timeout(std::time::Duration::from_secs(8));
     Ok(AuthClient::new(channel(cluster, node).await).authenticate(request).await?.into_inner().token)
 }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run, until};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, http_get, run, until,
+};
 use holdfast_node::env::RealDisk;
 use holdfast_node::types::{ClusterId, LogId, MemberId, Vote};
 use holdfast_node::wal::{RawEntry, Wal, WalIdentity, WalOptions};
@@ -232,6 +234,15 @@ pub async fn state_without_log() {
     cluster.wait_equal_hashes().await;
     cluster.wait_for_log(1, "state corrupt").await;
     expect_values(&cluster, 1).await;
+    expect_repair_counted(&cluster, 1);
+}
+
+pub fn expect_repair_counted(cluster: &ProcessCluster, index: usize) {
+    let (_, metrics) = http_get(&cluster.endpoint(index), "/metrics");
+    for name in ["holdfast_repaired_states_total ", "holdfast_repair_received_bytes_total "] {
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+        assert!(value.is_some_and(|value| value != "0"), "{name}{value:?}");
+    }
 }
 
 async fn write_values(cluster: &ProcessCluster) {

@@ -38,6 +38,7 @@ pub async fn merged_once_each_part_is_available() {
         cluster.wait_serving_locally(index, WAIT_TIMEOUT).await;
         let found = cluster.client_of(index, WAIT_TIMEOUT).get("key/").prefix().serializable().await;
         assert!(found.expect("a read").kvs == written, "member {index} has other keys");
+        crate::corruption::expect_repair_counted(&cluster, index);
     }
     assert_eq!(cluster.wait_equal_hashes().await, hash);
     client.lease_keep_alive_once(lease).await.expect("the leader renews leases");

@@ -89,6 +89,8 @@ mutants! {
     // ---- comparison of members ----
     AuditAtWrongRevision "audit-at-wrong-revision"
         "a member hashes its newest history instead of the requested one" "histories"
+    MergeUnverified "merge-unverified"
+        "a merge of damaged states takes a copy of a value without verifying it" "scenario"
     // ---- leases ----
     LeaseNotExtended "lease-not-extended"
         "a new leader measures lease times from its own start" "leases"

@@ -21,6 +21,7 @@ mod grpc;
 mod peer;
 mod process;
 mod raft;
+mod repair;
 mod space;
 mod state;
 mod tls;
@@ -36,6 +37,7 @@ pub use gauges::{GaugeValues, STATE_NAMES};
 pub use grpc::{GrpcMetrics, MethodMetrics, RpcKind, status_name};
 pub use peer::{OnePeerMetrics, PeerMetrics};
 pub use raft::ReplicationMetrics;
+pub use repair::RepairMetrics;
 pub use space::SpaceMetrics;
 pub use state::StateMetrics;
 pub use tls::TlsMetrics;
@@ -58,6 +60,7 @@ pub struct NodeLabels {
 pub struct EarlyMetrics {
     pub connections: ConnectionMetrics,
     pub tls: TlsMetrics,
+    pub repair: RepairMetrics,
 }
 
 /// All metrics of one node. Cheap to clone.
@@ -68,6 +71,7 @@ pub struct Metrics {
     pub gateway: GatewayMetrics,
     pub disk: DiskMetrics,
     pub raft: ReplicationMetrics,
+    pub repair: RepairMetrics,
     pub space: SpaceMetrics,
     pub state: StateMetrics,
     pub peers: PeerMetrics,
@@ -80,6 +84,7 @@ impl Metrics {
         Self {
             grpc: GrpcMetrics::register(&registry),
             gateway: GatewayMetrics::register(&registry),
+            repair: RepairMetrics::register(&registry),
             disk: DiskMetrics::register(&registry),
             raft: ReplicationMetrics::register(&registry),
             space: SpaceMetrics::register(&registry),
@@ -93,6 +98,7 @@ impl Metrics {
     pub fn add_early(&self, early: &EarlyMetrics) {
         early.connections.register_in(&self.registry);
         early.tls.register_in(&self.registry);
+        self.repair.add(&early.repair);
     }
 
     /// Sets the gauges for this scrape.

@@ -16,6 +16,7 @@ use super::revision_bounds::revision;
 use super::rows::{EventKind, EventRevision, KeyMeta, VersionRow, decode_key};
 use super::scan::try_scan;
 use super::value::decode_verified;
+use crate::env::mutant_active;
 use crate::storage::{Batch, Column, EngineError, Scan, View};
 
 /// Size of the keys at which a page ends.
@@ -45,6 +46,7 @@ impl Version {
         let is_valid = decode_verified(self.rev(), &event).is_ok_and(|event| {
             (event.kind, event.meta, event.checksum, event.key) == (kind, meta, checksum, &self.key)
         });
+        let is_valid = is_valid || mutant_active!(MergeUnverified);
         if is_valid {
             batch.put(Column::Versions, self.row_key.clone(), self.encoded.clone());
             batch.put(Column::History, self.rev().encode().to_vec(), event);

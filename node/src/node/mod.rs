@@ -142,7 +142,8 @@ impl Node {
         let acknowledged = open::read_acknowledged(&settings, &io).await?;
         let resolved = resolve_identity(&settings, &io, &dial, (&router, &acknowledged), startup.status()).await?;
         let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
-        let opened = open_all(&settings, &io, &resolved, (&dial, &acknowledged), startup.status()).await?;
+        let network = (&dial, &acknowledged);
+        let opened = open_all(&settings, &io, &resolved, network, startup.status(), &early_metrics.repair).await?;
         let peers = PeerPool::new(resolved.identity.cluster, resolved.identity.member, dial.clone(), acknowledged);
         peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
         resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));

@@ -19,6 +19,7 @@ use crate::apply::CorruptEntries;
 use crate::auth;
 use crate::env::{Disk, DiskLock, sometimes};
 use crate::lease::LeaseTable;
+use crate::metrics::RepairMetrics;
 use crate::mvcc;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
@@ -262,6 +263,7 @@ pub async fn open_all(
     resolved: &ResolvedIdentity,
     network: (&rt::PeerTls, &Arc<Acknowledged>),
     status: &StartupStatus,
+    metrics: &RepairMetrics,
 ) -> Result<OpenedData, StartError> {
     tracing::info!(
         name = settings.name,
@@ -279,7 +281,7 @@ pub async fn open_all(
                 None => return Ok(opened),
                 Some(detail) => {
                     drop(opened);
-                    replace_damaged(&settings, io, resolved, network, status, detail).await;
+                    replace_damaged(&settings, io, resolved, network, status, metrics, detail).await;
                     is_recovered = true;
                     continue;
                 }
@@ -295,7 +297,7 @@ pub async fn open_all(
             }
             Err(error) if !is_recovered && state_recovery::is_recoverable(&error) => {
                 let cause = (error, UNUSABLE_STATE_TIMEOUT);
-                state_recovery::recover(&settings, io, resolved, network, status, cause).await?;
+                state_recovery::recover(&settings, io, resolved, network, status, metrics, cause).await?;
                 is_recovered = true;
                 continue;
             }
@@ -320,11 +322,12 @@ async fn replace_damaged(
     resolved: &ResolvedIdentity,
     network: (&rt::PeerTls, &Arc<Acknowledged>),
     status: &StartupStatus,
+    metrics: &RepairMetrics,
     detail: String,
 ) {
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
     let cause = (error, USABLE_STATE_TIMEOUT);
-    if let Err(error) = state_recovery::recover(settings, io, resolved, network, status, cause).await {
+    if let Err(error) = state_recovery::recover(settings, io, resolved, network, status, metrics, cause).await {
         tracing::warn!(%error, doc = "docs/OPERATIONS.md#state-corrupt", "starting with a damaged state");
         status.clear();
     }

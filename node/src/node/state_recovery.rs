@@ -14,6 +14,7 @@ use super::open::{ResolvedIdentity, open_log, spawn_disk_work};
 use super::restore::marker;
 use super::startup::status::StartupStatus;
 use super::{StartError, bootstrap};
+use crate::metrics::RepairMetrics;
 use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::raft::{Acknowledged, Attempts, MemberList, PeerPool, SnapshotReceiver, fetch_snapshot, try_each_peer};
@@ -49,6 +50,7 @@ pub async fn recover(
     resolved: &ResolvedIdentity,
     (tls, acknowledged): (&rt::PeerTls, &Arc<Acknowledged>),
     status: &StartupStatus,
+    metrics: &RepairMetrics,
     (error, limit): (StartError, Duration),
 ) -> Result<(), StartError> {
     let doc = "docs/OPERATIONS.md#state-corrupt";
@@ -57,6 +59,7 @@ pub async fn recover(
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     if log.has_every_entry {
         tracing::warn!(source = "raft log", "state rebuild started");
+        metrics.states.inc();
         return spawn_disk_work(move || {
             let set_aside = Store::set_aside(disk.as_ref(), &data_dir);
             let removed = set_aside.and_then(|()| Store::remove_set_aside(disk.as_ref(), &data_dir));
@@ -74,7 +77,7 @@ pub async fn recover(
     })
     .await?;
     let index = log.purged.map_or(0, |purged| purged.index).max(log.last_corrupt.unwrap_or(0));
-    let fetching = Box::pin(fetch_from_any(settings, &peers, &receiver, index, status));
+    let fetching = Box::pin(fetch_from_any(settings, &peers, &receiver, index, status, metrics));
     let Some(received) = rt::timeout(limit, fetching).await.unwrap_or(None) else { return Err(error) };
     status.set("state corrupt: installing a snapshot from another member".to_owned());
     let (engines, level) = (Arc::clone(&io.engines), settings.feature_level);
@@ -89,6 +92,7 @@ pub async fn recover(
         install().map_err(|source| StartError::State { dir: data_dir.clone(), source })
     })
     .await?;
+    metrics.states.inc();
     status.clear();
     Ok(())
 }
@@ -119,6 +123,7 @@ async fn fetch_from_any(
     receiver: &SnapshotReceiver,
     index: u64,
     status: &StartupStatus,
+    metrics: &RepairMetrics,
 ) -> Option<PathBuf> {
     let mut attempts = Attempts::default();
     loop {
@@ -133,7 +138,7 @@ async fn fetch_from_any(
         }
         let fetched = try_each_peer(peers, peers.others(), |member| async move {
             tracing::info!(peer_id = %MemberId(member), "fetching snapshot");
-            let transfer = fetch_snapshot(peers, member, index, receiver).await?;
+            let transfer = fetch_snapshot(peers, member, index, receiver, metrics).await?;
             let receiver = receiver.clone();
             Ok(rt::spawn_blocking(move || receiver.finish(&transfer)).await??.dir)
         });

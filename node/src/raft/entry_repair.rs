@@ -14,6 +14,7 @@ use super::convert;
 use super::peers::{PeerPool, Purpose};
 use crate::apply::CorruptEntries;
 use crate::env::sometimes;
+use crate::metrics::RepairMetrics;
 use crate::rt;
 use crate::types::{LogId, MemberId};
 use crate::wal::{RawEntry, Wal};
@@ -33,18 +34,22 @@ pub async fn restore_from(
     member: u64,
     log: &Arc<Wal>,
     corrupt_entries: &CorruptEntries,
+    metrics: &RepairMetrics,
 ) -> Result<usize, Status> {
     let mut restored = 0;
     for mut wanted in corrupt_entries.list().chunks(ENTRIES_MAX).map(<[LogId]>::to_vec) {
         while !wanted.is_empty() {
             let received = fetch(peers, member, &wanted).await?;
+            metrics.received_bytes.inc_by(received.iter().map(|entry| entry.payload.len() as u64).sum());
             let before = wanted.len();
             wanted.retain(|log_id| received.iter().all(|entry| entry.log_id != *log_id));
             if wanted.len() == before {
                 break;
             }
             let (log, corrupt_entries) = (Arc::clone(log), corrupt_entries.clone());
-            restored += rt::spawn_blocking(move || restore(&log, &corrupt_entries, &received)).await?;
+            let written = rt::spawn_blocking(move || restore(&log, &corrupt_entries, &received)).await?;
+            metrics.entries.inc_by(written as u64);
+            restored += written;
         }
     }
     if restored > 0 {

@@ -161,6 +161,7 @@ impl Replica {
             peers: deps.peers.clone(),
             snapshot_receiver: snapshot_receiver.clone(),
             halt: halt.clone(),
+            metrics: deps.metrics.repair,
         };
         halt.supervise("state-repair", repair.run());
         let leader_timeout = deps.timing.election_max() * 2;

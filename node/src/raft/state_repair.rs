@@ -36,6 +36,7 @@ use super::snapshot::{Attempts, FetchError, IncomingSnapshot, SnapshotFiles, Sna
 use super::state_merge::{self, MergeError};
 use crate::apply::{Applier, CommitIndex};
 use crate::env::{Disk, Halt, sometimes};
+use crate::metrics::RepairMetrics;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::storage::{Engine, Store};
@@ -63,6 +64,7 @@ pub struct StateRepair {
     pub peers: PeerPool,
     pub snapshot_receiver: SnapshotReceiver,
     pub halt: Halt,
+    pub metrics: RepairMetrics,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -213,7 +215,9 @@ impl StateRepair {
         let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
         let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
         rt::spawn_blocking(check_space).await??;
-        let merge = |target| async move { state_merge::merge(store, &self.peers, &target, prefers_snapshot).await };
+        let merge = |target| async move {
+            state_merge::merge(store, &self.peers, &self.metrics, &target, prefers_snapshot).await
+        };
         self.rebuild("merge", merge).await?;
         sometimes!(StatesMerged);
         Ok(())
@@ -231,7 +235,7 @@ impl StateRepair {
             if corrupt_entries.is_empty() {
                 break;
             }
-            if let Err(error) = restore_from(&self.peers, member, &self.log, corrupt_entries).await {
+            if let Err(error) = restore_from(&self.peers, member, &self.log, corrupt_entries, &self.metrics).await {
                 tracing::debug!(peer_id = %MemberId(member), %error, "log entries not fetched");
             }
         }
@@ -297,7 +301,7 @@ impl StateRepair {
     }
 
     async fn fetch(&self, member: u64) -> Result<IncomingSnapshot, FetchError> {
-        fetch(&self.peers, member, self.needed_index(), &self.snapshot_receiver).await
+        fetch(&self.peers, member, self.needed_index(), &self.snapshot_receiver, &self.metrics).await
     }
 
     /// The new state must cover all entries that were applied, purged or are corrupt here.
@@ -312,6 +316,7 @@ impl StateRepair {
         let files = SnapshotFiles::new(Arc::clone(&self.disk), dir, Vec::new());
         self.checkpoints.replace_damaged(files, Arc::clone(&self.applier)).await?;
         sometimes!(StateRepaired);
+        self.metrics.states.inc();
         let applied_index = self.applier.applied.borrow_watched().index;
         tracing::warn!(source, applied_index, doc = "docs/OPERATIONS.md#state-corrupt", "state repaired");
         Ok(())

@@ -172,7 +172,8 @@ pub async fn all_states_damaged(trace: Trace) {
         cluster.restart(node);
     };
     futures::join!(put_many(&cluster, written..written + 60, &mut acked), power_loss);
-    madsim::time::sleep(Duration::from_secs(20)).await;
+    // At its start, a damaged member waits 20 s for a snapshot before it serves its rows.
+    madsim::time::sleep(Duration::from_secs(60)).await;
     for node in 0..3 {
         assert_eq!(cluster.server(node).expect("it runs").ops().store().damage(), None, "n{}", node + 1);
     }

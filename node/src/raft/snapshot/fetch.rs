@@ -25,6 +25,7 @@ use super::super::peers::{PeerPool, Purpose};
 use super::super::types::OpenraftVote;
 use super::receive::{IncomingSnapshot, SnapshotReceiver};
 use super::send::{chunks, offer_of};
+use crate::metrics::RepairMetrics;
 use crate::rt;
 
 /// While a peer verifies its state, makes a checkpoint and digests its files, it sends signs of life.
@@ -57,6 +58,7 @@ pub async fn fetch(
     member: u64,
     index: u64,
     receiver: &SnapshotReceiver,
+    metrics: &RepairMetrics,
 ) -> Result<IncomingSnapshot, FetchError> {
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let (requests, queued) = tokio::sync::mpsc::channel(2);
@@ -85,6 +87,7 @@ pub async fn fetch(
     let _sent = requests.try_send(peer::SnapshotRequest { step: Some(Step::Missing(missing)) });
     while let Some(part) = within(STALL_TIMEOUT, "snapshot chunk", parts.message()).await?? {
         let Some(Part::Chunk(chunk)) = part.part else { continue };
+        metrics.received_bytes.inc_by(chunk.data.len() as u64);
         let (writing, into) = (receiver.clone(), transfer.clone());
         rt::spawn_blocking(move || writing.write(&into, &chunk)).await??;
     }

@@ -24,6 +24,7 @@ use tonic::{Code, Status};
 
 use super::peers::PeerPool;
 use crate::auth::AuthState;
+use crate::metrics::RepairMetrics;
 use crate::mvcc::{self, Chunk, RevisionBounds, Version, VersionPage};
 use crate::storage::{Batch, Column, Engine, EngineError, Scan, Store, View};
 use crate::types::Revision;
@@ -61,13 +62,24 @@ pub enum MergeError {
 pub async fn merge(
     store: &Arc<Store>,
     peers: &PeerPool,
+    metrics: &RepairMetrics,
     target: &Arc<dyn Engine>,
     prefers_snapshot: bool,
 ) -> Result<(), MergeError> {
     let (own, to) = (store.engine(), Arc::clone(target));
     let (index, bounds) = rt::spawn_blocking(move || copy_metadata(&*own.view(), &*to)).await??;
     let members = std::iter::once(peers.member_id().0).chain(peers.others()).collect();
-    let merge = Merge { store, peers, target, members, index, bounds, prefers_snapshot, unreachable: Mutex::default() };
+    let merge = Merge {
+        store,
+        peers,
+        metrics,
+        target,
+        members,
+        index,
+        bounds,
+        prefers_snapshot,
+        unreachable: Mutex::default(),
+    };
     let (mut next, mut last) = (Some(Bytes::new()), None);
     while let Some(start) = next {
         let VersionPage { versions, end } = merge.copy_page_with_retries(&start).await?;
@@ -127,6 +139,7 @@ fn write_current(target: &dyn Engine, newest: &[Version]) -> Result<(), EngineEr
 struct Merge<'a> {
     store: &'a Arc<Store>,
     peers: &'a PeerPool,
+    metrics: &'a RepairMetrics,
     target: &'a Arc<dyn Engine>,
     /// This member first.
     members: Vec<u64>,
@@ -229,7 +242,7 @@ impl Merge<'_> {
         if self.unreachable.lock().get(&member).is_some_and(|retry_at| started < *retry_at) {
             return Err(Status::unavailable("the last call failed"));
         }
-        source::fetch_rows(self.peers, member, wanted).await.inspect_err(|status| {
+        source::fetch_rows(self.peers, member, wanted, self.metrics).await.inspect_err(|status| {
             if !matches!(status.code(), Code::DataLoss | Code::FailedPrecondition) {
                 self.unreachable.lock().insert(member, rt::now() + rt::elapsed_since(started) * UNREACHABLE_PAUSE);
             }

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use holdfast_proto::peer::fetch_rows_request::Wanted;
 use holdfast_proto::peer::fetch_rows_response::Row;
 use holdfast_proto::peer::{FetchRowsRequest, FetchRowsResponse};
+use prost::Message as _;
 use tonic::Status;
 
+use crate::metrics::RepairMetrics;
 use crate::mvcc::{HistoryPoint, ReadError, VersionPage};
 use crate::raft::{PeerPool, Purpose};
 use crate::storage::{Column, Store, View};
@@ -22,11 +24,17 @@ const BYTES_MAX: usize = 1024 * 1024;
 /// Time for a peer to read the rows from a failing disk and send them.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub async fn fetch_rows(peers: &PeerPool, member: u64, wanted: Wanted) -> Result<FetchRowsResponse, Status> {
+pub async fn fetch_rows(
+    peers: &PeerPool,
+    member: u64,
+    wanted: Wanted,
+    metrics: &RepairMetrics,
+) -> Result<FetchRowsResponse, Status> {
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let request = FetchRowsRequest { envelope: Some(peers.envelope(member)), wanted: Some(wanted) };
     let response = rt::timeout(TIMEOUT, Box::pin(client.fetch_rows(request))).await;
     let response = response.map_err(|_elapsed| Status::deadline_exceeded("rows timed out"))??.into_inner();
+    metrics.received_bytes.inc_by(response.encoded_len() as u64);
     if response.checksum != checksum(&response) {
         return Err(Status::unavailable("rows damaged in transit"));
     }
