@@ -314,6 +314,8 @@ mod tests {
         for dir in &dirs {
             fs::create_dir_all(dir.join("wal")).unwrap();
             fs::write(dir.join("wal/0.seg"), [vec![7; 3 * BLOCK_BYTES - 8], b"v0v1v2v3".to_vec()].concat()).unwrap();
+            fs::create_dir_all(dir.join("state")).unwrap();
+            fs::write(dir.join("state/1.sst"), [7; TABLE_BYTES_MIN as usize]).unwrap();
             fs::write(dir.join("IDENTITY"), b"small").unwrap();
             fs::write(dir.join("LOCK"), b"").unwrap();
         }
@@ -356,7 +358,7 @@ mod tests {
             let changed = contents(&dirs).iter().zip(&before).filter(|(after, before)| after != before).count();
             let expected = match scenario {
                 Scenario::TwoBlocks => 2,
-                Scenario::ThreeBlocks | Scenario::LogChunks | Scenario::AllChunks => 3,
+                Scenario::ThreeBlocks | Scenario::LogChunks | Scenario::StateRanges | Scenario::AllChunks => 3,
                 _ => 1,
             };
             assert_eq!(changed, expected, "{scenario:?}");

@@ -85,6 +85,18 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory for the cache of recently written rows.
 const ROW_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// All metrics, with those that counted before the member's id was known.
+fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetrics) -> Metrics {
+    let metrics = Metrics::new(&metrics::NodeLabels {
+        member_id: identity.member.to_string(),
+        zone: settings.zone.clone(),
+        etcd_version: api::ETCD_VERSION,
+        holdfast_version: api::HOLDFAST_VERSION,
+    });
+    metrics.add_early(early);
+    metrics
+}
+
 pub struct Node {
     ops: Ops,
     store: Arc<Store>,
@@ -151,13 +163,7 @@ impl Node {
             rejoin::confirm_with_peers(&settings, &dial, &resolved, &peers, &opened).await?;
         }
         let store = Arc::clone(&opened.store);
-        let metrics = Metrics::new(&metrics::NodeLabels {
-            member_id: resolved.identity.member.to_string(),
-            zone: settings.zone.clone(),
-            etcd_version: api::ETCD_VERSION,
-            holdfast_version: api::HOLDFAST_VERSION,
-        });
-        metrics.add_early(&early_metrics);
+        let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let ops = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
         let options = api::ApiOptions {

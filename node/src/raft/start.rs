@@ -56,6 +56,12 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries) -> Config {
     }
 }
 
+fn validated(config: Config) -> Result<Config, RaftStopped> {
+    config.validate().map_err(|error| {
+        RaftStopped(format!("invalid timing: {error}; correct --election-timeout and --heartbeat-interval"))
+    })
+}
+
 /// Corrupt entries disable elections.
 async fn follow_corrupt_entries(candidacy: Candidacy, corrupt_entries: CorruptEntries) {
     let mut changes = corrupt_entries.changes();
@@ -116,9 +122,7 @@ async fn open_receiver(disk: Arc<dyn Disk>, incoming_dir: PathBuf) -> Result<Sna
 impl Replica {
     pub async fn start(deps: ReplicaDeps) -> Result<Self, RaftStopped> {
         let corrupt_entries = deps.applier.corrupt_entries.clone();
-        let config = raft_config(&deps.timing, &corrupt_entries).validate().map_err(|error| {
-            RaftStopped(format!("invalid timing: {error}; correct --election-timeout and --heartbeat-interval"))
-        })?;
+        let config = validated(raft_config(&deps.timing, &corrupt_entries))?;
         let snapshot_fallback = SnapshotFallback::new(deps.applied.clone(), corrupt_entries.clone());
         let admission = EntryAdmission::new(Arc::clone(&deps.log));
         let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
