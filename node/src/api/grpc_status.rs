@@ -95,7 +95,7 @@ texts! {
     timed_out = Unavailable, "etcdserver: request timed out";
     outcome_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     unhealthy_cluster = Unavailable, "etcdserver: unhealthy cluster";
-    repairing = Unavailable, "holdfast: raft log corrupt on this member; use another";
+    log_corrupt = Unavailable, "holdfast: raft log corrupt on this member; use another";
     state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
     paused = Unavailable, "holdfast: disk almost full on this member; use another";
     lagging = Unavailable, "holdfast: this member is lagging; retry";
@@ -220,7 +220,7 @@ pub fn damage(status: &Status) -> Option<String> {
 /// like this.
 pub fn is_local_failure(status: &Status) -> bool {
     status.code() == Code::Unavailable
-        && [state_corrupt, repairing, paused].iter().any(|text| status.message().starts_with(text().message()))
+        && [state_corrupt, log_corrupt, paused].iter().any(|text| status.message().starts_with(text().message()))
 }
 
 impl From<ReadTxnError> for Status {
@@ -282,7 +282,7 @@ impl From<OpsError> for Status {
             OpsError::NoSpace { disks } => with_detail(&no_space(), &disks),
             OpsError::DeadlineExceeded => timed_out(),
             OpsError::OutcomeUnknown => outcome_unknown(),
-            OpsError::LogCorrupt => repairing(),
+            OpsError::LogCorrupt => log_corrupt(),
             OpsError::Paused => paused(),
             OpsError::Read(error) => error.into(),
             OpsError::Member(rejection) => rejection.into(),

@@ -236,5 +236,5 @@ fn meta(view: &dyn View) -> Result<Vec<BboltEntry>, ReadError> {
 }
 
 #[cfg(test)]
-#[path = "etcd_file_tests.rs"]
+#[path = "snapshot_writer_tests.rs"]
 pub(super) mod tests;

@@ -49,7 +49,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After a failed merge, the next one waits this many times as long as it took, because it may copy all data again.
-const MERGE_PAUSE: u32 = 4;
+const MERGE_BACKOFF_FACTOR: u32 = 4;
 
 pub struct StateRepair {
     /// Weak, because the flusher ends with openraft.
@@ -201,7 +201,7 @@ impl StateRepair {
             let last_error = failed_merge.as_ref().map(|failed| &failed.error);
             let prefers_snapshot = !matches!(last_error, Some(RepairError::Merge(MergeError::WholePeer(_))));
             let error = self.repair_by_merge(prefers_snapshot).await.err();
-            let retry_at = rt::now() + rt::elapsed_since(started) * MERGE_PAUSE;
+            let retry_at = rt::now() + rt::elapsed_since(started) * MERGE_BACKOFF_FACTOR;
             *failed_merge = error.map(|error| FailedMerge { error, retry_at });
         }
         match failed_merge {

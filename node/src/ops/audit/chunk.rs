@@ -11,7 +11,7 @@ use crate::rt;
 use crate::storage::{Column, EngineError, View};
 
 /// A paced pass waits this many times as long as it works, so that it takes 2 % of a thread.
-const PACED_PAUSE: u32 = 49;
+const PACED_IDLE_FACTOR: u32 = 49;
 /// How long a member may take to apply the entries before the hashed revision.
 pub(super) const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const LAG_INTERVAL: Duration = Duration::from_millis(20);
@@ -109,7 +109,7 @@ impl Ops {
 
 async fn pause(pace: Pace, took: Duration) {
     if pace == Pace::Background {
-        rt::sleep(took * PACED_PAUSE).await;
+        rt::sleep(took * PACED_IDLE_FACTOR).await;
     }
 }
 

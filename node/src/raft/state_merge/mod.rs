@@ -35,7 +35,7 @@ pub use source::read_rows;
 const PAGE_ATTEMPTS: usize = 3;
 const PAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer is skipped this many times as long as its failed call took, so that timeouts cost little.
-const UNREACHABLE_PAUSE: u32 = 10;
+const UNREACHABLE_BACKOFF_FACTOR: u32 = 10;
 /// Rows of the copied columns in one batch.
 const BATCH_ROWS_MAX: usize = 4096;
 
@@ -244,7 +244,8 @@ impl Merge<'_> {
         }
         source::fetch_rows(self.peers, member, wanted, self.metrics).await.inspect_err(|status| {
             if !matches!(status.code(), Code::DataLoss | Code::FailedPrecondition) {
-                self.unreachable.lock().insert(member, rt::now() + rt::elapsed_since(started) * UNREACHABLE_PAUSE);
+                let backoff = rt::elapsed_since(started) * UNREACHABLE_BACKOFF_FACTOR;
+                self.unreachable.lock().insert(member, rt::now() + backoff);
             }
         })
     }
