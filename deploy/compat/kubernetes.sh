@@ -96,6 +96,7 @@ storage_tests() {
         failed_in "$log.again" >"$log.failed"
     fi
     passed=$(sed -nE 's/^--- PASS: ([^ ]+) .*/\1/p' "$log" "$log.again" | sort -u | wc -l)
+    [[ $log != *-holdfast.log ]] || passed_on_holdfast=$((passed_on_holdfast + passed))
     echo "  $(basename "$log" .log): $passed passed, $(wc -l <"$log.failed") tests or subtests failed when repeated"
     failed_in "$log" | sed 's/^/    repeated: /'
     sed 's/^/    failed: /' "$log.failed"
@@ -103,7 +104,7 @@ storage_tests() {
 
 storage() {
     build_storage_tests
-    local package name worse=0
+    local package name worse=0 passed_on_holdfast=0
     # In memory, because each test starts a cluster.
     memory=$(mktemp -d -p "$(test -w /dev/shm && echo /dev/shm || echo "${TMPDIR:-/tmp}")")
     trap 'rm -rf "$memory"' EXIT
@@ -111,12 +112,12 @@ storage() {
     for package in "${packages[@]}"; do
         name=$dir/$(basename "$package")
         echo "k8s.io/apiserver/pkg/$package"
-        : >"$name-etcd.log.failed"
         [ ! -x "$peers/etcd" ] || storage_tests "$peers/etcd" "$package" "$name-etcd.log"
         storage_tests "$dir/bin/etcd" "$package" "$name-holdfast.log"
-        comm -13 "$name-etcd.log.failed" "$name-holdfast.log.failed" >"$name.worse"
-        [ ! -s "$name.worse" ] || { sed 's/^/    on Holdfast only: /' "$name.worse"; worse=1; }
+        # A failure on etcd too is no excuse: both fail if our test server cannot start a cluster.
+        [ ! -s "$name-holdfast.log.failed" ] || worse=1
     done
+    [ "$passed_on_holdfast" != 0 ] || { echo "FAILED: no test passed; TESTS=${TESTS:-}, logs are in $dir"; return 1; }
     [ "$worse" = 0 ] || { echo "FAILED: Kubernetes' storage tests; logs are in $dir"; return 1; }
     echo "PASSED: Kubernetes' storage tests"
 }

@@ -106,25 +106,40 @@ passed_in() {
     { grep -aoE '[0-9]+ passed|^--- PASS' "$1" || true; } | awk '{ all += /PASS/ ? 1 : $1 } END { print all + 0 }'
 }
 
-# suite <name> <command>...: runs the command for each server, with SERVER replaced by its name.
+# has_ended <exit code> <log>: whether a suite ran all its tests. After a timeout or a crash the others are missing.
+has_ended() {
+    case $1 in
+        0) true ;;
+        124 | 137) false ;;
+        *) [ -n "$(failed_in "$2")" ] ;;
+    esac
+}
+
+# suite <name> <command>...: runs the command for each server, with SERVER replaced by its name. A test may fail on
+# Holdfast if it fails on an etcd in the same run, unless STRICT is set.
 worse=0
 suite() {
-    local name=$1 server log
+    local name=$1 server log status others=()
     shift
     for server in $servers; do
         log=$dir/$name-$server.log
         echo "$name on $server ..."
-        "${@//SERVER/$server}" >"$log" 2>&1 || true
+        status=0
+        "${@//SERVER/$server}" >"$log" 2>&1 || status=$?
         echo "  $(passed_in "$log") passed, $(failed_in "$log" | wc -l) failed (log: $log)"
         failed_in "$log" | sed 's/^/    failed: /'
         [ "$(passed_in "$log")" != 0 ] || { echo "    nothing ran:"; tail -3 "$log" | sed 's/^/    /'; worse=1; }
+        if ! has_ended "$status" "$log"; then
+            echo "    did not end: exit code $status"
+            [ "$server" != holdfast ] || worse=1
+        fi
+        [ "$server" = holdfast ] || [ -n "${STRICT:-}" ] || others+=("$log")
     done
-    local more others=()
-    for server in etcd newest; do [ ! -f "$dir/$name-$server.log" ] || others+=("$dir/$name-$server.log"); done
-    [ "${#others[@]}" -gt 0 ] && [ -f "$dir/$name-holdfast.log" ] || return 0
-    more=$(comm -13 <(failed_in "${others[@]}") <(failed_in "$dir/$name-holdfast.log"))
+    [[ $servers = *holdfast* ]] || return 0
+    local more
+    more=$(comm -13 <(failed_in /dev/null "${others[@]}") <(failed_in "$dir/$name-holdfast.log"))
     if [ -n "$more" ]; then
-        echo "  on Holdfast only:"
+        echo "  must pass on Holdfast:"
         printf '%s\n' "$more" | sed 's/^/    /'
         worse=1
     fi
@@ -137,8 +152,8 @@ clientv3() {
     command -v go >/dev/null || { skip "clientv3 needs Go"; return; }
     local tests=$here/go/etcd/clientv3
     (cd "$tests" && go test -c -o "$dir/clientv3.test" .) >"$dir/clientv3.log" 2>&1 ||
-        { skip "the tests of clientv3 do not build here, see $dir/clientv3.log"; return; }
-    servers=${servers/#etcd /} suite clientv3 in_world SERVER tools "$tests" "$dir/clientv3.test" -test.v
+        { echo "FAILED: the tests of clientv3 do not build, see $dir/clientv3.log"; worse=1; return; }
+    STRICT=1 servers=${servers/#etcd /} suite clientv3 in_world SERVER tools "$tests" "$dir/clientv3.test" -test.v
 }
 
 etcd3() {
@@ -195,13 +210,19 @@ etcd-client() {
     chmod +x "$dir/protoc"
     if [ ! -d "$dir/etcd-client-0.21.1" ]; then
         rm -rf "$dir/fetch"
-        (cargo new -q --vcs none --name fetch "$dir/fetch" && cd "$dir/fetch" && cargo add -q etcd-client@=0.21.1 &&
-            cargo fetch -q) >"$dir/etcd-client.log" 2>&1 || { skip "etcd-client cannot be fetched"; return; }
+        # Both packages are workspaces of their own. Otherwise cargo adds them to ours, in whose folder they are.
+        mkdir -p "$dir/fetch/src"
+        : >"$dir/fetch/src/lib.rs"
+        printf '[workspace]\n[package]\nname = "fetch"\n[dependencies]\netcd-client = "=0.21.1"\n' \
+            >"$dir/fetch/Cargo.toml"
+        (cd "$dir/fetch" && cargo fetch -q) >"$dir/etcd-client.log" 2>&1 ||
+            { skip "etcd-client cannot be fetched"; return; }
         cp -r "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/etcd-client-0.21.1 "$dir/"
+        printf '\n[workspace]\n' >>"$dir/etcd-client-0.21.1/Cargo.toml"
     fi
     local built
     built=$(cd "$dir/etcd-client-0.21.1" && PROTOC=$dir/protoc CARGO_TARGET_DIR=$dir/cargo cargo test --no-run \
-        --tests 2>&1 | tee "$dir/etcd-client.log" | sed -nE 's/.*Executable tests.*\((.*)\)$/\1/p')
+        --tests 2>&1 | tee "$dir/etcd-client.log" | sed -nE 's/.*Executable tests.*\((.*)\)$/\1/p') || true
     [ -n "$built" ] || { skip "etcd-client does not build here, see $dir/etcd-client.log"; return; }
     export TEST_BINARIES=$built
     suite etcd-client cargo_tests SERVER
