@@ -11,7 +11,8 @@ use holdfast_proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::grpc_status;
-use super::rpc::{CallContext, LearnerPolicy, RequiredRole, RpcContext, RpcMethod};
+use super::large_response::Reply;
+use super::rpc::{CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcContext, RpcMethod};
 use crate::metrics::RpcKind::Unary;
 use crate::raft::{Member, MemberChange, MemberEntry, MemberList};
 use crate::rt;
@@ -187,7 +188,9 @@ impl Cluster for ClusterService {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
         let learner_policy =
             if request.get_ref().linearizable { LearnerPolicy::Rejected } else { LearnerPolicy::Served };
-        self.list.unary_with_policy(learner_policy, request, |list, call| self.answer_list(list, call)).await
+        let (head, request) = RequestHead::split(request);
+        let answer = |list, call| self.answer_list(list, call);
+        self.list.serve(learner_policy, String::new(), &head, request, answer).await.map(Reply::into_response)
     }
 
     async fn member_promote(

@@ -16,7 +16,7 @@ use super::authenticator::authorize_in;
 use super::fencing::metadata;
 use super::large_response::Reply;
 use super::proxy::Proxy;
-use super::rpc::{CallContext, LearnerPolicy, RequiredRole, RpcContext, RpcMethod};
+use super::rpc::{CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, range_stream, transport};
 use crate::auth::{self, Caller, KeyRequest};
@@ -61,6 +61,30 @@ impl KvService {
         }
     }
 
+    pub async fn serve_range(&self, head: &RequestHead, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
+        let read = |range, call| self.read_range(range, call, Reply::of_read);
+        self.range.serve(learner_policy(&request), String::new(), head, request, read).await
+    }
+
+    pub async fn serve_put(&self, head: &RequestHead, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
+        let put = |put, call| self.answer_put(put, metadata::from_metadata(&head.metadata), call);
+        self.put.serve(LearnerPolicy::Rejected, String::new(), head, request, put).await
+    }
+
+    pub async fn serve_delete_range(
+        &self,
+        head: &RequestHead,
+        request: DeleteRangeRequest,
+    ) -> Result<Reply<DeleteRangeResponse>, Status> {
+        let delete = |delete, call| self.reply_delete_range(delete, metadata::from_metadata(&head.metadata), call);
+        self.delete_range.serve(LearnerPolicy::Rejected, String::new(), head, request, delete).await
+    }
+
+    pub async fn serve_txn(&self, head: &RequestHead, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
+        let txn = |txn, call| self.reply_txn(txn, metadata::from_metadata(&head.metadata), call);
+        self.txn.serve(LearnerPolicy::Rejected, String::new(), head, request, txn).await
+    }
+
     pub async fn answer_range(&self, request: RangeRequest, call: CallContext) -> Result<RangeResponse, Status> {
         self.read_range(request, call, |response, _view| Ok(response)).await
     }
@@ -97,7 +121,8 @@ impl KvService {
             context.complete_header(&mut response.header);
             convert(response, view)
         };
-        ops.read(kind, start_by, read).await
+        // Boxed, to keep the future small for reads of one key.
+        Box::pin(ops.read(kind, start_by, read)).await
     }
 
     pub async fn answer_put(
@@ -257,18 +282,15 @@ fn is_local_read(request: &TxnRequest, guard: Option<&Guard>) -> bool {
 }
 
 /// Learners serve serializable reads only.
-fn learner_policy(request: &Request<RangeRequest>) -> LearnerPolicy {
-    if request.get_ref().serializable { LearnerPolicy::Served } else { LearnerPolicy::Rejected }
+fn learner_policy(request: &RangeRequest) -> LearnerPolicy {
+    if request.serializable { LearnerPolicy::Served } else { LearnerPolicy::Rejected }
 }
 
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        self.range
-            .unary_with_policy(learner_policy(&request), request, |range, call| {
-                self.read_range(range, call, Reply::of_read)
-            })
-            .await
+        let (head, request) = RequestHead::split(request);
+        self.serve_range(&head, request).await.map(Reply::into_response)
     }
 
     type RangeStreamStream = BoxStream<'static, Result<RangeStreamResponse, Status>>;
@@ -276,7 +298,7 @@ impl Kv for KvService {
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let client = self.proxy.client(request.metadata().as_ref(), request.extensions());
         let (call_record, request, call) =
-            self.range_stream.open_response_stream(learner_policy(&request), request).await?;
+            self.range_stream.open_response_stream(learner_policy(request.get_ref()), request).await?;
         let (context, stopping) = (self.context.clone(), self.stopping.clone());
         let reader = range_stream::RangeStreamReader { context, request, call, stopping, client };
         // Before the response begins, so that `proxy/` can still pass the whole call on.
@@ -288,21 +310,21 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let guard = metadata::from_metadata(request.metadata());
-        self.put.unary(request, |put, call| self.answer_put(put, guard, call)).await
+        let (head, request) = RequestHead::split(request);
+        self.serve_put(&head, request).await.map(Reply::into_response)
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let guard = metadata::from_metadata(request.metadata());
-        self.delete_range.unary(request, |delete, call| self.reply_delete_range(delete, guard, call)).await
+        let (head, request) = RequestHead::split(request);
+        self.serve_delete_range(&head, request).await.map(Reply::into_response)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let guard = metadata::from_metadata(request.metadata());
-        self.txn.unary(request, |txn, call| self.reply_txn(txn, guard, call)).await
+        let (head, request) = RequestHead::split(request);
+        self.serve_txn(&head, request).await.map(Reply::into_response)
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {

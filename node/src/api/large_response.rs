@@ -14,18 +14,22 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse, TxnResponse, response_op,
 };
+use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
+use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
+use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use super::transport::COMPRESSED_BYTES_MAX;
+use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
 use crate::ops::OpsError;
 use crate::rt;
 use crate::storage::CountedView;
@@ -59,11 +63,12 @@ impl<A: Message + Default> Reply<A> {
     }
 
     /// See [`with_encoded_body`].
-    pub fn into_response(self, message_bytes: usize) -> tonic::Response<A> {
+    pub fn into_response(self) -> tonic::Response<A> {
         match self {
             Reply::Message(message) => {
+                let is_large = message.encoded_len() > COMPRESSED_BYTES_MAX;
                 let mut response = tonic::Response::new(message);
-                if message_bytes > COMPRESSED_BYTES_MAX {
+                if is_large {
                     response.disable_compression();
                 }
                 response
@@ -75,6 +80,40 @@ impl<A: Message + Default> Reply<A> {
             }
         }
     }
+
+    /// The whole gRPC response, not compressed.
+    pub fn into_http(self) -> Result<Response<tonic::body::Body>, Status> {
+        let body = match self {
+            Reply::Message(message) => {
+                let message_bytes = message.encoded_len();
+                let mut encoded = Vec::with_capacity(PREFIX_BYTES + message_bytes);
+                encoded.extend_from_slice(&message_prefix(message_bytes)?);
+                message.encode(&mut encoded).expect("a vector grows");
+                let frames = [Frame::data(Bytes::from(encoded)), Frame::trailers(ok_trailers())];
+                tonic::body::Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Status>)))
+            }
+            Reply::Encoded(encoded) => tonic::body::Body::new(encoded.into_body()),
+        };
+        let mut response = Response::new(body);
+        response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        Ok(response)
+    }
+}
+
+/// The start of a gRPC message: not compressed, and its length.
+fn message_prefix(message_bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    let Ok(length) = u32::try_from(message_bytes) else {
+        return Err(Status::resource_exhausted(format!(
+            "holdfast: response too large: {message_bytes} bytes; request fewer keys"
+        )));
+    };
+    let mut prefix = [0; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    Ok(prefix)
+}
+
+fn ok_trailers() -> HeaderMap {
+    HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])
 }
 
 impl<A: LargeResponse> Reply<A> {
@@ -200,18 +239,8 @@ impl EncodedResponse {
     fn new(mut pieces: VecDeque<Bytes>) -> Result<Self, Status> {
         pieces.retain(|piece| !piece.is_empty());
         let message_bytes = pieces.iter().map(Bytes::len).sum();
-        let Ok(length) = u32::try_from(message_bytes) else {
-            return Err(Status::resource_exhausted(format!(
-                "holdfast: response too large: {message_bytes} bytes; request fewer keys"
-            )));
-        };
-        let mut prefix = BytesMut::with_capacity(5);
-        // Not compressed.
-        prefix.put_u8(0);
-        prefix.put_u32(length);
-        pieces.push_front(prefix.freeze());
-        let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-        Ok(Self::of_pieces(message_bytes, pieces, Some(trailers)))
+        pieces.push_front(Bytes::copy_from_slice(&message_prefix(message_bytes)?));
+        Ok(Self::of_pieces(message_bytes, pieces, Some(ok_trailers())))
     }
 
     fn of_pieces(message_bytes: usize, pieces: VecDeque<Bytes>, trailers: Option<HeaderMap>) -> Self {
@@ -306,8 +335,7 @@ mod tests {
     }
 
     async fn body_of<A: Message + Default>(reply: Reply<A>) -> (Bytes, Option<HeaderMap>) {
-        let bytes = reply.message_bytes();
-        let response = reply.into_response(bytes);
+        let response = reply.into_response();
         let http = Response::new(tonic::body::Body::empty());
         let (mut parts, empty) = http.into_parts();
         parts.extensions = response.into_parts().2;

@@ -24,6 +24,7 @@ mod auditor;
 mod auth;
 mod authenticator;
 mod cluster;
+mod direct;
 mod fencing;
 mod grpc_status;
 mod health;
@@ -69,7 +70,6 @@ use holdfast_proto::v3electionpb::election_server::ElectionServer;
 use holdfast_proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
 use tonic::service::Routes;
-use tower_service::Service as _;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
@@ -139,6 +139,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let watch = WatchServer::from_arc(watch);
     let lease = Arc::new(lease::LeaseService::new(&context, options));
     let recipes = recipes::LockRecipe::new(&context, &kv, &lease, options);
+    let direct_kv = Arc::clone(&kv);
     let kv = KvServer::from_arc(kv);
     let lease = LeaseServer::from_arc(lease);
     let lock = LockServer::new(recipes::lock::LockService::new(&context, Arc::clone(&recipes)));
@@ -160,7 +161,8 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
                 .send_compressed(transport::COMPRESSION)
         };
     }
-    let routes = Routes::new(configured!(guarded))
+    let routes = Routes::new(configured!(kv))
+        .add_service(configured!(guarded))
         .add_service(configured!(watch))
         .add_service(configured!(lock))
         .add_service(configured!(election))
@@ -172,24 +174,13 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(upgrade))
         .add_service(configured!(state_audit))
         .add_service(configured!(health));
-    let kv = configured!(kv);
-    let handler = |others| transport::wrap(dispatch(kv.clone(), others), &options.metrics.grpc);
+    let handler = |routes| transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
-    ClientServices {
-        grpc: proxy.wrap(handler(reflection::add(routes))),
-        inbound_calls: InboundCalls::default(),
-        proxied,
-        context,
-    }
-}
-
-/// Passes the calls of KV, which are most calls, to their service without a router.
-fn dispatch(kv: KvServer<kv::KvService>, others: Routes) -> rt::Handler {
-    let others = with_unknown_methods(others);
-    rt::Handler::new(move |request| match request.uri().path().starts_with("/etcdserverpb.KV/") {
-        true => kv.clone().call(request),
-        false => others.handle(request),
-    })
+    let grpc = proxy.wrap(proxy::LocalServices {
+        router: handler(reflection::add(routes)),
+        direct: Box::new(move |path, head, message| direct::call(&direct_kv, path, head, message)),
+    });
+    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context }
 }
 
 /// Largest message that a client may send, in bytes.

@@ -1,9 +1,10 @@
 //! Entry point of every API call: deadline, learner and leader checks, authentication, metrics, request ID, audit log.
 //!
-//! Every API call goes through [`RpcMethod::unary`], [`RpcMethod::open_response_stream`] or [`RpcMethod::open_stream`].
+//! Every API call goes through [`RpcMethod::serve`], [`RpcMethod::open_response_stream`] or [`RpcMethod::open_stream`].
 //! Checks for all requests belong here only.
 
 mod call_record;
+mod request_head;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -27,6 +28,7 @@ use crate::ops::{Deadline, Ops};
 use crate::rt;
 
 pub use call_record::CallRecord;
+pub use request_head::RequestHead;
 
 /// Maximum deadline of a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -192,23 +194,7 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        self.unary_with_policy(self.learner_policy, request, work).await
-    }
-
-    /// Same, if the request decides whether a learner may serve it.
-    pub async fn unary_with_policy<Q, R, A, F>(
-        &self,
-        learner_policy: LearnerPolicy,
-        request: Request<Q>,
-        work: impl FnOnce(Q, CallContext) -> F,
-    ) -> Result<Response<A>, Status>
-    where
-        Q: Message,
-        R: Into<Reply<A>>,
-        A: Message + Default,
-        F: Future<Output = Result<R, Status>>,
-    {
-        self.run(learner_policy, String::new(), request, work).await
+        self.unary_for_resource(String::new(), request, work).await
     }
 
     /// Same, with a description for the audit log. No secrets.
@@ -224,40 +210,34 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        self.run(self.learner_policy, about, request, work).await
+        let (head, request) = RequestHead::split(request);
+        self.serve(self.learner_policy, about, &head, request, work).await.map(Reply::into_response)
     }
 
-    async fn run<Q, R, A, F>(
+    /// Admits a unary call, runs `work`, and records the result. `about` is for the audit log.
+    pub async fn serve<Q, R, A, F>(
         &self,
         learner_policy: LearnerPolicy,
         about: String,
-        request: Request<Q>,
+        head: &RequestHead,
+        request: Q,
         work: impl FnOnce(Q, CallContext) -> F,
-    ) -> Result<Response<A>, Status>
+    ) -> Result<Reply<A>, Status>
     where
         Q: Message,
         R: Into<Reply<A>>,
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        let (call_record, passed) = self.admit_request(learner_policy, about, request).await;
-        let result = match passed {
-            Ok((request, call)) => {
-                let callers_end = call.client_deadline();
-                let result = work(request, call).instrument(call_record.span.clone()).await;
-                match callers_end {
-                    Some(end) if end.is_expired() => result.map_err(grpc_status::as_deadline_exceeded),
-                    _ => result,
-                }
-            }
-            Err(status) => Err(status),
-        };
-        let result = result.map(|reply| {
-            let reply = reply.into();
-            let bytes = reply.message_bytes();
-            self.record_response_bytes(bytes);
-            reply.into_response(bytes)
-        });
+        let (call_record, call) = self.admit_request(learner_policy, about, head, request.encoded_len()).await?;
+        let callers_end = call.client_deadline();
+        let mut result = work(request, call).instrument(call_record.span.clone()).await.map(R::into);
+        if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
+            result = result.map_err(grpc_status::as_deadline_exceeded);
+        }
+        if let Ok(reply) = &result {
+            self.record_response_bytes(reply.message_bytes());
+        }
         call_record.finish(result.as_ref().err());
         result
     }
@@ -268,34 +248,39 @@ impl RpcMethod {
         learner_policy: LearnerPolicy,
         request: Request<Q>,
     ) -> Result<(CallRecord, Q, CallContext), Status> {
-        match self.admit_request(learner_policy, String::new(), request).await {
-            (call_record, Ok((request, call))) => Ok((call_record, request, call)),
-            (call_record, Err(status)) => {
+        let (head, request) = RequestHead::split(request);
+        let (call_record, call) =
+            self.admit_request(learner_policy, String::new(), &head, request.encoded_len()).await?;
+        Ok((call_record, request, call))
+    }
+
+    /// Finishes the record of a request that is rejected.
+    async fn admit_request(
+        &self,
+        learner_policy: LearnerPolicy,
+        about: String,
+        head: &RequestHead,
+        request_bytes: usize,
+    ) -> Result<(CallRecord, CallContext), Status> {
+        let RequestHead { metadata, extensions, received_at } = head;
+        let mut call_record = self.start(about, proxy::client_address(extensions));
+        let call = self.call(metadata, *received_at, request_bytes);
+        self.record_request_bytes(request_bytes);
+        let credentials = Credentials::from_request(metadata, extensions);
+        let admitted = match self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(metadata))
+        {
+            Ok(()) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
+            // Boxed, because its future is larger than all the rest of a call.
+            Ok(()) => Box::pin(self.authenticate(credentials, call, &mut call_record)).await,
+            Err(status) => Err(status),
+        };
+        match admitted {
+            Ok(call) => Ok((call_record, call)),
+            Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)
             }
         }
-    }
-
-    async fn admit_request<Q: Message>(
-        &self,
-        learner_policy: LearnerPolicy,
-        about: String,
-        request: Request<Q>,
-    ) -> (CallRecord, Result<(Q, CallContext), Status>) {
-        let mut call_record = self.start(about, proxy::client_address(request.extensions()));
-        let (metadata, extensions, request) = request.into_parts();
-        let call = self.call(&metadata, request.encoded_len());
-        self.metrics.messages_received.inc();
-        self.context.inner.grpc_metrics.received_bytes.inc_by(call.request_bytes as u64);
-        let admitted = self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(&metadata));
-        let passed = match admitted {
-            Ok(()) => {
-                self.authenticate(Credentials::from_request(&metadata, &extensions), call, &mut call_record).await
-            }
-            Err(status) => Err(status),
-        };
-        (call_record, passed.map(|call| (request, call)))
     }
 
     /// Opens a stream. Finish the record when the stream ends. Use the [`StreamCaller`] to authorize the requests on
@@ -310,7 +295,7 @@ impl RpcMethod {
             if requires_leader(metadata) { self.context.inner.leader_monitor.require_leader() } else { Ok(()) }
         });
         let identified = match admitted {
-            Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, 0), &mut call_record).await,
+            Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, rt::now(), 0), &mut call_record).await,
             Err(status) => Err(status),
         };
         match identified {
@@ -358,9 +343,13 @@ impl RpcMethod {
 
     /// Context of one request on a stream.
     pub fn stream_call(&self, request_bytes: usize) -> CallContext {
+        self.record_request_bytes(request_bytes);
+        self.call(&MetadataMap::new(), rt::now(), request_bytes)
+    }
+
+    fn record_request_bytes(&self, bytes: usize) {
         self.metrics.messages_received.inc();
-        self.context.inner.grpc_metrics.received_bytes.inc_by(request_bytes as u64);
-        self.call(&MetadataMap::new(), request_bytes)
+        self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
     }
 
     /// Counts a response.
@@ -381,14 +370,16 @@ impl RpcMethod {
         CallRecord { rpc, id, resource: about, remote, caller, span, started: rt::now(), is_finished: false }
     }
 
-    fn call(&self, metadata: &MetadataMap, request_bytes: usize) -> CallContext {
+    fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
         let client_timeout = rt::timeout_of(metadata.as_ref());
         CallContext {
             caller: Caller::Anonymous,
-            deadline: Deadline::after(client_timeout.unwrap_or(usual).min(DEADLINE_MAX)),
+            deadline: Deadline::at(received_at + client_timeout.unwrap_or(usual).min(DEADLINE_MAX)),
             has_client_deadline: client_timeout.is_some(),
-            long_deadline: Deadline::after(client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
+            long_deadline: Deadline::at(
+                received_at + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX),
+            ),
             request_bytes,
         }
     }

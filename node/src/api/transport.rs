@@ -14,6 +14,9 @@ use super::large_response::with_encoded_body;
 use crate::metrics::GrpcMetrics;
 use crate::rt;
 
+/// The prefix of a gRPC message: compression flag and length.
+pub const PREFIX_BYTES: usize = 5;
+
 /// The only compression that etcd supports.
 pub const COMPRESSION: CompressionEncoding = CompressionEncoding::Gzip;
 /// Larger responses are not compressed: it takes 30 ms per MiB on an async thread.
@@ -27,7 +30,7 @@ pub fn uncompressed<T>(answers: T) -> tonic::Response<T> {
 }
 
 const GZIP: &str = "gzip";
-const REQUEST_ENCODING: &str = "grpc-encoding";
+pub const REQUEST_ENCODING: &str = "grpc-encoding";
 const RESPONSE_ENCODINGS: &str = "grpc-accept-encoding";
 
 pub fn wrap(services: rt::Handler, metrics: &GrpcMetrics) -> rt::Handler {

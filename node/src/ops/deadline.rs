@@ -13,6 +13,10 @@ impl Deadline {
         Self(rt::now() + duration)
     }
 
+    pub fn at(instant: rt::Instant) -> Self {
+        Self(instant)
+    }
+
     pub fn after_ms(ms: u64) -> Self {
         Self::after(Duration::from_millis(ms))
     }

@@ -135,7 +135,7 @@ impl Ops {
         };
         rejection()?;
         // The alarm may have been cleared already.
-        self.read_barrier(deadline).await.ok()?;
+        Box::pin(self.read_barrier(deadline)).await.ok()?;
         rejection()
     }
 

@@ -4,7 +4,9 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as _, Frame};
@@ -16,6 +18,7 @@ use tonic::body::Body;
 use super::methods::{self, MethodKind};
 use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
+use crate::api::rpc::RequestHead;
 use crate::api::{grpc_status, message_bytes_max};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
@@ -25,6 +28,27 @@ use crate::types::MemberId;
 /// Delay before a waiting read tries the upstreams again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+
+/// Starts the call of a path with a message. `None` if the router must handle it.
+pub type DirectCall =
+    dyn for<'a> Fn(&str, &'a RequestHead, Bytes) -> Option<BoxFuture<'a, Response<Body>>> + Send + Sync;
+
+/// This member's own services.
+pub struct LocalServices {
+    pub router: rt::Handler,
+    pub direct: Box<DirectCall>,
+}
+
+impl LocalServices {
+    async fn call(&self, request: &ReplayableRequest) -> Response<Body> {
+        let message = request.message().filter(|_| !request.has_encoding());
+        if let Some(response) = message.and_then(|message| (self.direct)(request.uri.path(), &request.head, message)) {
+            return response.await;
+        }
+        let Ok(response) = self.router.handle(request.to_request()).await;
+        response
+    }
+}
 
 struct UnaryCall {
     kind: MethodKind,
@@ -56,18 +80,19 @@ impl UnaryCall {
 
 impl Proxy {
     /// A handler for the client port, in front of this member's own services.
-    pub fn wrap(self: Arc<Self>, local: rt::Handler) -> rt::Handler {
+    pub fn wrap(self: Arc<Self>, local: LocalServices) -> rt::Handler {
+        let local = Arc::new(local);
         rt::Handler::new(move |request| {
             if request.uri().path() == KEEP_ALIVE {
-                return Box::pin(Arc::clone(&self).keep_alive(request, local.clone()).map(Ok));
+                return Box::pin(Arc::clone(&self).keep_alive(request, local.router.clone()).map(Ok));
             }
-            let Some(kind) = methods::kind_of(request.uri().path()) else { return local.handle(request) };
-            let (proxy, local) = (Arc::clone(&self), local.clone());
+            let Some(kind) = methods::kind_of(request.uri().path()) else { return local.router.handle(request) };
+            let (proxy, local) = (Arc::clone(&self), Arc::clone(&local));
             Box::pin(async move {
                 let call = match ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await
                 {
                     Ok(request) => UnaryCall { kind, request },
-                    Err(invalid) => return local.handle(invalid).await,
+                    Err(invalid) => return local.router.handle(invalid).await,
                 };
                 Ok(proxy.answer(&call, &local).await)
             })
@@ -75,7 +100,7 @@ impl Proxy {
     }
 
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
-    async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &rt::Handler) -> Response<Body> {
+    async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
         let ops = self.context.ops();
         if ops.is_degraded()
             && let Some(response) = Box::pin(self.try_upstreams(call)).await
@@ -92,9 +117,9 @@ impl Proxy {
                 Box::pin(rt::sleep(RETRY_INTERVAL)).await;
             }
         };
-        let Ok(response) = tokio::select! {
+        let response = tokio::select! {
             biased;
-            response = local.handle(call.request.to_request()) => response,
+            response = local.call(&call.request) => response,
             response = from_upstream => return response,
         };
         // This call may be the first to find damage.
@@ -133,7 +158,7 @@ impl Proxy {
     /// `None` if the call may still be executed elsewhere.
     async fn try_upstreams(self: &Arc<Self>, call: &UnaryCall) -> Option<Response<Body>> {
         let (ops, mut stopping) = (self.context.ops(), self.stopping.clone());
-        let client = self.client(&call.request.head.headers, &call.request.head.extensions)?;
+        let client = self.client(call.request.head.metadata.as_ref(), &call.request.head.extensions)?;
         for upstream in ops.upstreams().await {
             let sent = tokio::select! {
                 biased;

@@ -30,6 +30,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt as _;
 
+pub use calls::LocalServices;
 pub use inbound::{InboundCalls, accept_proxied};
 
 use self::methods::MethodKind;

@@ -2,23 +2,25 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream};
-use http::Request;
-use http::request::Parts;
+use http::{Method, Request, Uri, Version};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 
+use crate::api::rpc::RequestHead;
+use crate::api::transport::{PREFIX_BYTES, REQUEST_ENCODING};
 use crate::rt::{self, TIMEOUT_HEADER, parse_timeout};
 
-/// The prefix of a gRPC message: compression flag and length.
-const PREFIX_BYTES: usize = 5;
 /// The header has at most eight digits.
 const TIMEOUT_MS_MAX: u128 = 99_999_999;
 
 pub(super) struct ReplayableRequest {
-    pub head: Parts,
+    pub uri: Uri,
+    pub head: RequestHead,
+    method: Method,
+    version: Version,
     body: Bytes,
-    received_at: rt::Instant,
 }
 
 impl ReplayableRequest {
@@ -30,7 +32,11 @@ impl ReplayableRequest {
         let mut read = BytesMut::new();
         let error = loop {
             match rest.frame().await {
-                None => return Ok(Self { head, body: read.freeze(), received_at }),
+                None => {
+                    let http::request::Parts { uri, method, version, headers, extensions, .. } = head;
+                    let head = RequestHead { metadata: MetadataMap::from_headers(headers), extensions, received_at };
+                    return Ok(Self { uri, head, method, version, body: read.freeze() });
+                }
                 Some(Ok(frame)) => read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
                 Some(Err(error)) => break Some(Err(error)),
             }
@@ -42,15 +48,24 @@ impl ReplayableRequest {
         Err(Request::from_parts(head, Body::new(StreamBody::new(stream::iter(frames).chain(BodyStream::new(rest))))))
     }
 
-    /// The encoded message, unless it is compressed.
+    /// The encoded message, unless it is compressed or incomplete.
     pub fn message(&self) -> Option<Bytes> {
-        (self.body.len() >= PREFIX_BYTES && self.body[0] == 0).then(|| self.body.slice(PREFIX_BYTES..))
+        let is_complete = message_bytes(&self.body).is_some_and(|bytes| self.body.len() - PREFIX_BYTES == bytes);
+        (is_complete && self.body[0] == 0).then(|| self.body.slice(PREFIX_BYTES..))
+    }
+
+    /// Whether the client names a compression. Its response is then compressed too.
+    pub fn has_encoding(&self) -> bool {
+        self.head.metadata.as_ref().contains_key(REQUEST_ENCODING)
     }
 
     /// A copy, with the time that the client has left.
     pub fn to_request(&self) -> Request<Body> {
-        let mut head = self.head.clone();
-        let spent = rt::elapsed_since(self.received_at);
+        let (mut head, ()) = Request::new(()).into_parts();
+        let RequestHead { metadata, extensions, received_at } = self.head.clone();
+        (head.uri, head.method, head.version) = (self.uri.clone(), self.method.clone(), self.version);
+        (head.headers, head.extensions) = (metadata.into_headers(), extensions);
+        let spent = rt::elapsed_since(received_at);
         if spent.as_millis() > 0
             && let Some(timeout) = head.headers.get_mut(TIMEOUT_HEADER)
             && let Some(left_ms) = parse_timeout(timeout.as_bytes()).map(|all| all.saturating_sub(spent).as_millis())
@@ -89,6 +104,13 @@ mod tests {
         let copy = read.to_request();
         assert!(parse_timeout(copy.headers()[TIMEOUT_HEADER].as_bytes()).unwrap() < Duration::from_millis(59_990));
         assert_eq!(copy.collect().await.unwrap().to_bytes(), "\0\0\0\0\x02ab");
+    }
+
+    #[tokio::test]
+    async fn incomplete_or_compressed_body_has_no_message() {
+        for body in [&b""[..], b"\0\0\0", b"\0\0\0\0\x02a", b"\x01\0\0\0\x02ab"] {
+            assert_eq!(ReplayableRequest::read(request(body), 2).await.unwrap().message(), None, "{body:?}");
+        }
     }
 
     #[tokio::test]
