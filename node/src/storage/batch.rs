@@ -11,6 +11,16 @@ pub enum BatchOp {
     Delete { column: Column, key: Bytes },
 }
 
+impl BatchOp {
+    /// The length of key and value.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Put { key, value, .. } => key.len() + value.len(),
+            Self::Delete { key, .. } => key.len(),
+        }
+    }
+}
+
 /// In order: a later change to the same key wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {

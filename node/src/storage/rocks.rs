@@ -56,6 +56,9 @@ const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
 /// Files are compacted soon if half of this many consecutive rows are deletions.
 const DELETIONS_WINDOW: usize = 1024;
 
+/// Space for the type, column and lengths of a row in a write batch, and for the header of the batch.
+const ROW_HEADER_BYTES_MAX: usize = 12;
+
 /// The text of EDQUOT.
 const QUOTA_EXCEEDED: &str = "Disk quota exceeded";
 
@@ -321,7 +324,10 @@ impl RocksEngine {
     }
 
     fn rows(&self, batch: &Batch) -> WriteBatch {
-        let mut rows = WriteBatch::default();
+        // A whole memtable would be copied again and again while the buffer grows.
+        let mut rows = WriteBatch::with_capacity_bytes(
+            batch.ops().iter().map(|op| op.bytes() + ROW_HEADER_BYTES_MAX).sum::<usize>() + ROW_HEADER_BYTES_MAX,
+        );
         for op in batch.ops() {
             match op {
                 BatchOp::Put { column, key, value } => rows.put_cf(self.family(*column), key, value),
