@@ -24,10 +24,6 @@ const MARKER_BYTES_MAX: u64 = 8192;
 /// Begins the line with the members that may repair a state.
 const SOURCES: &str = "\nrepair from: ";
 
-/// Begins the description of a failed read. Such damage is not kept in the file, because a network disk may recover,
-/// and a member without peers could never clear it. After a restart, the state check reads the sector again.
-pub(super) const UNREADABLE: &str = "unreadable sector";
-
 /// Whether one generation is damaged.
 pub(super) struct Damage {
     found: OnceLock<DamageReport>,
@@ -107,9 +103,6 @@ impl Damage {
         }
         sometimes!(StateDamageFound);
         tracing::error!(detail, doc = "docs/OPERATIONS.md#state-corrupt", "state corrupt");
-        if detail.contains(UNREADABLE) {
-            return;
-        }
         let written = replace_file(self.disk.as_ref(), &self.marker, |file| file.write_all_at(text.as_bytes(), 0));
         if let Err(error) = written {
             // After a restart, the next read of the damaged part finds it again.
@@ -161,15 +154,5 @@ mod tests {
         let found = load("/corrupt");
         assert_eq!((found.detail().map(str::len), found.sources()), (Some(DETAIL_BYTES_MAX), None));
         assert_eq!(load("/whole").detail(), None);
-    }
-
-    #[test]
-    fn failed_read_is_damage_until_a_restart() {
-        let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
-        let load = || Damage::load(Arc::clone(&disk), PathBuf::from("/marker"));
-        let damage = load();
-        damage.record(&EngineError::Corrupt { detail: format!("{UNREADABLE}: 000018.sst") }.to_string());
-        assert!(damage.detail().is_some());
-        assert_eq!(load().detail(), None);
     }
 }

@@ -40,7 +40,6 @@ use rocksdb::{
 };
 
 use self::view::RocksView;
-use super::damage::UNREADABLE;
 use super::{Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, Usage, View};
 
 /// Minimum age of a file that is rewritten only to drop sequence numbers.
@@ -448,10 +447,9 @@ fn message_error(message: String, dir: &Path) -> EngineError {
     if ["No space left on device", QUOTA_EXCEEDED].iter().any(|sign| message.contains(sign)) {
         EngineError::NoSpace { dir: dir.to_owned() }
     } else if ["Corruption", "checksum mismatch", "No such file or directory"].iter().any(|sign| message.contains(sign))
+        || (message.contains("While pread") && message.contains("Input/output error"))
     {
         EngineError::Corrupt { detail: in_dir(&message, dir) }
-    } else if message.contains("While pread") && message.contains("Input/output error") {
-        EngineError::Corrupt { detail: format!("{UNREADABLE}: {}", in_dir(&message, dir)) }
     } else {
         EngineError::Io(io::Error::other(in_dir(&message, dir)))
     }
