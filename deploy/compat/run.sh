@@ -110,8 +110,8 @@ passed_in() {
 has_ended() {
     case $1 in
         0) true ;;
-        124 | 137) false ;;
-        *) [ -n "$(failed_in "$2")" ] ;;
+        1 | 101) [ -n "$(failed_in "$2")" ] ;; # Failed tests: 1 of pytest and go, 101 of cargo.
+        *) false ;;
     esac
 }
 
@@ -200,7 +200,7 @@ cargo_tests() {
         for _ in $(seq 100); do etcdctl endpoint health >/dev/null 2>&1 && break; sleep 0.1; done
         etcdctl user add root --new-user-password=rootpwd
         etcdctl user grant-role root root
-        for test in $TEST_BINARIES; do $test --test-threads 1; done'
+        for test in $TEST_BINARIES; do $test --test-threads 1 || [ $? = 101 ] || exit 2; done'
 }
 
 etcd-client() {
@@ -218,8 +218,9 @@ etcd-client() {
         (cd "$dir/fetch" && cargo fetch -q) >"$dir/etcd-client.log" 2>&1 ||
             { skip "etcd-client cannot be fetched"; return; }
         cp -r "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/etcd-client-0.21.1 "$dir/"
-        printf '\n[workspace]\n' >>"$dir/etcd-client-0.21.1/Cargo.toml"
     fi
+    local manifest=$dir/etcd-client-0.21.1/Cargo.toml
+    grep -q '^\[workspace]' "$manifest" || printf '\n[workspace]\n' >>"$manifest"
     local built
     built=$(cd "$dir/etcd-client-0.21.1" && PROTOC=$dir/protoc CARGO_TARGET_DIR=$dir/cargo cargo test --no-run \
         --tests 2>&1 | tee "$dir/etcd-client.log" | sed -nE 's/.*Executable tests.*\((.*)\)$/\1/p') || true

@@ -103,6 +103,23 @@ pub struct CallContext {
 }
 
 impl CallContext {
+    /// The client's timeout counts from `received_at`, the default from now: a slow upload must not use it up.
+    fn new(
+        client_timeout: Option<Duration>,
+        default: Duration,
+        received_at: rt::Instant,
+        request_bytes: usize,
+    ) -> Self {
+        let start = if client_timeout.is_some() { received_at } else { rt::now() };
+        Self {
+            caller: Caller::Anonymous,
+            deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
+            has_client_deadline: client_timeout.is_some(),
+            long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
+            request_bytes,
+        }
+    }
+
     /// The deadline, if the client set one.
     fn client_deadline(&self) -> Option<Deadline> {
         self.has_client_deadline.then_some(self.deadline)
@@ -372,16 +389,7 @@ impl RpcMethod {
 
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
-        let client_timeout = rt::timeout_of(metadata.as_ref());
-        CallContext {
-            caller: Caller::Anonymous,
-            deadline: Deadline::at(received_at + client_timeout.unwrap_or(usual).min(DEADLINE_MAX)),
-            has_client_deadline: client_timeout.is_some(),
-            long_deadline: Deadline::at(
-                received_at + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX),
-            ),
-            request_bytes,
-        }
+        CallContext::new(rt::timeout_of(metadata.as_ref()), usual, received_at, request_bytes)
     }
 
     fn check_learner_policy(&self, learner_policy: LearnerPolicy) -> Result<(), Status> {
@@ -455,6 +463,15 @@ impl StreamCaller {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn upload_uses_up_the_clients_timeout_but_not_the_default() {
+        let (received_at, timeout) = (rt::now(), Duration::from_millis(5));
+        rt::sleep(timeout).await;
+        let uploaded_at = rt::now();
+        assert!(CallContext::new(Some(timeout), timeout, received_at, 0).deadline.is_expired());
+        assert!(CallContext::new(None, timeout, received_at, 0).deadline.instant() >= uploaded_at + timeout);
+    }
 
     #[test]
     fn only_the_value_true_requires_a_leader() {
