@@ -248,7 +248,13 @@ impl EncodedResponse {
         Self { message_bytes, unsent: Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held }))) }
     }
 
-    fn into_body(self) -> Body {
+    /// For a response that is not gRPC.
+    pub fn of_text(text: &[u8]) -> Self {
+        Self::of_pieces(text.len(), pieces_of(text), None)
+    }
+
+    /// Starts a task, so it must run on an async thread.
+    pub fn into_body(self) -> Body {
         Body::new(EncodedBody::new(&self, PROGRESS_TIMEOUT))
     }
 }
@@ -259,11 +265,6 @@ pub fn with_encoded_body(mut response: Response<tonic::body::Body>) -> Response<
         Some(encoded) => response.map(|_empty| tonic::body::Body::new(encoded.into_body())),
         None => response,
     }
-}
-
-/// The body of a large response that is not gRPC.
-pub fn large_body(text: &[u8]) -> Body {
-    EncodedResponse::of_pieces(text.len(), pieces_of(text), None).into_body()
 }
 
 struct EncodedBody {

@@ -73,7 +73,7 @@ use tonic::service::Routes;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
-pub use large_response::large_body;
+pub use large_response::EncodedResponse;
 pub use proxy::InboundCalls;
 pub use snapshot_stream::remove_leftover_checkpoints;
 
@@ -204,7 +204,10 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
 /// Serves gRPC and plain HTTP on one port.
 pub fn with_http(grpc: rt::Handler, http: axum::Router) -> rt::Handler {
     let http = rt::Handler::from(http.fallback(async || (http::StatusCode::NOT_FOUND, "404 page not found\n")));
-    rt::Handler::new(move |request| if rt::is_grpc(request.headers()) { &grpc } else { &http }.handle(request))
+    rt::Handler::new(move |request| {
+        let is_grpc = request.method() == http::Method::POST && rt::is_grpc(request.headers());
+        if is_grpc { &grpc } else { &http }.handle(request)
+    })
 }
 
 /// Names the method in the error for a call that no service has.

@@ -22,7 +22,7 @@ use super::json;
 use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert};
-use crate::api::{FromGateway, large_body};
+use crate::api::{EncodedResponse, FromGateway};
 use crate::ops::{Deadline, OpsError};
 use crate::rt::{self, TIMEOUT_HEADER, parse_timeout, timeout_of};
 
@@ -204,13 +204,18 @@ async fn line(kind: &MessageDescriptor, answer: Bytes) -> Result<Bytes, HttpErro
 
 async fn json_body(kind: &MessageDescriptor, answer: Bytes) -> Result<Body, HttpError> {
     let (kind, bytes) = (kind.clone(), answer.len());
-    let to_body = move || {
+    let to_text = move || {
         let mut text = Vec::new();
-        write_json(&kind, answer, &mut text)?;
-        Ok(if bytes <= CONVERTED_INLINE_MAX { Body::from(text) } else { large_body(&text) })
+        write_json(&kind, answer, &mut text).map(|()| text)
+    };
+    let body = if bytes <= CONVERTED_INLINE_MAX {
+        to_text().map(Body::from)
+    } else {
+        let encoded = convert(bytes, move || Ok(EncodedResponse::of_text(&to_text()?))).await;
+        encoded.map(EncodedResponse::into_body)
     };
     // The request was executed, and clients repeat one that was rejected for overload.
-    convert(bytes, to_body).await.map_err(|_error| Status::from(OpsError::OutcomeUnknown).into())
+    body.map_err(|_error| Status::from(OpsError::OutcomeUnknown).into())
 }
 
 fn write_json(kind: &MessageDescriptor, answer: Bytes, text: &mut Vec<u8>) -> Result<(), HttpError> {

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::server::{self, Server};
 
@@ -197,5 +199,45 @@ async fn requests_are_counted_by_method_and_code() {
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is missing in\n{metrics}");
     }
+    server.node.stop().await;
+}
+
+/// Above 64 KiB, JSON is converted outside the async threads.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_values_are_written_and_read_as_json() {
+    let server = server::start().await;
+    let value = STANDARD.encode(vec![b'x'; 300_000]);
+    let put = format!(r#"{{"key":"YQ==","value":"{value}","prev_kv":true}}"#);
+    assert_eq!(server.web.post("/v3/kv/put", &put).await.status, 200);
+    for (path, request) in [("/v3/kv/range", r#"{"key":"YQ=="}"#), ("/v3/kv/put", &put)] {
+        let answer = server.web.post(path, request).await;
+        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
+        assert!(answer.body.contains(&value), "{path}");
+    }
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_call_needs_the_method_post() {
+    let server = server::start().await;
+    // A put of the key `a`.
+    let (grpc, put) = ([("content-type", "application/grpc")], "\0\0\0\0\x03\n\x01a");
+    assert_eq!(server.web.request("GET", "/etcdserverpb.KV/Put", &grpc, put).await.status, 404);
+    assert_eq!(server.node.ops().revision().unwrap().0, 1);
+    assert_eq!(server.web.request("POST", "/etcdserverpb.KV/Put", &grpc, put).await.status, 200);
+    assert_eq!(server.node.ops().revision().unwrap().0, 2);
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_call_without_its_message_ends_with_deadline_exceeded() {
+    let server = server::start().await;
+    let mut stream = TcpStream::connect(server.web.address).await.unwrap();
+    let head = "POST /etcdserverpb.KV/Put HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 8\r\n\
+                content-type: application/grpc\r\ngrpc-timeout: 50m\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    tokio::time::timeout(LIMIT, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    assert!(response.contains("grpc-status: 4\r\n"), "{response}");
     server.node.stop().await;
 }

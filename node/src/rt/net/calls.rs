@@ -89,7 +89,8 @@ impl Future for ResponseFuture {
             (Poll::Pending, None) => return Poll::Pending,
             (Poll::Pending, Some(timeout)) => {
                 ready!(timeout.poll(context));
-                Status::from_error(Box::new(tonic::TimeoutExpired(()))).into_http()
+                // As grpc-go.
+                Status::deadline_exceeded("context deadline exceeded").into_http()
             }
         };
         this.call.set_under_way();
