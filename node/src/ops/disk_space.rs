@@ -223,7 +223,7 @@ pub async fn run(ops: Ops) {
             if mode == AdmissionMode::Paused {
                 tracing::warn!(reason = "disk almost full", doc = "docs/OPERATIONS.md#disk-full", "replication paused");
             } else {
-                tracing::warn!("replication resumed");
+                tracing::info!("replication resumed");
             }
         }
         if level == SpaceLevel::Enough {

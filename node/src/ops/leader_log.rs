@@ -13,6 +13,8 @@ pub enum LeaderEvent {
     Elected(MemberId),
     /// The same leader in the same term is in touch again.
     Back(MemberId),
+    /// A new term has no leader yet, as in a leadership transfer.
+    Election,
     Lost,
 }
 
@@ -21,12 +23,14 @@ pub enum LeaderEvent {
 pub struct LeaderLog {
     /// Term and leader, and when they were first seen.
     elected: Option<((u64, MemberId), rt::Instant)>,
+    /// Since when the newest term has had no leader.
+    election_since: Option<rt::Instant>,
     is_lost: bool,
 }
 
 impl LeaderLog {
     /// `elected` is the newest leader with its term, `is_in_touch` whether it was heard recently. A new leader has
-    /// `timeout` to be heard for the first time.
+    /// `timeout` to be heard for the first time, and an election a quarter of it.
     pub fn update(
         &mut self,
         elected: Option<(u64, MemberId)>,
@@ -34,6 +38,7 @@ impl LeaderLog {
         now: rt::Instant,
         timeout: Duration,
     ) -> Option<LeaderEvent> {
+        self.election_since = self.election_since.filter(|_| elected.is_none());
         if let Some((term, leader)) = elected
             && self.elected.is_none_or(|(known, _)| known != (term, leader))
         {
@@ -44,6 +49,11 @@ impl LeaderLog {
         let (_, since) = self.elected?;
         let has_leader = elected.is_some() && (is_in_touch || now - since < timeout);
         match elected {
+            None if !self.is_lost && self.election_since.is_none() => {
+                self.election_since = Some(now);
+                Some(LeaderEvent::Election)
+            }
+            None if self.election_since.is_some_and(|started| now - started < timeout / 4) => None,
             Some((_, leader)) if has_leader && self.is_lost => {
                 self.is_lost = false;
                 Some(LeaderEvent::Back(leader))
@@ -78,7 +88,11 @@ mod tests {
         assert_eq!(update(Some((1, 2)), false, 4000), None);
         assert_eq!(update(None, false, 4100), None, "an election without a quorum");
         assert_eq!(update(Some((1, 2)), true, 5000), Some(LeaderEvent::Back(MemberId(2))));
-        assert_eq!(update(None, false, 6000), Some(LeaderEvent::Lost));
+        assert_eq!(update(None, false, 6000), Some(LeaderEvent::Election), "a transfer is no loss");
+        assert_eq!(update(None, false, 6050), None);
         assert_eq!(update(Some((2, 2)), false, 6100), Some(LeaderEvent::Elected(MemberId(2))), "again, in a new term");
+        assert_eq!(update(None, false, 7000), Some(LeaderEvent::Election));
+        assert_eq!(update(None, false, 7300), Some(LeaderEvent::Lost), "the election takes too long");
+        assert_eq!(update(None, false, 7600), None);
     }
 }

@@ -38,6 +38,15 @@ impl TransferCandidate {
     }
 }
 
+/// For the log.
+fn describe(candidates: &[TransferCandidate]) -> String {
+    let describe_one = |TransferCandidate { name, state, last_index, disk_wait, .. }: &TransferCandidate| {
+        format!("{name}: {state}, last index {last_index}, disk wait {} ms", disk_wait.as_millis())
+    };
+    let all: Vec<String> = candidates.iter().map(describe_one).collect();
+    if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
+}
+
 /// The most up-to-date candidate that can lead. One with low disk space only if there is no other.
 fn successor(candidates: &[TransferCandidate], last_index: u64) -> Option<MemberId> {
     let able = candidates.iter().filter(|candidate| candidate.can_lead(last_index));
@@ -62,7 +71,7 @@ impl Ops {
             tracing::warn!(
                 target_id = %to,
                 peer_name = self.peers().name_of(to),
-                ?candidates,
+                candidates = describe(&candidates),
                 last_index,
                 doc = "docs/OPERATIONS.md#moving-the-leader",
                 "leadership transfer rejected"
@@ -107,7 +116,7 @@ impl Ops {
             None => {
                 tracing::warn!(
                     reason = "no candidate",
-                    ?candidates,
+                    candidates = describe(&candidates),
                     doc = "docs/OPERATIONS.md#moving-the-leader",
                     "leadership transfer failed"
                 );
@@ -131,7 +140,7 @@ impl Ops {
         } else {
             tracing::warn!(
                 reason = "all disks slow",
-                candidates = ?all,
+                candidates = describe(&all),
                 last_index,
                 doc = "docs/OPERATIONS.md#disk-stall",
                 "leadership transfer skipped"
@@ -153,7 +162,7 @@ impl Ops {
             None if self.inner.space.record_no_successor() => {
                 tracing::warn!(
                     reason = "all disks short",
-                    candidates = ?all,
+                    candidates = describe(&all),
                     doc = "docs/OPERATIONS.md#disk-full",
                     "leadership transfer skipped"
                 );
@@ -190,7 +199,7 @@ impl Ops {
         if successor.is_none() {
             tracing::warn!(
                 reason = "no candidate",
-                ?candidates,
+                candidates = describe(&candidates),
                 doc = "docs/OPERATIONS.md#peer-unreachable",
                 "leadership transfer skipped"
             );

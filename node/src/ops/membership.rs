@@ -91,15 +91,21 @@ impl Ops {
     }
 
     pub async fn change_members_as_leader(&self, change: MemberChange) -> Result<(), OpsError> {
+        let description = change.to_string();
+        let is_publication = matches!(change, MemberChange::Publish(..));
         match &change {
             MemberChange::Publish(id, member) => self.check_published_level(*id, member)?,
-            _ => tracing::info!(?change, "membership change started"),
+            _ => tracing::info!(change = description, "membership change started"),
         }
         let promotes = matches!(change, MemberChange::Promote(_));
         // In its own task, so that a canceled call does not interrupt a joint change.
         let (replica, learners_max) = (self.replica().clone(), self.limits().learners_max);
         let changing = rt::spawn(async move { replica.change_members(change, learners_max).await });
         let result = changing.await.unwrap_or(Err(MemberChangeError::Unknown));
+        if let Some(error) = result.as_ref().err().filter(|_| !is_publication) {
+            let doc = "docs/OPERATIONS.md#adding-a-member";
+            tracing::info!(change = description, %error, doc, "membership change failed");
+        }
         if promotes {
             let metrics = &self.inner.metrics;
             let counter =
@@ -173,11 +179,11 @@ impl Ops {
     }
 }
 
-/// Logs leader changes, and warns if the loss of one zone would break the quorum.
+/// Logs changes of leader and members, and warns if the loss of one zone would break the quorum.
 pub async fn run_status_log(ops: Ops) {
     let mut status_watcher = ops.replica().watch_status();
     let mut logged = Vec::new();
-    let mut leader_log = LeaderLog::default();
+    let (mut leader_log, mut logged_members) = (LeaderLog::default(), ops.members());
     let leader_timeout = ops.timing().election_max() * 2;
     loop {
         let members = ops.members();
@@ -186,6 +192,8 @@ pub async fn run_status_log(ops: Ops) {
             ops.peers().set_addresses(members.addresses());
         }
         ops.peers().set_names(members.names());
+        log_member_changes(&logged_members, &members);
+        logged_members.clone_from(&members);
         let is_in_touch = ops.replica().live_leader().is_some();
         if let Some(event) = leader_log.update(ops.replica().elected_leader(), is_in_touch, rt::now(), leader_timeout) {
             log_leader_event(&ops, event);
@@ -219,6 +227,19 @@ pub async fn run_membership_reconciler(ops: Ops) {
     }
 }
 
+/// With etcd's texts. An empty list means that the members are not known.
+fn log_member_changes(before: &MemberList, after: &MemberList) {
+    if before.members.is_empty() || after.members.is_empty() {
+        return;
+    }
+    for added in after.members.iter().filter(|entry| before.get(entry.id).is_none()) {
+        tracing::info!(peer_id = %added.id, urls = added.member.peer_urls.join(","), "added member");
+    }
+    for removed in before.members.iter().filter(|entry| after.get(entry.id).is_none()) {
+        tracing::info!(peer_id = %removed.id, peer_name = removed.member.name, "removed member");
+    }
+}
+
 fn log_leader_event(ops: &Ops, event: LeaderEvent) {
     let term = ops.replica().term();
     match event {
@@ -229,6 +250,7 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
         LeaderEvent::Back(leader) => {
             tracing::info!(leader_id = %leader, peer_name = ops.peers().name_of(leader), term, "leader reachable");
         }
+        LeaderEvent::Election => tracing::info!(term, "leader election started"),
         LeaderEvent::Lost if ops.is_disk_stalled() => {
             tracing::warn!(term, reason = "disk stall", doc = "docs/OPERATIONS.md#disk-stall", "leader lost");
         }

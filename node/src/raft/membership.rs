@@ -154,6 +154,19 @@ pub enum MemberChange {
     Publish(MemberId, Member),
 }
 
+impl std::fmt::Display for MemberChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::AddVoter(id, member) => write!(f, "add voter {id} at {}", member.peer_urls.join(",")),
+            Self::AddLearner(id, member) => write!(f, "add learner {id} at {}", member.peer_urls.join(",")),
+            Self::Promote(id) => write!(f, "promote {id}"),
+            Self::Remove(id) => write!(f, "remove {id}"),
+            Self::UpdatePeerUrls(id, urls) => write!(f, "update {id} to {}", urls.join(",")),
+            Self::Publish(id, _) => write!(f, "publish {id}"),
+        }
+    }
+}
+
 /// Why a change was rejected. Except with [`MemberChangeError::Unknown`], nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberChangeError {

@@ -164,11 +164,14 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("required revision has been compacted", "use a newer revision; `endpoint status` shows the current one"),
         ("corrupt cluster", "a member's data differs: find it with `endpoint hashkv --cluster` and replace it"),
         ("not enough started members", "start the member added last, or remove it, before the next change"),
-        ("unhealthy cluster", "bring all members up before changing the membership"),
+        (
+            "unhealthy cluster",
+            "start the members that are down; if a quorum is lost for good, see docs/OPERATIONS.md#quorum-loss",
+        ),
         ("too many requests", "the server is overloaded: send less, or later"),
         (
             "bad leader transferee",
-            "the target must be a voter that is up and has caught up; `topology` shows which are",
+            "the target must be a voter that is up, has caught up and has disk space; `topology` shows which are",
         ),
         ("user name is empty", "authentication is on: use --user NAME:PASSWORD"),
         ("UnknownIssuer", "set --cacert to the CA of the servers' certificates"),
@@ -180,6 +183,7 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
+        ("member is starting", "read the log of that member, or use the endpoint of another one"),
         (
             NO_LEADER,
             "a quorum of voters must be up; `topology` shows which are; if it is lost for good, see \
@@ -230,6 +234,13 @@ mod tests {
         assert!(get.contains("--consistency=s") && get.contains("OPERATIONS.md#quorum-loss"), "{get}");
         assert!(!hints_after("get k --consistency=s", &unavailable).contains("--consistency=s"));
         assert!(!hints_after("put k v", &unavailable).contains("--consistency=s"));
+    }
+
+    #[test]
+    fn starting_member_is_no_lost_quorum() {
+        let message = "no leader: member is starting; see its log".to_owned();
+        let hints = hints_after("topology", &Error::Unavailable { code: Code::Unavailable, message });
+        assert!(hints.contains("log of that member") && !hints.contains("quorum"), "{hints}");
     }
 
     #[test]
