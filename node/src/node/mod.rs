@@ -63,7 +63,7 @@ use crate::watch::WatchHub;
 use crate::{admin, api, gateway};
 use identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
-use open::{OpenedData, ResolvedIdentity, open_all, resolve_identity};
+use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
 use startup::router::SwappableRouter;
 
@@ -154,8 +154,9 @@ impl Node {
         let acknowledged = open::read_acknowledged(&settings, &io).await?;
         let resolved = resolve_identity(&settings, &io, &dial, (&router, &acknowledged), startup.status()).await?;
         let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
-        let network = (&dial, &acknowledged);
-        let opened = open_all(&settings, &io, &resolved, network, startup.status(), &early_metrics.repair).await?;
+        let (network, status) = ((&dial, &acknowledged), startup.status());
+        let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
+        let opened = open_all(&settings, &io, context).await?;
         let peers = PeerPool::new(resolved.identity.cluster, resolved.identity.member, dial.clone(), acknowledged);
         peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
         resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));

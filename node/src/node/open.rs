@@ -255,16 +255,19 @@ fn log_corrupt_entries(covered: &[LogId], corrupt_entries: &[LogId]) {
     }
 }
 
+/// What opening needs to repair a member from its peers, and to report on it.
+#[derive(Clone, Copy)]
+pub struct OpenContext<'a> {
+    pub resolved: &'a ResolvedIdentity,
+    pub network: (&'a rt::PeerTls, &'a Arc<Acknowledged>),
+    pub status: &'a StartupStatus,
+    pub metrics: &'a RepairMetrics,
+}
+
 /// Opens log and state. Waits while the disk is full, because a supervisor would restart the node in a loop. Replaces a
 /// damaged state once.
-pub async fn open_all(
-    settings: &Settings,
-    io: &Io,
-    resolved: &ResolvedIdentity,
-    network: (&rt::PeerTls, &Arc<Acknowledged>),
-    status: &StartupStatus,
-    metrics: &RepairMetrics,
-) -> Result<OpenedData, StartError> {
+pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) -> Result<OpenedData, StartError> {
+    let OpenContext { resolved, network, status, .. } = context;
     tracing::info!(
         name = settings.name,
         zone = settings.zone,
@@ -281,7 +284,7 @@ pub async fn open_all(
                 None => return Ok(opened),
                 Some(detail) => {
                     drop(opened);
-                    replace_damaged(&settings, io, resolved, network, status, metrics, detail).await;
+                    replace_damaged(&settings, io, context, detail).await;
                     is_recovered = true;
                     continue;
                 }
@@ -296,8 +299,7 @@ pub async fn open_all(
                 continue;
             }
             Err(error) if !is_recovered && state_recovery::is_recoverable(&error) => {
-                let cause = (error, UNUSABLE_STATE_TIMEOUT);
-                state_recovery::recover(&settings, io, resolved, network, status, metrics, cause).await?;
+                state_recovery::recover(&settings, io, context, error, UNUSABLE_STATE_TIMEOUT).await?;
                 is_recovered = true;
                 continue;
             }
@@ -316,20 +318,11 @@ pub async fn open_all(
 }
 
 /// An earlier run found the damage. If no other member sends a whole state, this one serves what it can read.
-async fn replace_damaged(
-    settings: &Settings,
-    io: &Io,
-    resolved: &ResolvedIdentity,
-    network: (&rt::PeerTls, &Arc<Acknowledged>),
-    status: &StartupStatus,
-    metrics: &RepairMetrics,
-    detail: String,
-) {
+async fn replace_damaged(settings: &Settings, io: &Io, context: OpenContext<'_>, detail: String) {
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
-    let cause = (error, USABLE_STATE_TIMEOUT);
-    if let Err(error) = state_recovery::recover(settings, io, resolved, network, status, metrics, cause).await {
+    if let Err(error) = state_recovery::recover(settings, io, context, error, USABLE_STATE_TIMEOUT).await {
         tracing::warn!(%error, doc = "docs/OPERATIONS.md#state-corrupt", "starting with a damaged state");
-        status.clear();
+        context.status.clear();
     }
 }
 

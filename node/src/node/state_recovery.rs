@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use holdfast_proto::peer::HelloRequest;
 
-use super::open::{ResolvedIdentity, open_log, spawn_disk_work};
+use super::open::{OpenContext, ResolvedIdentity, open_log, spawn_disk_work};
 use super::restore::marker;
 use super::startup::status::StartupStatus;
 use super::{StartError, bootstrap};
 use crate::metrics::RepairMetrics;
 use crate::node::io::Io;
 use crate::node::settings::Settings;
-use crate::raft::{Acknowledged, Attempts, MemberList, PeerPool, SnapshotReceiver, fetch_snapshot, try_each_peer};
+use crate::raft::{Attempts, MemberList, PeerPool, SnapshotReceiver, fetch_snapshot, try_each_peer};
 use crate::rt;
 use crate::storage::{EngineError, Store};
 use crate::types::{LogId, MemberId};
@@ -47,12 +47,11 @@ pub fn is_recoverable(error: &StartError) -> bool {
 pub async fn recover(
     settings: &Settings,
     io: &Io,
-    resolved: &ResolvedIdentity,
-    (tls, acknowledged): (&rt::PeerTls, &Arc<Acknowledged>),
-    status: &StartupStatus,
-    metrics: &RepairMetrics,
-    (error, limit): (StartError, Duration),
+    context: OpenContext<'_>,
+    error: StartError,
+    limit: Duration,
 ) -> Result<(), StartError> {
+    let OpenContext { resolved, network: (tls, acknowledged), status, metrics } = context;
     let doc = "docs/OPERATIONS.md#state-corrupt";
     tracing::error!(%error, doc, "state corrupt");
     let log = read_log(settings, io, resolved).await?;
