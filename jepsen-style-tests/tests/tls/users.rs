@@ -1,7 +1,10 @@
 //! Users by the common name of their certificate: over gRPC, but not over JSON, where a proxy's connection may carry
 //! requests of several clients.
 
+use std::time::Duration;
+
 use holdfast_client::{Access, Client, Options, PermittedKeys};
+use holdfast_jepsen::testbed::process::until;
 
 use crate::fixture::{TlsFixture, add_flag, connect, post, start};
 
@@ -11,6 +14,8 @@ pub async fn by_common_name() {
     let mut cluster = fixture.lay_out(1, fixture.tls_as(&root));
     cluster.add_flag(0, "--client-cert-auth");
     add_flag(&mut cluster, 0, "trusted-ca-file", &fixture.authority.file());
+    let audit_log = fixture.path("audit.log");
+    add_flag(&mut cluster, 0, "audit-log-path", &audit_log);
     start(&mut cluster).await;
     let as_root = cluster.client();
     as_root.user_add("root", None).await.expect("user root");
@@ -21,6 +26,13 @@ pub async fn by_common_name() {
     as_root.user_grant_role("ann", "r").await.expect("granted");
     as_root.auth_enable().await.expect("enabled");
     as_root.put("secret", "1").await.expect("root's certificate is enough");
+    // A member that has not applied `auth enable` yet must name the user too, or apply rejects its writes.
+    let first_line = until(Duration::from_secs(20), "audit line", || async {
+        let text = std::fs::read_to_string(&audit_log).unwrap_or_default();
+        text.lines().find(|line| line.contains("UserAdd")).map(str::to_owned).ok_or_else(|| text.clone())
+    });
+    let first_line = first_line.await;
+    assert!(first_line.contains(r#""user":"root""#), "{first_line}");
 
     let with = |pair| {
         let options = Options { tls: Some(fixture.tls_as(pair)), ..Options::default() };

@@ -133,15 +133,15 @@ impl Authenticator {
         Self { inner: Arc::new(inner) }
     }
 
-    /// The caller behind these credentials, anonymous while authentication is disabled.
+    /// The caller behind these credentials. That of a token is anonymous while authentication is disabled.
     pub async fn identify(&self, credentials: &Credentials, deadline: Deadline) -> Result<Caller, Status> {
         let is_enabled = self.inner.ops.auth_cache().is_enabled();
         match credentials {
             Credentials::None => Ok(Caller::Anonymous),
-            Credentials::Certificate(_) if !is_enabled => Ok(Caller::Anonymous),
+            // Also while authentication is disabled here, because an earlier entry of the log may have enabled it. No
+            // password is involved, so no change of the user outdates a certificate.
             Credentials::Certificate(name) => {
-                let auth_revision = self.state()?.revision;
-                Ok(Caller::User(UserIdentity { user: name.as_str().into(), auth_revision }))
+                Ok(Caller::User(UserIdentity { user: name.as_str().into(), auth_revision: u64::MAX }))
             }
             Credentials::Token(_) if !is_enabled && !self.is_newer_than_state(credentials) => Ok(Caller::Anonymous),
             Credentials::Token(token) => match self.check_token(token)? {
