@@ -75,8 +75,30 @@ func startCluster(t testing.TB, size int, secure *security, flags ...string) *cl
 	for i := range c.members {
 		c.start(i)
 	}
-	c.awaitLeader(c.client())
+	client := c.client()
+	c.awaitLeader(client)
+	c.awaitPublished(client)
 	return c
+}
+
+// awaitPublished waits until the member list has all names and client URLs. Holdfast answers before it has published
+// them, etcd does not.
+func (c *cluster) awaitPublished(client *clientv3.Client) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), startLimit)
+	defer cancel()
+	for ctx.Err() == nil {
+		list, err := client.MemberList(ctx)
+		published := 0
+		for i := 0; err == nil && i < len(list.Members); i++ {
+			published += min(1, len(list.Members[i].ClientURLs))
+		}
+		if published == len(c.members) {
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	c.t.Fatal("the members did not publish their URLs")
 }
 
 // freePorts keeps all ports open until the last one is chosen, so that they differ.
