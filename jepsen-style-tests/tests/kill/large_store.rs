@@ -51,7 +51,7 @@ async fn fill(client: Client, numbers: std::ops::Range<usize>, value_bytes: usiz
     }
 }
 
-/// Waits until they are equal.
+/// Waits until they are equal, so no client may write.
 async fn equal_hashes(cluster: &ProcessCluster) -> Hash {
     until(LIMIT, "equal hash on all nodes", || async {
         let hashes = join_all((0..cluster.len()).map(|index| cluster.hash_kv_within(index, LIMIT))).await;
@@ -109,7 +109,8 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
     println!("restart after kill -9: reads its state after {}", seconds(begun));
     cluster.wait_serving_locally(index, LIMIT).await;
     println!("  is up to date after {}; it uses {} MiB of memory", seconds(begun), mib(cluster.resident_bytes(index)));
-    equal_hashes(cluster).await;
+    // Not compared yet: while clients write, the members answer with different revisions.
+    cluster.hash_kv_within(index, LIMIT).await.expect("the restarted member reads its state");
     println!("  with all of the store read once: {} MiB", mib(cluster.resident_bytes(index)));
 }
 
