@@ -19,7 +19,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
-.PHONY: peers clientv3 kubernetes corruption model
+.PHONY: peers clientv3 kubernetes corruption model demo-restore archive
 
 PROFILE ?= dev
 BENCH ?=
@@ -49,6 +49,10 @@ nextest: deps
 demo: deps ## start three nodes in three zones, kill the leader, check that no write is lost
 	cargo build --profile $(PROFILE) --workspace --bins
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo.sh
+
+demo-restore: deps ## delete a prefix by mistake and bring it back; then lose the cluster and restore it
+	cargo build --profile $(PROFILE) --workspace --bins
+	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-restore.sh
 
 test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	cargo build --workspace --bins
@@ -102,6 +106,10 @@ corruption: deps ## damage files of real members for MINUTES=5, check that they 
 	cargo build --profile $(PROFILE) --workspace --bins
 	$(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.json \
 	    --write docs/TESTING.md $(JEPSEN)
+
+archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
+	cargo build --release --workspace --bins
+	deploy/compat/archive.sh
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
 	@deploy/compat/peers.sh

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use protox::prost::Message;
 
-/// Internal formats: the Raft log and the protocol between members. All other files are client APIs.
-const OWN: [&str; 2] = ["holdfast/log.proto", "holdfast/peer.proto"];
+/// Internal formats: the Raft log, the archive and the protocol between members. All other files are client APIs.
+const OWN: [&str; 3] = ["holdfast/archive.proto", "holdfast/log.proto", "holdfast/peer.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -20,6 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/log.proto",
         "holdfast/v1.proto",
         "holdfast/peer.proto",
+        "holdfast/backup.proto",
+        "holdfast/archive.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={file}");

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use holdfast_proto::v1::audit_client::AuditClient;
 use holdfast_proto::v1::audit_update::Update;
-use holdfast_proto::v1::{
-    AuditResult, AuditUpdate, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest,
-};
-use tonic::{Code, Streaming};
+use holdfast_proto::v1::{AuditResult, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest};
+use tonic::Code;
 
 use crate::call::Route;
 use crate::endpoints::Target;
@@ -29,7 +27,9 @@ impl Client {
         prefix: impl Into<Vec<u8>>,
         mut on_range: impl FnMut(AuditedRange),
     ) -> Result<AuditResult, Error> {
-        let mut updates = self.start_audit(&RunAuditRequest { prefix: bytes(prefix) }).await?;
+        let request = &RunAuditRequest { prefix: bytes(prefix) };
+        let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
+        let mut updates = self.core.open_stream(&Target::Leader, send).await?;
         loop {
             let update = rt::timeout(RANGE_TIMEOUT, updates.message()).await;
             let update = update.map_err(|_| interrupted("no progress"))?;
@@ -37,26 +37,6 @@ impl Client {
                 Some(Update::Range(range)) => on_range(range),
                 Some(Update::Result(result)) => return Ok(result),
                 None => return Err(interrupted("no result")),
-            }
-        }
-    }
-
-    /// Tries one endpoint after the other, the leader first.
-    async fn start_audit(&self, request: &RunAuditRequest) -> Result<Streaming<AuditUpdate>, Error> {
-        let deadline = rt::Instant::now() + self.core.options.request_timeout;
-        let mut attempts_left = self.endpoints().len();
-        loop {
-            attempts_left -= 1;
-            let slot = self.core.endpoints.pick(&Target::Leader);
-            let status = match self.core.quick_connection(&slot, deadline).await {
-                Ok(connection) => match AuditClient::new(connection.channel).run(request.clone()).await {
-                    Ok(updates) => return Ok(updates.into_inner()),
-                    Err(status) => status,
-                },
-                Err(status) => status,
-            };
-            if attempts_left == 0 || !retry::can_retry(RequestKind::Read, retry::classify(&status)) {
-                return Err(retry::into_error(RequestKind::Read, &status));
             }
         }
     }

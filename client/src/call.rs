@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader, StatusRequest, StatusResponse};
-use holdfast_proto::v1::{FinishUpgradeResponse, LastAuditResponse};
+use holdfast_proto::v1::{BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastAuditResponse};
 use parking_lot::Mutex;
 use tonic::{Code, Response, Status};
 
@@ -85,6 +85,8 @@ answers!(
     pb::AuthRoleRevokePermissionResponse,
     FinishUpgradeResponse,
     LastAuditResponse,
+    BackupStatusResponse,
+    FindRevisionResponse,
 );
 
 async fn with_timeout<T>(time_limit: Duration, answer: impl Future<Output = T>) -> Option<T> {
@@ -180,6 +182,41 @@ impl ClientCore {
             }
             failed = Some(status);
             rt::sleep(pause).await;
+        }
+    }
+
+    /// Opens the response stream of a read. Tries one endpoint after the other.
+    pub(crate) async fn open_stream<S, F>(
+        self: &Arc<Self>,
+        target: &Target,
+        send: impl Fn(Channel) -> F,
+    ) -> Result<S, Error>
+    where
+        F: Future<Output = Result<Response<S>, Status>>,
+    {
+        let deadline = rt::Instant::now() + self.options.request_timeout;
+        let mut attempts_left = self.endpoints.addresses().len().max(1);
+        loop {
+            attempts_left -= 1;
+            let slot = self.endpoints.pick(target);
+            let status = match self.quick_connection(&slot, deadline).await {
+                Ok(connection) => {
+                    let late = || Err(Status::deadline_exceeded(request_timeout_text(&slot.address)));
+                    let opening =
+                        self.await_response(&slot, self.options.request_timeout, send(connection.channel.clone()));
+                    match opening.await.unwrap_or_else(late) {
+                        Ok(stream) => return Ok(stream.into_inner()),
+                        Err(status) => {
+                            self.record_failure(&slot, &connection, &status).await;
+                            status
+                        }
+                    }
+                }
+                Err(status) => status,
+            };
+            if attempts_left == 0 || !retry::can_retry(RequestKind::Read, retry::classify(&status)) {
+                return Err(retry::into_error(RequestKind::Read, &status));
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Maintenance: status, hash, alarms, defragmentation, snapshots, leadership transfer.
+//! Maintenance: status, hash, alarms, defragmentation, leadership transfer.
 //!
 //! Most of these calls concern one member, so they take an endpoint and never use another.
 
@@ -8,33 +8,15 @@ use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
+    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use sha2::{Digest, Sha256};
-use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::call::Route;
-use crate::endpoints::Target;
-use crate::retry::{self, RequestKind};
-use crate::{Client, Error, rt};
+use crate::retry::RequestKind;
+use crate::{Client, Error};
 
-/// Length of the SHA-256 digest at the end of a snapshot.
-const DIGEST_BYTES: usize = 32;
 /// Rewriting a whole store takes longer than other requests.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_secs(600);
-/// Longest wait for the next chunk of a snapshot. The whole transfer has no time limit.
-const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A snapshot that arrived complete.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SavedSnapshot {
-    /// Bytes written, including the digest.
-    pub bytes: u64,
-    /// SHA-256 of everything before the digest; verified against the digest of the server.
-    pub sha256: [u8; DIGEST_BYTES],
-    /// Version of the server that made it; empty if unknown.
-    pub version: String,
-}
 
 impl Client {
     /// The status of the member at `endpoint`.
@@ -98,114 +80,5 @@ impl Client {
         };
         let send = |channel, request| async move { MaintenanceClient::new(channel).move_leader(request).await };
         self.core.unary(Route::at(RequestKind::Write, &leader), MoveLeaderRequest { target_id: target }, send).await
-    }
-
-    /// Writes a snapshot of the member at `endpoint` to `writer` and verifies its digest.
-    ///
-    /// # Errors
-    /// [`Error::Snapshot`] if it is incomplete or corrupt, or the member's error. After any error, what was written
-    /// must not be used.
-    pub async fn snapshot(
-        &self,
-        endpoint: &str,
-        writer: &mut (impl AsyncWrite + Unpin + Send),
-    ) -> Result<SavedSnapshot, Error> {
-        let to_error = |status: tonic::Status| retry::into_error(RequestKind::Read, &status);
-        let slot = self.core.endpoints.pick(&Target::At(endpoint.to_owned()));
-        let deadline = rt::Instant::now() + self.core.options.request_timeout;
-        let connection = self.core.connection(&slot, deadline).await.map_err(to_error)?;
-        let mut stub =
-            MaintenanceClient::new(connection.channel).max_decoding_message_size(self.core.options.response_bytes_max);
-        let stream = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(SnapshotRequest {})).await;
-        let mut stream = stream.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?.into_inner();
-
-        let mut hasher = SnapshotDigest::default();
-        let mut version = String::new();
-        loop {
-            let piece =
-                rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stream.message()).await.map_err(|_| stream_idle_error(endpoint))?;
-            let Some(piece) = piece.map_err(to_error)? else {
-                break;
-            };
-            writer.write_all(&piece.blob).await?;
-            hasher.take(&piece.blob);
-            if !piece.version.is_empty() {
-                version = piece.version;
-            }
-        }
-        writer.flush().await?;
-        let (bytes, sha256) = hasher.finish()?;
-        Ok(SavedSnapshot { bytes, sha256, version })
-    }
-}
-
-fn stream_idle_error(endpoint: &str) -> Error {
-    Error::Snapshot(format!("no data from {endpoint} for {SNAPSHOT_IDLE_TIMEOUT:?}"))
-}
-
-/// Hashes a stream whose last 32 bytes are the hash of everything before. Chunks may have any size.
-#[derive(Default)]
-struct SnapshotDigest {
-    hasher: Sha256,
-    /// The last bytes received, not hashed yet because they may be the digest.
-    tail: Vec<u8>,
-    bytes: u64,
-}
-
-impl SnapshotDigest {
-    fn take(&mut self, blob: &[u8]) {
-        self.bytes += blob.len() as u64;
-        self.tail.extend_from_slice(blob);
-        let hashable = self.tail.len().saturating_sub(DIGEST_BYTES);
-        self.hasher.update(&self.tail[..hashable]);
-        self.tail.drain(..hashable);
-    }
-
-    fn finish(self) -> Result<(u64, [u8; DIGEST_BYTES]), Error> {
-        let sent: [u8; DIGEST_BYTES] =
-            self.tail.try_into().map_err(|_| Error::Snapshot(format!("only {} bytes received", self.bytes)))?;
-        let own: [u8; DIGEST_BYTES] = self.hasher.finalize().into();
-        if own == sent {
-            return Ok((self.bytes, own));
-        }
-        Err(Error::Snapshot("SHA-256 mismatch".into()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn stream_of(content: &[u8]) -> Vec<u8> {
-        let mut all = content.to_vec();
-        all.extend_from_slice(&Sha256::digest(content));
-        all
-    }
-
-    #[test]
-    fn snapshot_digest_is_independent_of_chunk_size() {
-        let all = stream_of(&[7; 100]);
-        for piece in [1, 31, 32, 33, 99, 132] {
-            let mut hasher = SnapshotDigest::default();
-            all.chunks(piece).for_each(|blob| hasher.take(blob));
-            assert_eq!(hasher.finish().expect("whole").0, 132, "pieces of {piece}");
-        }
-    }
-
-    #[test]
-    fn corrupt_or_truncated_snapshot_is_detected() {
-        let all = stream_of(&[7; 100]);
-        for bit in 0..all.len() * 8 {
-            let mut corrupt = all.clone();
-            corrupt[bit / 8] ^= 1 << (bit % 8);
-            let mut hasher = SnapshotDigest::default();
-            hasher.take(&corrupt);
-            assert!(matches!(hasher.finish(), Err(Error::Snapshot(_))), "bit {bit}");
-        }
-        for kept in 0..all.len() {
-            let mut hasher = SnapshotDigest::default();
-            hasher.take(&all[..kept]);
-            assert!(matches!(hasher.finish(), Err(Error::Snapshot(_))), "{kept} bytes");
-        }
     }
 }

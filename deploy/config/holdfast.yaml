@@ -63,6 +63,12 @@ quota-backend-bytes: 2147483648
 auto-compaction-mode: periodic
 auto-compaction-retention: 1h
 
+# Continuous archive, for restores to any revision or second; see docs/BACKUP.md. The same on all members.
+# archive-url: s3://example-backups/holdfast
+# archive-options-file: /etc/holdfast/archive.env
+# archive-retention: 7d
+# drill-schedule: daily
+
 # TLS, for every URL above with https. Files are in PEM format and are reloaded when they change. deploy/dev-ca.sh
 # creates certificates for tests; docs/OPERATIONS.md explains renewal and errors.
 # cert-file: /etc/holdfast/n1.pem

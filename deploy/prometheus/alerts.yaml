@@ -105,3 +105,35 @@ groups:
         expr: changes(process_start_time_seconds{job="holdfast"}[30m]) > 1
         annotations:
           summary: "{{ $labels.instance }} started more than once in 30 minutes: see its log for the reason"
+      - alert: HoldfastArchiveLags
+        expr: max by (job) (holdfast_archive_lag_seconds) > 10
+        for: 15s
+        annotations:
+          summary: "writes of the last {{ $value | humanizeDuration }} are not archived: run holdfastctl backup status; see OPERATIONS.md#archive-lag"
+      - alert: HoldfastArchiveStopped
+        expr: max by (job) (holdfast_archive_lag_seconds) > 600
+        annotations:
+          summary: "nothing was archived for {{ $value | humanizeDuration }}: run holdfastctl backup status; see OPERATIONS.md#archive-lag"
+      - alert: HoldfastArchiveGap
+        expr: time() - max by (job) (holdfast_archive_gap_timestamp_seconds) < 3600
+        annotations:
+          summary: "the archive has a new gap, or is damaged: run holdfastctl backup verify; see OPERATIONS.md#archive-gap"
+      - alert: HoldfastArchiveNotRestorable
+        expr: max by (job) (holdfast_archive_restorable) == 0
+        for: 15m
+        annotations:
+          summary: "the newest state cannot be restored: run holdfastctl backup status; see OPERATIONS.md#archive-maintenance"
+      - alert: HoldfastArchiveMaintenanceFails
+        expr: sum by (job) (increase(holdfast_archive_maintenance_failures_total[90m])) > 0
+        for: 3h
+        annotations:
+          summary: "bases or retention keep failing: run holdfastctl backup status; see OPERATIONS.md#archive-maintenance"
+      - alert: HoldfastDrillFailed
+        expr: max by (job) (holdfast_archive_drill_failed) == 1
+        annotations:
+          summary: "the last restore drill failed: run holdfastctl backup drill; see OPERATIONS.md#drill-failed"
+      - alert: HoldfastDrillOverdue
+        expr: time() - max by (job) (holdfast_archive_drill_success_timestamp_seconds) > 8 * 86400
+        for: 1h
+        annotations:
+          summary: "no restore drill has passed in 8 days: set --drill-schedule; see OPERATIONS.md#drill-failed"

@@ -111,6 +111,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("absent-counted-short") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::only_whole_copy_is_down))
             }
+            Some("unarchived-entries-purged" | "failed-upload-counted" | "restore-keeps-whole-entry") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, |trace| sim::archive_outage(trace, FAULTS)))
+            }
             Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
             Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {

@@ -63,6 +63,21 @@ fn catching_up_under_many_seeds() {
     under_many_seeds(sim::catch_up);
 }
 
+/// HOLDFAST_SIM_OUTAGE_S=3600 takes the store away for an hour.
+#[test]
+fn archive_outages_under_many_seeds() {
+    let (first, outage) = (number("HOLDFAST_SIM_SEED", 1), Duration::from_secs(number("HOLDFAST_SIM_OUTAGE_S", 20)));
+    for seed in first..first + number("HOLDFAST_SIM_SEEDS", 5) {
+        let trace = sim::run(seed, SCENARIO_TIMEOUT + outage, move |trace| sim::archive_outage(trace, outage));
+        println!("seed {seed}: {}", trace.tail(1).trim());
+    }
+}
+
+#[test]
+fn archive_gaps_under_many_seeds() {
+    under_many_seeds(sim::archive_gap);
+}
+
 #[test]
 fn rolling_upgrades_under_many_seeds() {
     under_many_seeds(sim::rolling_upgrade);

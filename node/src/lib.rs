@@ -5,6 +5,7 @@
 //!      gateway      the same API as JSON over HTTP
 //!   7  api          gRPC: one file per service, one common entry point, one table of errors
 //!   6  ops backup   proposals, reads, leases, membership; import and export of etcd's snapshots
+//!      archive      the log and copies of the state in an object store; restores from it
 //!   5  raft         openraft with our log, state machine and network
 //!      apply        committed entries: effects, one engine write, then watchers and callers
 //!   4  state watch  commands become effects; effects become events
@@ -19,6 +20,7 @@
 pub mod admin;
 pub mod api;
 mod apply;
+pub mod archive;
 pub mod auth;
 pub mod backup;
 pub mod codec;

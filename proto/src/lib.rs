@@ -7,7 +7,9 @@
 //! grpc/      health.proto           -> health                   probes and load balancers
 //! holdfast/  log.proto              -> log                      contents of the Raft log, on disk
 //!            peer.proto             -> peer                     protocol between members
-//!            v1, fencing.proto      -> v1                       extensions to etcd's API
+//!            archive.proto          -> archive                  objects of the archive
+//!            v1, fencing,           -> v1                       extensions to etcd's API
+//!            backup.proto
 //! ```
 //!
 //! [`CLIENT_DESCRIPTORS`] describes the client APIs.
@@ -17,6 +19,10 @@
 
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
+
+mod restore_target;
+
+pub use restore_target::utc_text;
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
@@ -43,6 +49,11 @@ pub const CLIENT_DESCRIPTORS: &[u8] = tonic::include_file_descriptor_set!("clien
 
 /// Nested like the packages, because generated code refers to other packages by relative paths.
 mod holdfast {
+    pub mod archive {
+        pub mod v1 {
+            tonic::include_proto!("holdfast.archive.v1");
+        }
+    }
     pub mod log {
         pub mod v1 {
             tonic::include_proto!("holdfast.log.v1");
@@ -57,6 +68,7 @@ mod holdfast {
         tonic::include_proto!("holdfast.v1");
     }
 }
+pub use holdfast::archive::v1 as archive;
 pub use holdfast::log::v1 as log;
 pub use holdfast::peer::v1 as peer;
 pub use holdfast::v1;

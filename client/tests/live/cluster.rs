@@ -67,6 +67,8 @@ impl Cluster {
             return None;
         };
         let folder = tempfile::tempdir().expect("a folder");
+        let archive = folder.path().join("archive");
+        std::fs::create_dir(&archive).expect("a folder");
         // All ports stay bound until the last is chosen, so that they differ.
         let held: Vec<TcpListener> = (0..size * 2).map(|_| bind_free_port()).collect();
         let urls: Vec<String> =
@@ -86,6 +88,8 @@ impl Cluster {
                     .arg("--data-dir")
                     .arg(folder.path().join(format!("m{n}")))
                     .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+                    // Not a flag, which etcd would reject.
+                    .env("HOLDFAST_ARCHIVE_URL", &archive)
                     .stdin(Stdio::null())
                     .stdout(log.try_clone().expect("a log"))
                     .stderr(log)

@@ -196,9 +196,11 @@ impl Run {
             ));
         }
         let acknowledged = self.context.acknowledged_writes.lock().clone();
+        let not_restored = self.testbed.check_archive(&acknowledged).await;
         let (kept, lost) = content::check(&self.testbed, members, acknowledged).await;
         self.notes.push(format!("{kept} acknowledged writes present"));
         let mut found: Vec<Violation> = lost.into_iter().map(|what| Violation::of("durability", what)).collect();
+        found.extend(not_restored.into_iter().map(|what| Violation::of("restore", what)));
         found.truncate(VIOLATIONS_SHOWN);
         found.extend(self.samples.lock().check());
         found.extend(workload.check());

@@ -19,6 +19,12 @@ pub struct CorruptionArgs {
     /// Kinds of damage [default: all]
     #[arg(long = "damage", value_delimiter = ',', value_name = "DAMAGE")]
     pub scenarios: Vec<Scenario>,
+    /// Members of the cluster
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
+    pub members: u8,
+    /// Random data in the state, beside the known keys
+    #[arg(long, default_value_t = 0, value_name = "MIB")]
+    pub state_mib: u64,
     /// The holdfast binary [default: the one beside this program]
     #[arg(long, value_name = "FILE")]
     pub holdfast: Option<PathBuf>,

@@ -29,6 +29,10 @@ pub enum Scenario {
     TwoBlocks,
     /// Another block on each of three members
     ThreeBlocks,
+    /// One 4 KiB block of one member, while a member lacks the entries of the last two terms
+    LaggingBlock,
+    /// One 4 KiB block of the leader's checkpoint, which a member needs
+    CheckpointBlock,
     /// A file that is gone, on one member
     MissingFile,
     /// A file cut to half its length, on one member
@@ -46,12 +50,14 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Bit,
         Self::Block,
         Self::RunningBlock,
         Self::TwoBlocks,
         Self::ThreeBlocks,
+        Self::LaggingBlock,
+        Self::CheckpointBlock,
         Self::MissingFile,
         Self::ShortFile,
         Self::EntryCopies,
@@ -68,6 +74,8 @@ impl Scenario {
             Self::RunningBlock => "one 4 KiB block, a running member",
             Self::TwoBlocks => "another block on each of two members",
             Self::ThreeBlocks => "another block on each of three members",
+            Self::LaggingBlock => "one 4 KiB block, while a member lags by two terms",
+            Self::CheckpointBlock => "one 4 KiB block of the checkpoint that a member needs",
             Self::MissingFile => "a file is gone, one member",
             Self::ShortFile => "a file is cut in half, one member",
             Self::EntryCopies => "copies of the last four log entries, each whole on one member",
@@ -80,7 +88,12 @@ impl Scenario {
 
     /// Whether the members run meanwhile.
     pub fn hits_running_members(self) -> bool {
-        self == Self::RunningBlock
+        matches!(self, Self::RunningBlock | Self::CheckpointBlock)
+    }
+
+    /// Whether one member misses the last writes.
+    pub fn needs_lagging_member(self) -> bool {
+        matches!(self, Self::LaggingBlock | Self::CheckpointBlock)
     }
 
     /// Whether the logs of all members must be equal, byte for byte, as those of a new cluster are. Only then does each
@@ -91,7 +104,7 @@ impl Scenario {
 
     /// Whether the log must not have the damaged data.
     pub fn needs_purged_log(self) -> bool {
-        self == Self::StateRanges
+        matches!(self, Self::StateRanges | Self::CheckpointBlock)
     }
 
     /// Whether single log entries are damaged, which all members must have, and none in its state.
@@ -105,7 +118,8 @@ impl Scenario {
         let member = |offset: usize| data_dirs[(first + offset) % data_dirs.len()].as_path();
         match self {
             Self::Bit => Ok(vec![flip_bit(member(0), random)?]),
-            Self::Block | Self::RunningBlock => Ok(vec![damage_block(member(0), random)?]),
+            Self::Block | Self::RunningBlock | Self::LaggingBlock => Ok(vec![damage_block(member(0), random)?]),
+            Self::CheckpointBlock => Ok(vec![damage_block(&member(0).join("snapshots"), random)?]),
             Self::TwoBlocks => (0..2).map(|offset| damage_block(member(offset), random)).collect(),
             Self::ThreeBlocks => (0..3).map(|offset| damage_block(member(offset), random)).collect(),
             Self::MissingFile => {
@@ -316,6 +330,8 @@ mod tests {
             fs::write(dir.join("wal/0.seg"), [vec![7; 3 * BLOCK_BYTES - 8], b"v0v1v2v3".to_vec()].concat()).unwrap();
             fs::create_dir_all(dir.join("state")).unwrap();
             fs::write(dir.join("state/1.sst"), [7; TABLE_BYTES_MIN as usize]).unwrap();
+            fs::create_dir_all(dir.join("snapshots")).unwrap();
+            fs::write(dir.join("snapshots/1.sst"), [7; BLOCK_BYTES]).unwrap();
             fs::write(dir.join("IDENTITY"), b"small").unwrap();
             fs::write(dir.join("LOCK"), b"").unwrap();
         }

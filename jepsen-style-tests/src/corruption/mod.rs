@@ -23,7 +23,7 @@ pub use args::CorruptionArgs;
 use damage::Scenario;
 pub use damage::damage_tables;
 use record::CorruptionRecord;
-use round::{Outcome, Testbed};
+use round::{ClusterShape, Outcome, Testbed};
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -75,6 +75,7 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
     let document = args.write.as_deref().map(|path| document::open(path, "corruption")).transpose()?;
     let mut record = CorruptionRecord::open(args.record.as_deref())?;
     let scenarios = if args.scenarios.is_empty() { Scenario::ALL.to_vec() } else { args.scenarios.clone() };
+    let shape = ClusterShape { members: args.members.into(), state_mib: args.state_mib };
     let begun = Instant::now();
     let mut testbed: Option<Testbed> = None;
     for seed in args.seed.. {
@@ -88,7 +89,7 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
         // A cluster that did not recover is replaced.
         let mut bed = match testbed.take().filter(|bed| bed.suits(scenario)) {
             Some(bed) => bed,
-            None => Testbed::start(args.holdfast.as_deref(), scenario).await,
+            None => Testbed::start(args.holdfast.as_deref(), shape, scenario).await,
         };
         let round = bed.round(scenario, seed).await;
         println!("seed {seed}, {}: {round}", scenario.title());

@@ -6,15 +6,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::{StreamExt as _, stream};
-use holdfast_client::Client;
+use holdfast_client::{Client, Put, Txn};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use super::damage::Scenario;
-use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get};
+use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get, until};
 
-const MEMBERS: usize = 3;
+/// Values of [`ClusterShape::state_mib`], and how many a transaction has.
+const BALLAST_BYTES: usize = 16 * 1024;
+const BALLAST_PUTS: u64 = 64;
 const FIRST_WRITES: u64 = 3000;
 const WRITES: u64 = 200;
 /// Keys are overwritten after this many writes.
@@ -83,6 +85,13 @@ impl Problem {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterShape {
+    pub members: usize,
+    /// Random values beside the known keys. Only the members' hashes compare them.
+    pub state_mib: u64,
+}
+
 /// A cluster whose content is known.
 pub struct Testbed {
     cluster: ProcessCluster,
@@ -95,17 +104,51 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    pub async fn start(program: Option<&Path>, scenario: Scenario) -> Self {
-        let mut spec = ProcessClusterSpec::holdfast(MEMBERS);
+    pub async fn start(program: Option<&Path>, shape: ClusterShape, scenario: Scenario) -> Self {
+        let mut spec = ProcessClusterSpec::holdfast(shape.members);
         spec.program = program.map(Path::to_owned);
         let is_log_purged = scenario.needs_purged_log();
-        if is_log_purged {
+        if is_log_purged || shape.state_mib > 0 {
             spec = spec.flag("--snapshot-count", 100).flag("--snapshot-catchup-entries", 10);
         }
-        let cluster = ProcessCluster::start(&spec).await;
+        let cluster = ProcessCluster::start(&spec.flag("--quota-backend-bytes", 1_u64 << 40)).await;
         let mut bed = Self { cluster, is_log_purged, writes: 0, newest: BTreeMap::new(), history: Vec::new() };
+        bed.write_ballast(shape.state_mib).await;
         bed.write(FIRST_WRITES).await;
         bed
+    }
+
+    async fn write_ballast(&self, mib: u64) {
+        let client = self.cluster.client_of(0, RECOVERY_TIME_MAX);
+        for first in (0..mib * 1024 * 1024 / BALLAST_BYTES as u64).step_by(BALLAST_PUTS as usize) {
+            let put = |number: u64| {
+                let mut value = vec![0; BALLAST_BYTES];
+                rand::fill(&mut value[..]);
+                Put::new(format!("ballast/{number:08}"), value)
+            };
+            let txn = (first..first + BALLAST_PUTS).map(put).fold(client.txn(), Txn::then);
+            txn.await.expect("a healthy cluster accepts writes");
+        }
+    }
+
+    /// Kills the leader, and goes on writing in the next two terms. Returns the killed member and the leader.
+    async fn leave_member_behind(&mut self) -> (usize, usize) {
+        let lagging = self.cluster.wait_leader(None).await;
+        self.cluster.kill9(lagging);
+        let second = self.cluster.wait_leader(Some(lagging)).await;
+        self.write(WRITES).await;
+        self.cluster.kill9(second);
+        self.cluster.restart(second).await;
+        let client = self.cluster.client();
+        until(RECOVERY_TIME_MAX, "write", || async {
+            client.put("probe", "").await.map_err(|error| error.to_string())
+        })
+        .await;
+        // Each has its own entry, so that a small log is purged.
+        for _ in 0..WRITES {
+            self.write(1).await;
+        }
+        (lagging, self.cluster.wait_leader(Some(lagging)).await)
     }
 
     pub fn suits(&self, scenario: Scenario) -> bool {
@@ -147,18 +190,22 @@ impl Testbed {
             }
             self.cluster.wait_equal_hashes().await;
         }
-        if self.is_log_purged {
+        if scenario == Scenario::StateRanges {
             self.cluster.defragment_all().await;
         }
+        let behind = if scenario.needs_lagging_member() { Some(self.leave_member_behind().await) } else { None };
         let last = self.history[self.history.len() - LAST_ENTRIES..].iter().map(|(_, _, value)| value.clone());
         let last: Vec<String> = last.collect();
         let mut random = StdRng::seed_from_u64(seed);
-        let dirs: Vec<PathBuf> = (0..self.cluster.len()).map(|index| self.cluster.data_dir(index).to_owned()).collect();
+        let is_hit =
+            |index: &usize| scenario != Scenario::CheckpointBlock || behind.is_some_and(|(_, leader)| leader == *index);
+        let dirs: Vec<PathBuf> =
+            (0..self.cluster.len()).filter(is_hit).map(|index| self.cluster.data_dir(index).to_owned()).collect();
         if !scenario.hits_running_members() {
             // An orderly stop saves the state, and then the last entries are not needed.
             let is_graceful = random.random_bool(0.5) && !scenario.hits_last_entries();
             for index in 0..self.cluster.len() {
-                if is_graceful {
+                if is_graceful && self.cluster.is_running(index) {
                     self.cluster.terminate(index).await;
                 } else {
                     self.cluster.kill9(index);
@@ -169,6 +216,8 @@ impl Testbed {
         let (begun, begun_at) = (Instant::now(), SystemTime::now());
         if !scenario.hits_running_members() {
             (0..self.cluster.len()).for_each(|index| self.cluster.spawn(index));
+        } else if let Some((lagging, _)) = behind {
+            self.cluster.spawn(lagging);
         }
         // Running members verify their state only once a day. The next round's start finds what is left.
         let verified_since = (!scenario.hits_running_members()).then_some(begun_at);

@@ -17,6 +17,7 @@ use holdfast_node::rt;
 use std::future::Future;
 use std::sync::Arc;
 
+use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::StatusSample;
 use crate::nemesis::Fault;
@@ -92,6 +93,11 @@ pub trait Testbed: Send + Sync {
 
     /// Or why it cannot be read.
     fn hash(&self, node: NodeIndex) -> BoxFuture<'_, Result<StateHash, String>>;
+
+    /// Restores random revisions from the archive, if the cluster has one. Returns what differs from the writes.
+    fn check_archive<'a>(&'a self, _writes: &'a AcknowledgedWrites) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async { Vec::new() })
+    }
 
     /// Since the last call, with the reasons.
     fn halted_nodes(&self) -> Vec<(NodeIndex, String)>;

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
+use super::snapshot_resume::{KeptSnapshots, OFFSET, Resume};
 use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream, transport};
 use crate::backup::STORAGE_VERSION;
 use crate::metrics::RpcKind::{ServerStream, Unary};
@@ -48,12 +49,15 @@ pub struct MaintenanceService {
     hash_kv: RpcMethod,
     snapshot: RpcMethod,
     snapshot_permits: Arc<Semaphore>,
+    kept_snapshots: KeptSnapshots<snapshot_stream::SnapshotFile>,
     move_leader: RpcMethod,
     downgrade: RpcMethod,
 }
 
 impl MaintenanceService {
     pub fn new(context: &RpcContext, options: &ApiOptions) -> Self {
+        let (kept_snapshots, expiry) = KeptSnapshots::new();
+        context.ops().halt().supervise_job("kept-snapshots", expiry);
         Self {
             context: context.clone(),
             stopping: TerminationSignal::new(context, options),
@@ -67,6 +71,7 @@ impl MaintenanceService {
             hash_kv: context.rpc(Unary, SERVICE, "HashKV").served_by_learners(),
             snapshot: context.rpc(ServerStream, SERVICE, "Snapshot").served_by_learners(),
             snapshot_permits: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            kept_snapshots,
             move_leader: context.rpc(Unary, SERVICE, "MoveLeader"),
             downgrade: context.rpc(Unary, SERVICE, "Downgrade"),
         }
@@ -274,14 +279,24 @@ impl Maintenance for MaintenanceService {
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
         let (call_record, _request) = self.snapshot.open_stream(&request).await?;
-        let Ok(permit) = Arc::clone(&self.snapshot_permits).try_acquire_owned() else {
-            let rejected = grpc_status::too_many_requests();
-            call_record.finish(Some(&rejected));
-            return Err(rejected);
+        let permit =
+            Arc::clone(&self.snapshot_permits).try_acquire_owned().map_err(|_| grpc_status::too_many_requests());
+        let (permit, resume) = match permit.and_then(|permit| Ok((permit, Resume::from_metadata(request.metadata())?)))
+        {
+            Ok(admitted) => admitted,
+            Err(rejected) => {
+                call_record.finish(Some(&rejected));
+                return Err(rejected);
+            }
         };
-        let (ops, stopping) = (self.context.ops().clone(), self.stopping.clone());
-        let source = snapshot_stream::SnapshotSource { ops, stopping, permit };
-        Ok(transport::uncompressed(Box::pin(snapshot_stream::blobs(source, self.snapshot.clone(), call_record))))
+        let (ops, stopping, kept) = (self.context.ops().clone(), self.stopping.clone(), self.kept_snapshots.clone());
+        let source = snapshot_stream::SnapshotSource { ops, stopping, kept, resume, permit };
+        let blobs: Self::SnapshotStream = Box::pin(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
+        let mut response = transport::uncompressed(blobs);
+        if let Some(resume) = resume {
+            response.metadata_mut().insert(OFFSET, resume.offset.into());
+        }
+        Ok(response)
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {

@@ -3,7 +3,7 @@
 //! ```text
 //!   client port                                             peer port
 //!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
-//!   upgrade, state_audit; lock, election and guarded_kv: over kv and lease
+//!   upgrade, state_audit, backup; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
@@ -23,6 +23,7 @@ mod audit;
 mod auditor;
 mod auth;
 mod authenticator;
+mod backup;
 mod cluster;
 mod direct;
 mod fencing;
@@ -41,6 +42,7 @@ mod recipes;
 mod reflection;
 mod rpc;
 mod shutdown;
+mod snapshot_resume;
 mod snapshot_stream;
 mod state_audit;
 mod topology;
@@ -51,6 +53,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::archive::archiver_server::ArchiverServer;
 use holdfast_proto::etcdserverpb::auth_server::AuthServer;
 use holdfast_proto::etcdserverpb::cluster_server::ClusterServer;
 use holdfast_proto::etcdserverpb::kv_server::KvServer;
@@ -63,6 +66,7 @@ use holdfast_proto::peer::peer_server::PeerServer;
 use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::v1::audit_server::AuditServer;
+use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
 use holdfast_proto::v1::upgrade_server::UpgradeServer;
@@ -80,7 +84,7 @@ pub use snapshot_stream::remove_leftover_checkpoints;
 use crate::auth::TokenProvider;
 use crate::env::Disk;
 use crate::metrics::Metrics;
-use crate::ops::Ops;
+use crate::ops::{Archiver, Ops};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, RaftService};
 use crate::rt;
 use crate::types::Limits;
@@ -104,6 +108,8 @@ pub struct ApiOptions {
     pub tokens: TokenProvider,
     pub hash_cost: u32,
     pub audit: AuditSettings,
+    /// `None` if the member does not archive.
+    pub archiver: Option<Archiver>,
     /// For reading checkpoint files.
     pub disk: Arc<dyn Disk>,
     /// Idle time after which a watcher gets a progress notice, if requested.
@@ -120,6 +126,7 @@ pub struct ClientServices {
     /// For calls that other members pass on.
     proxied: rt::Handler,
     context: RpcContext,
+    archiver: Option<Archiver>,
 }
 
 pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
@@ -150,6 +157,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let topology = TopologyServer::new(topology::TopologyService::new(&context));
     let upgrade = UpgradeServer::new(upgrade::UpgradeService::new(&context));
     let state_audit = AuditServer::new(state_audit::StateAuditService::new(&context, options));
+    let backup = BackupServer::new(backup::BackupService::new(&context, options));
     let health = HealthServer::new(health::HealthService::new(&context, options));
     // The generated server types have no common trait.
     macro_rules! configured {
@@ -173,6 +181,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(topology))
         .add_service(configured!(upgrade))
         .add_service(configured!(state_audit))
+        .add_service(configured!(backup))
         .add_service(configured!(health));
     let handler = |routes| transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
@@ -180,7 +189,13 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         router: handler(reflection::add(routes)),
         direct: Box::new(move |path, head, message| direct::call(&direct_kv, path, head, message)),
     });
-    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context }
+    ClientServices {
+        grpc,
+        inbound_calls: InboundCalls::default(),
+        proxied,
+        context,
+        archiver: options.archiver.clone(),
+    }
 }
 
 /// Largest message that a client may send, in bytes.
@@ -196,7 +211,9 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
     let peer = PeerServer::new(peer::PeerService::new(ops.clone()));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
-    let services = with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor));
+    let archiver =
+        ArchiverServer::new(backup::ArchiverService { ops: ops.clone(), archiver: clients.archiver.clone() });
+    let services = with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver));
     let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
     with_http(proxy::accept_proxied(context, calls, clients.proxied.clone(), services), http)
 }

@@ -1,7 +1,8 @@
 //! `Maintenance.Snapshot`: sends the state to a client as an etcd snapshot file (`backup/`).
 //!
 //! The file is generated from a checkpoint (hard links, so it is cheap) as the client reads, one chunk in memory at a
-//! time. The checkpoint is removed at the end, also if the client disconnects or stops reading.
+//! time. The checkpoint is removed at the end, also if the client disconnects or stops reading. Only if
+//! the client has given it an id, it is kept for a resume (`snapshot_resume.rs`).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use super::large_response::drop_unread;
 use super::propose::task_panicked;
 use super::rpc::{CallRecord, RpcMethod};
 use super::shutdown::TerminationSignal;
+use super::snapshot_resume::{KeptSnapshots, Resume};
 use crate::backup::{STORAGE_VERSION, SnapshotWriter};
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::rt::{self, ReadAttempt, ReadInfo};
@@ -32,12 +34,16 @@ const BLOB_BYTES: usize = 32 * 1024;
 const PLAN_TIMEOUT: Duration = Duration::from_secs(600);
 /// A client must read a message in this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
+/// Of empty messages, while a resume has not reached its offset. Clients give up on a silent stream.
+const SKIP_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 /// Name prefix, to find checkpoints left over by a crash.
 const NAME_PREFIX: &str = "for-client-";
 
 pub struct SnapshotSource {
     pub ops: Ops,
     pub stopping: TerminationSignal,
+    pub kept: KeptSnapshots<SnapshotFile>,
+    pub resume: Option<Resume>,
     /// Limits concurrent streams.
     #[expect(dead_code, reason = "it is held, and nothing more")]
     pub permit: OwnedSemaphorePermit,
@@ -148,10 +154,18 @@ fn all_blobs(
                 return;
             }
         };
+        // The digest needs all bytes, so those that the client has are generated again.
+        let mut skipped = source.resume.map_or(0, |resume| resume.offset);
+        let mut sent_at = rt::now();
         loop {
             let piece = stopping.or_stopped(reader.next_chunk()).await;
             match piece {
                 Ok(Some(mut piece)) => {
+                    reader.skip(&mut piece, &mut skipped);
+                    if piece.is_empty() && rt::elapsed_since(sent_at) > SKIP_NOTICE_INTERVAL {
+                        sent_at = rt::now();
+                        yield Ok(reader.message(&rpc, Bytes::new()));
+                    }
                     while !piece.is_empty() {
                         let blob = piece.split_to(piece.len().min(BLOB_BYTES));
                         yield Ok(reader.message(&rpc, blob));
@@ -165,24 +179,31 @@ fn all_blobs(
                 }
             }
         }
-        let digest = Bytes::copy_from_slice(&reader.digest());
+        let mut digest = Bytes::copy_from_slice(&reader.digest());
+        reader.skip(&mut digest, &mut skipped);
+        source.resume.inspect(|resume| source.kept.remove(resume.id));
         yield Ok(reader.message(&rpc, digest));
         source.ops.state_metrics().snapshot.observe(rt::elapsed_since(begun).as_secs_f64());
         call_record.finish(None);
     }
 }
 
-struct SnapshotFileReader {
+/// A checkpoint, and the layout of its file.
+pub struct SnapshotFile {
     checkpoint: Checkpoint,
-    file: Arc<SnapshotWriter>,
+    layout: SnapshotWriter,
+}
+
+struct SnapshotFileReader {
+    file: Arc<SnapshotFile>,
     next_chunk_number: usize,
     hasher: Sha256,
     /// Bytes not sent yet. As in etcd, without the digest.
     remaining_bytes: u64,
 }
 
-impl SnapshotFileReader {
-    async fn open(source: &SnapshotSource) -> Result<Self, Status> {
+impl SnapshotFile {
+    async fn create(source: &SnapshotSource) -> Result<Self, Status> {
         let store = Arc::clone(source.ops.store());
         // Returned by the blocking thread, so it is removed even if this future is dropped.
         let made = rt::spawn_blocking(move || Checkpoint::create(store)).await.map_err(task_panicked)?;
@@ -190,17 +211,38 @@ impl SnapshotFileReader {
         let engine = open_engine(&checkpoint)?;
         let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), attempt));
         let info = ReadInfo { kind: None, start_by: Deadline::after(PLAN_TIMEOUT).instant() };
-        let file = Arc::new(rt::reads().read(info, plan).await.map_err(OpsError::from)??);
-        let remaining_bytes = file.total_bytes();
-        Ok(Self { checkpoint, file, next_chunk_number: 0, hasher: Sha256::new(), remaining_bytes })
+        let layout = rt::reads().read(info, plan).await.map_err(OpsError::from)??;
+        Ok(Self { checkpoint, layout })
+    }
+}
+
+impl SnapshotFileReader {
+    async fn open(source: &SnapshotSource) -> Result<Self, Status> {
+        let file = match source.resume {
+            Some(Resume { id, offset: 1.. }) => {
+                source.kept.get(id).ok_or_else(|| Status::not_found("holdfast: snapshot not kept; save a new one"))?
+            }
+            _ => Arc::new(SnapshotFile::create(source).await?),
+        };
+        source.resume.inspect(|resume| source.kept.keep(resume.id, &file));
+        let remaining_bytes = file.layout.total_bytes();
+        Ok(Self { file, next_chunk_number: 0, hasher: Sha256::new(), remaining_bytes })
+    }
+
+    /// Drops up to `bytes` from the start of the piece, and subtracts them.
+    fn skip(&mut self, piece: &mut Bytes, bytes: &mut u64) {
+        let dropped = piece.split_to(piece.len().min(usize::try_from(*bytes).unwrap_or(usize::MAX))).len() as u64;
+        *bytes -= dropped;
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(dropped);
     }
 
     /// Generates and hashes the next chunk on a thread for reads. `None` at the end.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let (engine, file, number) = (open_engine(&self.checkpoint)?, Arc::clone(&self.file), self.next_chunk_number);
+        let (engine, file, number) =
+            (open_engine(&self.file.checkpoint)?, Arc::clone(&self.file), self.next_chunk_number);
         let mut hasher = std::mem::take(&mut self.hasher);
         let made = rt::reads().run_step(move || {
-            let chunk = file.chunk(&*engine.view(), number);
+            let chunk = file.layout.chunk(&*engine.view(), number);
             if let Ok(Some(bytes)) = &chunk {
                 hasher.update(bytes);
             }

@@ -1,4 +1,4 @@
-//! The command line: `serve`, `dev`, `snapshot`, `verify`, `version`; and etcd's, if the program is called `etcd`.
+//! The command line: `serve`, `dev`, `restore`, `snapshot`, `verify`, `version`; etcd's if it is called `etcd`.
 //!
 //! Exit codes:
 //!
@@ -17,6 +17,7 @@ mod etcd;
 mod logging;
 mod notify;
 mod print;
+mod restore;
 mod serve;
 mod signals;
 mod snapshot;
@@ -54,6 +55,7 @@ pub fn run() -> ExitCode {
     let code = match matches.subcommand() {
         Some(("serve", matches)) => serve::run(matches),
         Some(("dev", matches)) => dev::run(matches),
+        Some(("restore", matches)) => restore::run(matches),
         Some(("snapshot", matches)) => snapshot::run(matches),
         Some(("verify", matches)) => verify::run(matches),
         _ => print::output(&version_text()),
@@ -71,6 +73,7 @@ fn command() -> Command {
         .arg_required_else_help(true)
         .subcommand(serve_command())
         .subcommand(dev::command())
+        .subcommand(restore::command())
         .subcommand(snapshot::command())
         .subcommand(verify::command())
         .subcommand(Command::new("version").about("Print the versions"))

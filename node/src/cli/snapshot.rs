@@ -16,23 +16,29 @@ use holdfast_node::types::ByteSize;
 
 const URL_DEFAULT: &str = "http://localhost:2380";
 
+pub(super) fn value(name: &'static str, placeholder: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(placeholder).help(help).allow_hyphen_values(true)
+}
+
+/// The flags that describe one member of a new cluster.
+pub(super) fn member_arguments() -> [Arg; 4] {
+    [
+        value("name", "NAME", "Name of the member").default_value("default"),
+        value("initial-cluster", "NAME=URL,...", "All members of the new cluster [default: NAME and its URLs]"),
+        value("initial-cluster-token", "TOKEN", "Token of the new cluster; use a new one")
+            .default_value("etcd-cluster"),
+        value("initial-advertise-peer-urls", "URL,...", "Peer URLs of this member").default_value(URL_DEFAULT),
+    ]
+}
+
 pub fn command() -> Command {
-    let value = |name: &'static str, placeholder: &'static str, help: &'static str| {
-        Arg::new(name).long(name).value_name(placeholder).help(help).allow_hyphen_values(true)
-    };
     let file = || Arg::new("file").value_name("FILE").required(true).help("A file of `etcdctl snapshot save`");
     let restore = Command::new("restore")
         .about("Create a data directory from a snapshot, Holdfast's or etcd's: once for each member of a new cluster")
         .args_override_self(true)
         .arg(file())
         .arg(value("data-dir", "DIR", "Directory to create; must be empty or missing [default: NAME.etcd]"))
-        .arg(value("name", "NAME", "Name of the member").default_value("default"))
-        .arg(value("initial-cluster", "NAME=URL,...", "All members of the new cluster [default: NAME and its URLs]"))
-        .arg(
-            value("initial-cluster-token", "TOKEN", "Token of the new cluster; use a new one")
-                .default_value("etcd-cluster"),
-        )
-        .arg(value("initial-advertise-peer-urls", "URL,...", "Peer URLs of this member").default_value(URL_DEFAULT))
+        .args(member_arguments())
         .arg(
             Arg::new("skip-hash-check")
                 .long("skip-hash-check")
@@ -69,17 +75,21 @@ pub fn run(matches: &ArgMatches) -> u8 {
     }
 }
 
-fn text(matches: &ArgMatches, name: &str) -> Option<String> {
+pub(super) fn text(matches: &ArgMatches, name: &str) -> Option<String> {
     matches.get_one::<String>(name).cloned()
 }
 
-fn plan(matches: &ArgMatches) -> Result<RestoreOptions, String> {
+/// The peer URLs of the new cluster's members, from [`member_arguments`].
+pub(super) fn initial_cluster(matches: &ArgMatches) -> Result<BTreeMap<String, Vec<String>>, String> {
     let name = text(matches, "name").unwrap_or_default();
     let own = text(matches, "initial-advertise-peer-urls").unwrap_or_default();
     let own_as_cluster = || own.split(',').map(|url| format!("{name}={}", url.trim())).collect::<Vec<_>>().join(",");
     let cluster = text(matches, "initial-cluster").unwrap_or_else(own_as_cluster);
-    let initial_cluster: BTreeMap<String, Vec<String>> =
-        peer_urls_by_name(&cluster, &name, &own).map_err(|wrong| format!("--initial-cluster: {wrong}"))?;
+    peer_urls_by_name(&cluster, &name, &own).map_err(|wrong| format!("--initial-cluster: {wrong}"))
+}
+
+fn plan(matches: &ArgMatches) -> Result<RestoreOptions, String> {
+    let (name, initial_cluster) = (text(matches, "name").unwrap_or_default(), initial_cluster(matches)?);
     let bump = matches.get_one::<u64>("bump-revision").copied().filter(|by| *by > 0);
     match (bump, matches.get_flag("mark-compacted")) {
         (Some(_), false) => {

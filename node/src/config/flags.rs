@@ -28,6 +28,7 @@ const CLUSTER: &str = "Cluster";
 const TIMING: &str = "Timing";
 const LIMITS: &str = "Limits";
 const HISTORY: &str = "History and watches";
+const ARCHIVE: &str = "Archive and restore drills";
 const CLIENT_TLS: &str = "TLS of the client port (URLs with https)";
 const PEER_TLS: &str = "TLS between members (URLs with https)";
 const TLS: &str = "TLS of both";
@@ -152,6 +153,35 @@ pub const SETTINGS: &[FlagSpec] = &[
         "watch-progress-notify-interval",
         "Interval of progress notifications for idle watchers that requested them [default: 10m]",
     ),
+    value(
+        ARCHIVE,
+        "archive-url",
+        "URL",
+        "s3://, gs://, az:// or a shared directory; the same on all members [default: none]",
+    ),
+    value(
+        ARCHIVE,
+        "archive-options-file",
+        "FILE",
+        "Credentials and settings of the store, as NAME=value lines [default: only the environment]",
+    ),
+    value(ARCHIVE, "archive-base-interval", "PERIOD", "Time between two copies of the whole state [default: 1d]"),
+    value(ARCHIVE, "archive-retention", "PERIOD", "Time in which every revision can be restored [default: 7d]"),
+    value(ARCHIVE, "archive-keep-weekly", "N", "Weeks whose first base is kept [default: 4]"),
+    value(ARCHIVE, "archive-keep-monthly", "N", "Months whose first base is kept [default: 6]"),
+    value(
+        ARCHIVE,
+        "archive-max-log-bytes",
+        "BYTES",
+        "Size up to which the Raft log waits for a store that is away [default: 4294967296]",
+    ),
+    value(
+        ARCHIVE,
+        "archive-scratch-dir",
+        "DIR",
+        "Directory for drills and restores of prefixes [default: scratch in the data dir]",
+    ),
+    value(ARCHIVE, "drill-schedule", "PERIOD", "Time between two restore drills: daily, weekly, 12h [default: none]"),
     value(CLIENT_TLS, "cert-file", "FILE", "Server certificate for clients, with its chain, in PEM"),
     value(CLIENT_TLS, "key-file", "FILE", "Its private key"),
     value(CLIENT_TLS, "trusted-ca-file", "FILE", "Trusted authorities of client certificates, in PEM"),
@@ -222,6 +252,11 @@ pub fn setting(name: &str) -> Option<&'static FlagSpec> {
 /// Whether the setting is accepted but ignored.
 pub fn has_no_effect(setting: &FlagSpec) -> bool {
     setting.group == COMPATIBILITY
+}
+
+/// Whether the setting needs an archive.
+pub(super) fn is_about_archive(setting: &FlagSpec) -> bool {
+    setting.group == ARCHIVE
 }
 
 /// The most similar known name, if one is similar enough.

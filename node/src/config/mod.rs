@@ -17,6 +17,7 @@
 //!   etcd's defaults (`compat_mode.rs`), and lets a file override everything else, as etcd does.
 //! - Errors contain the setting's name, its source, the given value and what is expected.
 
+mod archive;
 mod auth;
 mod compat_mode;
 mod etcd_flags;
@@ -48,10 +49,15 @@ pub fn peer_urls_by_name(
     name: &str,
     advertised: &str,
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
-    let wrong = |expected: values::InvalidValue| format!("expected {}", expected.0);
-    let members = initial_cluster::parse(initial_cluster).map_err(wrong)?;
-    initial_cluster::check_own(&members, name, &urls::advertise(advertised).map_err(wrong)?)?;
+    let members = all_peer_urls_by_name(initial_cluster)?;
+    let advertised = urls::advertise(advertised).map_err(|expected| format!("expected {}", expected.0))?;
+    initial_cluster::check_own(&members, name, &advertised)?;
     Ok(members)
+}
+
+/// Parses the initial members, by name.
+pub fn all_peer_urls_by_name(initial_cluster: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
+    initial_cluster::parse(initial_cluster).map_err(|expected| format!("expected {}", expected.0))
 }
 
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use super::flags::{SETTINGS, has_no_effect, setting};
 use super::sources::{RawValue, Sources};
 use super::values::{InvalidValue, Switch};
 use super::{
-    CompatMode, Config, ConfigError, LogConfig, LogFormat, LogOutput, auth, http_access, initial_cluster, tls, urls,
-    values,
+    CompatMode, Config, ConfigError, LogConfig, LogFormat, LogOutput, archive, auth, http_access, initial_cluster, tls,
+    urls, values,
 };
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
 use crate::auth::{AuthSettings, TokenSettings};
@@ -53,6 +53,7 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
     };
     let settings = Settings {
         zone: reader.read("zone", "", zone)?,
+        archive: archive::settings(&reader, &data_dir)?,
         data_dir,
         wal_dir,
         listen_client_urls: addresses.listen_client,

@@ -91,6 +91,13 @@ mutants! {
         "a member hashes its newest history instead of the requested one" "histories"
     MergeUnverified "merge-unverified"
         "a merge of damaged states takes a copy of a value without verifying it" "scenario"
+    // ---- the archive ----
+    UnarchivedEntriesPurged "unarchived-entries-purged"
+        "the log is purged although the archive lacks its entries" "scenario"
+    FailedUploadCounted "failed-upload-counted"
+        "a segment counts as archived although its upload failed" "scenario"
+    RestoreKeepsWholeEntry "restore-keeps-whole-entry"
+        "a restore to a revision applies the rest of that revision's log entry too" "scenario"
     // ---- leases ----
     LeaseNotExtended "lease-not-extended"
         "a new leader measures lease times from its own start" "leases"

@@ -95,6 +95,14 @@ probes! {
     WatcherSawSnapshot "a snapshot was installed under a watcher"
     WatchProxied "a watch stream moved to another member"
     WatchReturned "a watch stream came back from another member"
+    // ---- the archive ----
+    PurgeHeld "a purge waited for the archive"
+    ArchiveUploadFailed "a segment was not uploaded"
+    ArchivePositionListed "the end of the archive was found by a listing"
+    ArchiveGap "no member had the entries that the archive lacked"
+    ArchiveDamageFound "the newest base or the log after it seemed damaged"
+    SegmentsMerged "small segments were merged"
+    ArchivePruned "objects of the archive were deleted"
     // ---- the rest ----
     GcInSteps "GC of compacted versions took several steps"
     DiskFull "the cluster ran short of disk space"

@@ -12,6 +12,7 @@
 //! - Names are etcd's where etcd has the metric, so that its dashboards and alerts work; all others are `holdfast_*`.
 //! - Each node has its own registry. There is no static one, so two nodes in one process are counted separately.
 
+mod archive;
 mod audit;
 mod connections;
 mod disk;
@@ -29,6 +30,7 @@ mod tls;
 use prometheus::core::Collector;
 use prometheus::{Registry, TextEncoder};
 
+pub use archive::ArchiveMetrics;
 pub use audit::AuditMetrics;
 pub use connections::{ConnectionMetrics, PortMetrics};
 pub use disk::DiskMetrics;
@@ -93,6 +95,11 @@ impl Metrics {
             node_gauges: NodeGauges::register(&registry, identity),
             registry,
         }
+    }
+
+    /// Call it once, if the member archives.
+    pub fn add_archive(&self) -> ArchiveMetrics {
+        ArchiveMetrics::register(&self.registry)
     }
 
     pub fn add_early(&self, early: &EarlyMetrics) {

@@ -1,10 +1,11 @@
-//! Dependencies of a node on the outside world: disk, storage engine and halt.
+//! Dependencies of a node on the outside world: disk, storage engine, object stores and halt.
 //!
 //! A real node uses files, RocksDB and process exit; a simulated one a faulty disk, the in-memory engine and a
 //! callback. There is no other difference.
 
 use std::sync::Arc;
 
+use crate::archive::ObjectStoreFactory;
 use crate::env::{Disk, Halt};
 use crate::storage::EngineFactory;
 
@@ -13,6 +14,7 @@ use crate::storage::EngineFactory;
 pub struct Io {
     pub disk: Arc<dyn Disk>,
     pub engines: Arc<dyn EngineFactory>,
+    pub object_stores: Arc<dyn ObjectStoreFactory>,
     pub halt: Halt,
 }
 
@@ -35,7 +37,12 @@ impl Io {
             },
         );
 
-        Self { disk: Arc::new(RealDisk), engines: Arc::new(engines), halt }
+        Self {
+            disk: Arc::new(RealDisk),
+            engines: Arc::new(engines),
+            object_stores: Arc::new(crate::archive::RemoteStores),
+            halt,
+        }
     }
 }
 

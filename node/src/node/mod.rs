@@ -42,7 +42,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use error::StartError;
-pub use restore::{RestoreError, RestoreOptions, RestoreSummary, restore};
+pub use restore::{
+    ArchiveRestoreOptions, ArchiveRestoreSummary, RestoreError, RestoreOptions, RestoreSummary, restore,
+    restore_archive,
+};
 #[cfg(not(madsim))]
 pub use verify::{Finding, Integrity, verify};
 
@@ -51,14 +54,14 @@ use crate::env::{Disk, DiskLock};
 use crate::metrics::{self, EarlyMetrics, Metrics};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
-use crate::ops::{self, Deadline, Ops};
-use crate::raft::{self, Member, PeerPool, Replica};
+use crate::ops::{self, Archiver, Deadline, Ops};
+use crate::raft::{self, Member, PeerPool, PurgeHold, Replica};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::state;
 use crate::storage::{RowCache, Store};
 use crate::tls::NodeTls;
-use crate::types::FeatureLevel;
+use crate::types::{FeatureLevel, LogId, MemberId};
 use crate::watch::WatchHub;
 use crate::{admin, api, gateway};
 use identity::NodeIdentity;
@@ -80,6 +83,8 @@ const TRANSFER_TIMEOUT_MS: u64 = 2_000;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the shutdown of Raft, which may be waiting for a stalled disk.
 const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the last upload to the archive. The other members upload the rest.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the state flush at shutdown. The log has all data.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory for the cache of recently written rows.
@@ -99,6 +104,7 @@ fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetri
 
 pub struct Node {
     ops: Ops,
+    archiver: Option<Archiver>,
     store: Arc<Store>,
     /// True once the node begins to stop.
     stopping: rt::watch::Sender<bool>,
@@ -165,13 +171,14 @@ impl Node {
         }
         let store = Arc::clone(&opened.store);
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
-        let ops = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
+        let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
         let options = api::ApiOptions {
             metrics: metrics.clone(),
             tokens,
             hash_cost: settings.auth.hash_cost,
             audit: settings.audit.clone(),
+            archiver: archiver.clone(),
             disk: Arc::clone(&io.disk),
             watch_progress_interval: settings.watch_progress_interval,
             stopping: stopping_seen,
@@ -191,12 +198,17 @@ impl Node {
         let (ready_sender, ready) = rt::watch::channel(false);
         io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
         let (clients, inbound_calls, peers) = (clients.finish(), services.inbound_calls, peer_port.finish());
-        Ok(Self { ops, store, stopping, clients, inbound_calls, peers, client_addresses, ready })
+        Ok(Self { ops, archiver, store, stopping, clients, inbound_calls, peers, client_addresses, ready })
     }
 
     /// The operations of the node, for tests in the same process.
     pub fn ops(&self) -> &Ops {
         &self.ops
+    }
+
+    /// `None` if the node does not archive. For tests in the same process.
+    pub fn archiver(&self) -> Option<&Archiver> {
+        self.archiver.as_ref()
     }
 
     /// Resolves once this member is published in the cluster, which requires a leader.
@@ -226,6 +238,11 @@ impl Node {
         let _no_receiver = self.stopping.send(true);
         let proxied = rt::timeout(DRAIN_TIMEOUT, self.inbound_calls.drain());
         let ((), _some_left) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
+        if let Some(archiver) = &self.archiver
+            && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archiver.flush())).await.is_ok_and(|flushed| flushed.is_ok())
+        {
+            tracing::warn!(doc = "docs/OPERATIONS.md#archive-lag", "last writes not archived before the stop");
+        }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
         self.peers.stop(DRAIN_TIMEOUT).await;
@@ -258,39 +275,53 @@ async fn in_time<T>(step: &'static str, limit: Duration, work: impl Future<Outpu
     done
 }
 
-/// Starts replication and operations on the opened data.
-async fn build(
+/// Takes the leases out of `opened`. Also returns the last applied entry, for readers.
+fn new_applier(
     settings: &Settings,
     io: &Io,
-    (resolved, peers): (&ResolvedIdentity, PeerPool),
-    opened: OpenedData,
-    locks: Vec<Arc<dyn DiskLock>>,
+    member: MemberId,
+    opened: &mut OpenedData,
     metrics: &Metrics,
-) -> Result<Ops, StartError> {
+) -> (Arc<Applier>, rt::watch::Receiver<LogId>) {
     let (applied_seen, applied) = rt::watch::channel(opened.applied.unwrap_or_default());
-    let (lease_epoch, leases) = (rt::now(), Arc::new(Mutex::new(opened.leases)));
+    let (lease_epoch, leases) = (rt::now(), Arc::new(Mutex::new(std::mem::take(&mut opened.leases))));
     let applier = Arc::new(Applier {
         store: Arc::clone(&opened.store),
         row_cache: RowCache::new(ROW_CACHE_BYTES_MAX),
         state_machine: state::StateMachine { supported: settings.feature_level },
-        leases: Arc::clone(&leases),
+        leases,
         hub: WatchHub::new(opened.revision, settings.limits.clone()),
         auth_cache: Arc::clone(&opened.auth),
         halt: io.halt.clone(),
-        member: peers.member_id(),
+        member,
         corrupt_entries: opened.corrupt_entries.clone(),
         state_lock: Arc::default(),
         metrics: ApplyMetrics::new(metrics.state.clone()),
         lease_epoch,
         applied: applied_seen,
-        pending_parts: PendingParts::new(peers.member_id()),
+        pending_parts: PendingParts::new(member),
         markers: Markers::default(),
         stops: ApplyStops::default(),
     });
+    (applier, applied)
+}
+
+/// Starts replication and operations on the opened data.
+async fn build(
+    settings: &Settings,
+    io: &Io,
+    (resolved, peers): (&ResolvedIdentity, PeerPool),
+    mut opened: OpenedData,
+    locks: Vec<Arc<dyn DiskLock>>,
+    metrics: &Metrics,
+) -> Result<(Ops, Option<Archiver>), StartError> {
+    let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
     let to_save = Arc::downgrade(peers.acknowledged());
     let saving = raft::run_saving(to_save, Arc::clone(&io.disk), settings.data_dir.clone());
     io.halt.supervise_job("acknowledged-positions", saving);
+    let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let replica = Replica::start(raft::ReplicaDeps {
+        purge_hold: purge_hold.clone(),
         peers: peers.clone(),
         log: opened.log,
         applier: Arc::clone(&applier),
@@ -302,7 +333,7 @@ async fn build(
         metrics: metrics.clone(),
     })
     .await?;
-    Ok(Ops::start(ops::OpsDeps {
+    let ops = Ops::start(ops::OpsDeps {
         replica,
         peers,
         store: opened.store,
@@ -310,8 +341,8 @@ async fn build(
         data_dir: settings.data_dir.clone(),
         wal_dir: settings.wal_dir.clone(),
         locks,
-        leases,
-        lease_epoch,
+        leases: Arc::clone(&applier.leases),
+        lease_epoch: applier.lease_epoch,
         hub: Arc::clone(&applier.hub),
         auth_cache: opened.auth,
         limits: settings.limits.clone(),
@@ -327,7 +358,12 @@ async fn build(
         metrics: metrics.raft.clone(),
         space_metrics: metrics.space.clone(),
         state_metrics: metrics.state.clone(),
-    }))
+    });
+    let Some(settings) = settings.archive.clone() else { return Ok((ops, None)) };
+    let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
+    let deps =
+        ops::ArchiverDeps { ops: ops.clone(), settings, store, engines, purge_hold, metrics: metrics.add_archive() };
+    Ok((ops, Some(Archiver::start(deps).await)))
 }
 
 /// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new

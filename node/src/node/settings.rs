@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::api::AuditSettings;
 use crate::auth::AuthSettings;
 use crate::gateway::HttpAccess;
-use crate::ops::{AutoCompaction, LearnerPromotion};
+use crate::ops::{ArchiveSettings, AutoCompaction, LearnerPromotion};
 use crate::raft::Timing;
 use crate::types::{FeatureLevel, Limits, TlsSettings};
 use crate::wal::WalOptions;
@@ -68,6 +68,7 @@ pub struct Settings {
     pub tls: TlsSettings,
     pub auth: AuthSettings,
     pub audit: AuditSettings,
+    pub archive: Option<ArchiveSettings>,
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which
     /// the node represents an earlier or later version.
     pub feature_level: FeatureLevel,

@@ -13,6 +13,7 @@
 //! Also runs background tasks: lease expiry, GC, disk space monitoring.
 
 mod apply_lag;
+mod archiver;
 mod audit;
 mod availability;
 mod compaction;
@@ -50,6 +51,7 @@ use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
 pub use audit::{AuditPass, Pace, answer_to_wire, request_from_wire};
 pub use availability::{Assessment, Availability, ZoneStatus};
 pub use deadline::Deadline;

@@ -236,8 +236,10 @@ impl Inner {
         if !is_kept && !self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
             return false;
         }
+        // Earlier entries wait for the archive, and have their own limit.
+        let oldest = log.covered().map_or(0, |covered| covered.index.saturating_sub(self.catch_up_entries));
         let is_within_limits = log.stored_bytes() < KEPT_LOG_BYTES_MAX
-            && last.index - first.index < KEPT_LOG_ENTRIES_MAX
+            && last.index.saturating_sub(first.index.max(oldest)) < KEPT_LOG_ENTRIES_MAX
             && log.free_bytes().is_ok_and(|free| free >= KEPT_LOG_FREE_BYTES_MIN);
         if !is_within_limits {
             tracing::warn!(

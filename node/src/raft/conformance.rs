@@ -13,6 +13,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageError};
 use parking_lot::Mutex;
 
 use super::log_store::LogStore;
+use super::purge_hold::PurgeHold;
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{OpenraftLogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::CorruptEntries;
@@ -96,9 +97,15 @@ impl StoreBuilder<TypeConfig, LogStore, TestStateMachine> for TestStoreBuilder {
         let metrics = Metrics::new(&NodeLabels::default());
         let snapshot_fallback =
             SnapshotFallback::new(rt::watch::channel(LogId::default()).1, CorruptEntries::default());
-        let log_store =
-            LogStore::start(Arc::new(log), CorruptEntries::default(), snapshot_fallback, halt, metrics.disk)
-                .expect("a thread");
+        let log_store = LogStore::start(
+            Arc::new(log),
+            CorruptEntries::default(),
+            snapshot_fallback,
+            PurgeHold::default(),
+            halt,
+            metrics.disk,
+        )
+        .expect("a thread");
         Ok(((), log_store, TestStateMachine::default()))
     }
 }

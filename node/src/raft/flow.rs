@@ -11,8 +11,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -129,6 +131,8 @@ struct Sent {
     /// Length and send time of each unanswered message.
     unanswered: VecDeque<(u64, rt::Instant)>,
     last_answer: Option<rt::Instant>,
+    /// No more messages follow.
+    is_closed: bool,
 }
 
 impl Sent {
@@ -170,6 +174,20 @@ impl Flow {
 
     pub fn is_all_answered(&self) -> bool {
         self.inner.sent.lock().unanswered.is_empty()
+    }
+
+    /// Returns `messages`, and records when the last one has been taken.
+    pub fn close_after<T>(self, messages: impl Stream<Item = T>) -> impl Stream<Item = T> {
+        messages.chain(futures::stream::poll_fn(move |_| {
+            self.inner.sent.lock().is_closed = true;
+            Poll::Ready(None)
+        }))
+    }
+
+    /// Whether the last message has been sent and answered.
+    pub fn is_finished(&self) -> bool {
+        let sent = self.inner.sent.lock();
+        sent.is_closed && sent.unanswered.is_empty()
     }
 
     /// How long the next answer may take.

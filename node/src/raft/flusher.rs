@@ -14,6 +14,7 @@ use openraft::storage::IOFlushed;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::fsync_monitor::FsyncMonitor;
+use super::purge_hold::PurgeHold;
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::TypeConfig;
 use crate::env::safety_events::{self, SafetyEvent};
@@ -49,6 +50,7 @@ pub(super) struct Flusher {
     pub fsync_monitor: FsyncMonitor,
     pub has_committed: Arc<AtomicBool>,
     pub unreadable: SnapshotFallback,
+    pub purge_hold: PurgeHold,
     pub halt: Halt,
     pub metrics: DiskMetrics,
 }
@@ -104,7 +106,8 @@ impl Flusher {
             WalTask::TruncateAfter(last, done) => run_on_disk(log, done, move |log| log.truncate_after(last)).await,
             // The files are removed in the background, see `run_preallocation`.
             WalTask::Purge(upto, done) => {
-                run_on_disk(log, done, move |log| allow_no_space(log.purge_entries(upto))).await
+                let purge = |log: &Wal| self.purge_hold.limit(log, upto).map_or(Ok(()), |upto| log.purge_entries(upto));
+                run_on_disk(log, done, |log| allow_no_space(purge(log))).await
             }
             WalTask::DropUncommitted(entry, vote) => self.drop_uncommitted(entry, vote).await,
             // Written after every task.

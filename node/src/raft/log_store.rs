@@ -30,6 +30,7 @@ use super::election_backoff::ElectionBackoff;
 use super::flusher::{Flusher, WalTask};
 use super::fsync_monitor::FsyncMonitor;
 use super::index_sync;
+use super::purge_hold::PurgeHold;
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{OpenraftEntry, OpenraftLogId, OpenraftVote, TypeConfig};
 use crate::apply::CorruptEntries;
@@ -77,19 +78,20 @@ impl LogStore {
         log: Arc<Wal>,
         corrupt_entries: CorruptEntries,
         snapshot_fallback: SnapshotFallback,
+        purge_hold: PurgeHold,
         halt: Halt,
         metrics: DiskMetrics,
     ) -> io::Result<Self> {
         let (store, work) = Self::new(log, corrupt_entries, snapshot_fallback, halt, metrics);
         // All tasks end with the log.
-        store.start_flusher(work)?;
+        store.start_flusher(work, purge_hold)?;
         store
             .halt
             .supervise_job("wal-preallocation", run_preallocation(Arc::downgrade(&store.log), store.halt.clone()));
         Ok(store)
     }
 
-    fn start_flusher(&self, work: mpsc::Receiver<WalTask>) -> io::Result<()> {
+    fn start_flusher(&self, work: mpsc::Receiver<WalTask>, purge_hold: PurgeHold) -> io::Result<()> {
         let (batch_written, batches) = mpsc::channel(1);
         let index_sync = index_sync::run(Arc::downgrade(&self.log), batches, self.halt.clone());
         self.halt.supervise_job("wal-index-sync", index_sync);
@@ -100,6 +102,7 @@ impl LogStore {
             fsync_monitor: self.fsync_monitor.clone(),
             has_committed: Arc::clone(&self.has_committed),
             unreadable: self.snapshot_fallback.clone(),
+            purge_hold,
             halt: self.halt.clone(),
             metrics: self.metrics.clone(),
         };
@@ -559,8 +562,15 @@ mod tests {
     fn reads_and_appends_do_not_wait_for_reads_of_clients() {
         let log = written(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store =
-                LogStore::start(log, CorruptEntries::default(), nothing_applied(), halt(), metrics()).unwrap();
+            let mut store = LogStore::start(
+                log,
+                CorruptEntries::default(),
+                nothing_applied(),
+                PurgeHold::default(),
+                halt(),
+                metrics(),
+            )
+            .unwrap();
             let is_ended = Arc::new(AtomicBool::new(false));
             let scans: Vec<_> = (0..600).map(|_| rt::spawn(scan_until(Arc::clone(&is_ended)))).collect();
             let work = async {
@@ -588,8 +598,15 @@ mod tests {
     fn purge_during_replication_does_not_halt_the_node() {
         let log = written(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store =
-                LogStore::start(log, CorruptEntries::default(), nothing_applied(), halt(), metrics()).unwrap();
+            let mut store = LogStore::start(
+                log,
+                CorruptEntries::default(),
+                nothing_applied(),
+                PurgeHold::default(),
+                halt(),
+                metrics(),
+            )
+            .unwrap();
             store.purge(convert::raft_log_id(LogId { term: 2, index: 3 })).await.unwrap();
             assert_eq!(summary(&store.limited_get_log_entries(2, 6).await.unwrap()), []);
             assert_eq!(summary(&store.limited_get_log_entries(4, 6).await.unwrap()), [(4, false), (5, false)]);
@@ -604,8 +621,15 @@ mod tests {
         corrupt(&disk, 3);
         let corrupt_entries = CorruptEntries::new(vec![LogId { term: 2, index: 3 }]);
         Rt::run(async move {
-            let mut store =
-                LogStore::start(open(&disk), corrupt_entries.clone(), nothing_applied(), halt(), metrics()).unwrap();
+            let mut store = LogStore::start(
+                open(&disk),
+                corrupt_entries.clone(),
+                nothing_applied(),
+                PurgeHold::default(),
+                halt(),
+                metrics(),
+            )
+            .unwrap();
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 2, index: 4 }))).await.unwrap();
             assert!(!corrupt_entries.is_empty(), "the corrupt entry is still in the log");
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 1, index: 1 }))).await.unwrap();
@@ -665,8 +689,15 @@ mod tests {
     fn flusher_frees_log_memory() {
         let log = open(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store =
-                LogStore::start(log, CorruptEntries::default(), nothing_applied(), halt(), metrics()).unwrap();
+            let mut store = LogStore::start(
+                log,
+                CorruptEntries::default(),
+                nothing_applied(),
+                PurgeHold::default(),
+                halt(),
+                metrics(),
+            )
+            .unwrap();
             for index in 0..50 {
                 let entry = convert::entry_from_raw(entry(1, index, 80)).unwrap();
                 store.append([entry], IOFlushed::noop()).await.unwrap();
@@ -698,9 +729,15 @@ mod tests {
         let log = full_log();
         Rt::run(async move {
             let fallback = fallback_at(LogId { term: 1, index: 20 });
-            let mut store =
-                LogStore::start(Arc::clone(&log), CorruptEntries::default(), fallback.clone(), halt(), metrics())
-                    .unwrap();
+            let mut store = LogStore::start(
+                Arc::clone(&log),
+                CorruptEntries::default(),
+                fallback.clone(),
+                PurgeHold::default(),
+                halt(),
+                metrics(),
+            )
+            .unwrap();
             store.append([next_entry()], IOFlushed::noop()).await.unwrap();
             let vote = OpenraftVote::new(2, 2);
             let mut saving = std::pin::pin!(store.save_vote(&vote));
@@ -726,7 +763,7 @@ mod tests {
             let mut core = store.clone();
             let mut purging = std::pin::pin!(core.purge(upto));
             assert!(purging.as_mut().now_or_never().is_none(), "it is queued behind the entry");
-            store.start_flusher(work).unwrap();
+            store.start_flusher(work, PurgeHold::default()).unwrap();
             purging.await.unwrap();
             while log.last_synced() != log.last() {
                 rt::sleep(Duration::from_millis(5)).await;

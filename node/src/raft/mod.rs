@@ -41,6 +41,7 @@ mod membership_reconciler;
 mod network;
 mod peer_urls;
 mod peers;
+mod purge_hold;
 mod reachability;
 mod receivers;
 mod runtime;
@@ -75,6 +76,7 @@ pub use leadership::Leadership;
 pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use membership_reconciler::PendingMemberChange;
 pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
+pub use purge_hold::PurgeHold;
 pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
 pub use types::{EncodedBatch, Member};
@@ -133,6 +135,7 @@ impl Timing {
 pub struct ReplicaDeps {
     pub peers: PeerPool,
     pub log: Arc<Wal>,
+    pub purge_hold: PurgeHold,
     pub applier: Arc<Applier>,
     pub disk: Arc<dyn Disk>,
     /// Directory for snapshots received from the leader.
@@ -287,6 +290,11 @@ impl Replica {
 
     pub fn applied(&self) -> LogId {
         *self.applied.borrow_watched()
+    }
+
+    /// Entries after the applied one may be uncommitted. So may earlier ones, unless the log has the applied entry.
+    pub fn log(&self) -> &Arc<Wal> {
+        &self.log
     }
 
     pub fn status(&self) -> RaftStatus {

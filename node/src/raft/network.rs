@@ -256,6 +256,7 @@ impl PeerConnection {
                     message
                 }
             });
+        let requests = flow.clone().close_after(requests);
         let mut client = self.client(Purpose::Append)?;
         if !self.reached {
             // openraft's own backoff is in `input`, which is not polled before the stream is open.
@@ -324,6 +325,8 @@ fn with_answer_timeouts(
             // for all of it; later ones are left to the next timeout.
             let (has_unanswered, deadline) = (!flow.is_all_answered(), flow.answer_timeout());
             match rt::timeout(deadline, answers.next()).await {
+                // The end of the stream was lost. openraft sends nothing more to this member before it.
+                Err(_elapsed) if flow.is_finished() => break,
                 // No response is expected while there is no request.
                 Err(_elapsed) if !has_unanswered => {}
                 Err(_elapsed) => {
@@ -569,6 +572,17 @@ mod tests {
         flow.send(100).now_or_never();
         let results: Vec<_> = Rt::run(with_answer_timeouts(futures::stream::pending(), flow, 2).collect());
         assert!(matches!(results.as_slice(), [Err(RPCError::Network(_))]), "{results:?}");
+    }
+
+    #[test]
+    fn stream_whose_end_is_lost_ends_after_the_last_response() {
+        let flow = Flows::new(DEADLINE).open(2);
+        flow.send(100).now_or_never();
+        assert_eq!(Rt::run(flow.clone().close_after(futures::stream::iter([1])).count()), 1);
+        let answers = futures::stream::iter([Ok(success())]).chain(futures::stream::pending());
+        let results = with_answer_timeouts(answers, flow, 2).collect::<Vec<_>>();
+        let results = Rt::run(async { rt::timeout(Duration::from_secs(30), results).await }).expect("the stream ends");
+        assert!(matches!(results.as_slice(), [Ok(Ok(None))]), "{results:?}");
     }
 
     #[test]

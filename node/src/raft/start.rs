@@ -103,8 +103,17 @@ fn start_log_and_apply(
 ) -> Result<(LogStore, CommitIndex), RaftStopped> {
     let (log, applier, metrics) = (Arc::clone(&deps.log), Arc::clone(&deps.applier), deps.metrics.disk.clone());
     let (corrupt_entries, halt) = (applier.corrupt_entries.clone(), deps.halt.clone());
-    let store = LogStore::start(log, corrupt_entries, snapshot_fallback.clone(), halt, metrics.clone())
-        .map_err(|error| RaftStopped(format!("wal thread start failed: {error}")))?;
+    let store = LogStore::start(
+        log,
+        corrupt_entries,
+        snapshot_fallback.clone(),
+        deps.purge_hold.clone(),
+        halt,
+        metrics.clone(),
+    )
+    .map_err(|error| RaftStopped(format!("wal thread start failed: {error}")))?;
+    deps.halt
+        .supervise_job("held-purges", deps.purge_hold.clone().run(Arc::downgrade(&deps.log), store.flusher_queue()));
     applier.metrics.count_keys(&applier.store, &applier.state_lock);
     let (worker, committed) = ApplyWorker::new(applier, Arc::clone(&deps.log), metrics);
     let started = deps.halt.supervise_worker("apply", worker.run());

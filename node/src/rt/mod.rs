@@ -22,6 +22,8 @@ mod panics;
 mod test_rng;
 
 #[cfg(not(madsim))]
+mod isolated;
+#[cfg(not(madsim))]
 mod real;
 #[cfg(not(madsim))]
 use real as backend;
@@ -45,6 +47,8 @@ pub use backend::{
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
 pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
+#[cfg(not(madsim))]
+pub use isolated::IsolatedRuntime;
 pub use net::{
     BoundListener, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit, LogLimit,
     NotConnected, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, TIMEOUT_HEADER, Traffic, Windows, bind,

@@ -73,6 +73,13 @@ pub fn rejection_by_alarm(view: &dyn View, command: &Command) -> Result<Option<R
     }
 }
 
+/// Removes all alarms.
+pub(super) fn clear(overlay: &mut Overlay<'_>) -> Result<(), EngineError> {
+    let alarms = Alarms::load(overlay)?;
+    alarms.active.into_keys().for_each(|(kind, member)| overlay.delete(Column::Meta, alarm_key(kind, member)));
+    Ok(())
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Alarms {
     active: BTreeMap<(AlarmType, MemberId), RaisedBy>,

@@ -10,14 +10,17 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::log::{AuthChange, AuthChanged, Batch, Command, LeaseExpire, LeaseExpired, Outcome, Rejection};
+use holdfast_proto::log::{
+    AuthChange, AuthChanged, Batch, Command, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome, RaiseFeatureLevel,
+    Rejection,
+};
 
 use super::alarm::{Alarms, RaisedBy};
 use super::command_context::{CommandContext, lease_id};
 use super::command_error::CommandError;
 use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
 use super::read_budget::ReadBudget;
-use super::{auth as users, command, feature_level, fencing, meta, txn};
+use super::{auth as users, command, feature_level, fencing, meta, times, txn};
 use crate::auth::{self, AuthState, Caller};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::{self, LeaseChange};
@@ -64,7 +67,7 @@ impl StateMachine {
                 }
                 CommittedPayload::Commands(batch) => {
                     run.is_awaited = is_awaited(batch);
-                    run.leader_unix_ms = run.leader_unix_ms.max(batch.leader_unix_ms);
+                    run.advance_clock(batch.leader_unix_ms)?;
                     if batch.commands.len() > 1 {
                         sometimes!(EntryShared);
                     }
@@ -129,6 +132,15 @@ impl<'v> ApplyRun<'v> {
         }
     }
 
+    /// The time never goes back, whatever the leaders' clocks do.
+    fn advance_clock(&mut self, leader_unix_ms: u64) -> Result<(), EngineError> {
+        if leader_unix_ms / 1000 > self.leader_unix_ms / 1000 {
+            times::record(&mut self.overlay, leader_unix_ms, self.revision_bounds.revision)?;
+        }
+        self.leader_unix_ms = self.leader_unix_ms.max(leader_unix_ms);
+        Ok(())
+    }
+
     fn finish(mut self) -> Effects {
         if let Some(applied) = self.applied {
             meta::store_applied(&mut self.overlay, applied);
@@ -186,9 +198,7 @@ impl<'v> ApplyRun<'v> {
             Request::LeaseExpire(request) => self.expire(log_id, request).map(Answer::LeaseExpire),
             Request::Alarm(request) => Ok(Answer::Alarm(self.alarm(request, raised_by(command)))),
             Request::AuthChange(request) => self.change_auth(request).map(Answer::AuthChange),
-            Request::RaiseFeatureLevel(request) => {
-                feature_level::raise(&mut self.overlay, self.supported, request).map(Answer::RaiseFeatureLevel)
-            }
+            Request::RaiseFeatureLevel(request) => self.raise_feature_level(request).map(Answer::RaiseFeatureLevel),
         }
     }
 
@@ -209,6 +219,7 @@ impl<'v> ApplyRun<'v> {
     fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, CommandError> {
         let compacted = Revision(request.revision);
         self.revision_bounds.check_compaction(compacted)?;
+        times::compact(&mut self.overlay, compacted)?;
         self.revision_bounds.compacted = Some(compacted);
         self.effects.compacted = Some(compacted);
         Ok(CompactionResponse { header: self.header() })
@@ -271,6 +282,14 @@ impl<'v> ApplyRun<'v> {
         self.auth = state;
         self.effects.auth = Some(self.auth.clone());
         Ok(changed)
+    }
+
+    fn raise_feature_level(&mut self, request: &RaiseFeatureLevel) -> Result<FeatureLevelRaised, CommandError> {
+        let raised = feature_level::raise(&mut self.overlay, self.supported, request)?;
+        if FeatureLevel(raised.level_before) < FeatureLevel::TIME_INDEX {
+            times::record(&mut self.overlay, self.leader_unix_ms, self.revision_bounds.revision)?;
+        }
+        Ok(raised)
     }
 
     fn header(&self) -> Option<ResponseHeader> {

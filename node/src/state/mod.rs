@@ -29,7 +29,10 @@ mod feature_level;
 mod fencing;
 mod machine;
 mod meta;
+mod metadata_hash;
+mod new_cluster;
 mod read_budget;
+mod times;
 mod txn;
 pub mod validate;
 
@@ -42,4 +45,7 @@ pub use alarm::{RaisedBy, alarms, alarms_raised, rejection_by_alarm};
 pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
 pub use machine::StateMachine;
 pub use meta::{applied, leader_unix_ms, membership};
+pub use metadata_hash::hash_metadata;
+pub use new_cluster::begin_cluster;
+pub use times::revision_at;
 pub use txn::{ReadTxnError, read_txn};

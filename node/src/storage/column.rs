@@ -17,6 +17,7 @@
 //! Auth       "state"                      enabled u8 | auth revision u64 | token secret (32, none while disabled)
 //! Auth       "user/" name                 credential revision u64 | encoded authpb.User
 //! Auth       "role/" name                 encoded authpb.Role
+//! Times      Unix second u64              the revision when that second began, i64 (feature level 2)
 //! ```
 //!
 //! `escaped key`: 0x00 becomes 0x00 0xFF, and 0x00 0x01 ends the key. So rows sort by key, and are never mixed with
@@ -59,10 +60,12 @@ pub enum Column {
     Meta,
     /// Users, roles and authentication settings.
     Auth,
+    /// The revision at the start of each second with writes.
+    Times,
 }
 
 impl Column {
-    pub const ALL: [Column; 7] = [
+    pub const ALL: [Column; 8] = [
         Column::Current,
         Column::History,
         Column::Versions,
@@ -70,6 +73,7 @@ impl Column {
         Column::LeaseKey,
         Column::Meta,
         Column::Auth,
+        Column::Times,
     ];
 
     /// The column family's name. Never changes once released.
@@ -82,6 +86,12 @@ impl Column {
             Column::LeaseKey => "lease_key",
             Column::Meta => "meta",
             Column::Auth => "auth",
+            Column::Times => "times",
         }
+    }
+
+    /// Whether all versions create it. Later columns are added when a state is opened.
+    pub fn is_in_every_state(self) -> bool {
+        self != Column::Times
     }
 }

@@ -116,10 +116,10 @@ impl EngineFactory for RocksEngineFactory {
     fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
         fs::create_dir_all(dir).map_err(|error| EngineError::from_io(error, dir))?;
         let mut options = self.database_options();
+        options.create_missing_column_families(true);
         let unused = match found(dir)? {
             Found::Nothing => {
                 options.create_if_missing(true);
-                options.create_missing_column_families(true);
                 vec![DEFAULT_COLUMN_FAMILY_NAME.to_owned()]
             }
             Found::Database => check_columns(&options, dir)?,
@@ -173,8 +173,8 @@ fn found(dir: &Path) -> Result<Found, EngineError> {
 /// it first opens a state, and leaves them empty until the feature level is raised. Until then this version can return.
 fn check_columns(options: &Options, dir: &Path) -> Result<Vec<String>, EngineError> {
     let present = DB::list_cf(options, dir).map_err(|error| engine_error(error, dir))?;
-    let missing: Vec<_> =
-        Column::ALL.iter().map(|column| column.name()).filter(|name| !present.iter().any(|p| p == name)).collect();
+    let required = Column::ALL.into_iter().filter(|column| column.is_in_every_state());
+    let missing: Vec<_> = required.map(Column::name).filter(|name| !present.iter().any(|p| p == name)).collect();
     if !missing.is_empty() {
         let detail = format!("column families missing: {}: {}", dir.display(), missing.join(", "));
         return Err(EngineError::Corrupt { detail });
@@ -247,7 +247,9 @@ impl RocksEngineFactory {
             // not rewritten between levels: blob files are not needed.
             Column::History => blocks.set_block_size(16 * 1024),
             Column::Versions => blocks.set_block_size(8 * 1024),
-            Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth => blocks.set_block_size(4 * 1024),
+            Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth | Column::Times => {
+                blocks.set_block_size(4 * 1024);
+            }
         }
         options.set_block_based_table_factory(&blocks);
         options

@@ -71,6 +71,11 @@ pub fn suite_names() -> Vec<String> {
     ring::ALL_CIPHER_SUITES.iter().map(name_of).collect()
 }
 
+/// For libraries that make their own connections, such as the clients of object stores.
+pub fn install_default_provider() {
+    let _installed_before = ring::default_provider().install_default();
+}
+
 impl TlsParameters {
     /// Listing TLS 1.2 suites leaves all TLS 1.3 suites enabled.
     pub fn new(settings: &TlsSettings) -> Result<Self, TlsError> {

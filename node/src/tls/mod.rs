@@ -33,7 +33,7 @@ mod verifiers;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use cipher_suites::{Suite, classify, suite_names};
+pub use cipher_suites::{Suite, classify, install_default_provider, suite_names};
 pub use error::TlsError;
 
 use crate::env::{Disk, Halt};

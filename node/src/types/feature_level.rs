@@ -12,8 +12,10 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// The level of every state when it is created.
     pub const FIRST: Self = Self(1);
+    /// Adds the index from times to revisions.
+    pub const TIME_INDEX: Self = Self(2);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
-    pub const SUPPORTED: Self = Self(1);
+    pub const SUPPORTED: Self = Self::TIME_INDEX;
 }
 
 impl fmt::Display for FeatureLevel {

@@ -12,7 +12,7 @@ struct Rule {
     why: &'static str,
 }
 
-const RULES: [Rule; 15] = [
+const RULES: [Rule; 16] = [
     Rule {
         paths: &["openraft", "openraft_rt", "openraft_rt_tokio"],
         allowed: &["raft/", "rt/"],
@@ -22,6 +22,11 @@ const RULES: [Rule; 15] = [
         paths: &["rocksdb", "librocksdb_sys"],
         allowed: &["storage/rocks.rs", "storage/rocks/"],
         why: "the engine is a trait with two implementations; the simulator is built without RocksDB",
+    },
+    Rule {
+        paths: &["object_store", "reqwest"],
+        allowed: &["archive/remote_store.rs"],
+        why: "the object store is a trait, so that the simulator can make it fail",
     },
     Rule {
         paths: &["tonic", "tonic_prost", "tonic_reflection"],
@@ -48,6 +53,7 @@ const RULES: [Rule; 15] = [
             "ops/",
             "integrity/",
             "backup/",
+            "archive/",
             "api/",
             "gateway/",
             "admin/",

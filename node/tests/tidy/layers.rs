@@ -34,7 +34,7 @@ const LAYERS: [Layer; 9] = [
         why: "layer 5 replicates commands: it must not depend on clients or their protocols",
     },
     Layer {
-        modules: &["ops", "integrity", "backup"],
+        modules: &["ops", "integrity", "backup", "archive"],
         why: "layer 6 implements the operations of a node, independent of the client's protocol",
     },
     Layer { modules: &["api"], why: "layer 7 is the gRPC API, which the layers above also use" },
@@ -46,7 +46,7 @@ const LAYERS: [Layer; 9] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 14] = [
+const NEIGHBOURS: [(&str, &str, &str); 15] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
@@ -60,6 +60,7 @@ const NEIGHBOURS: [(&str, &str, &str); 14] = [
     ("lock", "mvcc", "the order of a lock's keys is their create revision"),
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
+    ("ops", "archive", "a running member keeps the archive up to date"),
     ("auth", "lease", "attaching or revoking a lease needs write permission for its keys"),
 ];
 

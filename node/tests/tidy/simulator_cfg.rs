@@ -4,8 +4,9 @@ use crate::finding::Finding;
 use crate::importers::is_inside;
 use crate::source::Source;
 
-/// In `node/src`. `storage/mod.rs` excludes RocksDB from simulator builds.
-const ALLOWED: [&str; 6] = ["rt/", "node/mod.rs", "node/io.rs", "lib.rs", "main.rs", "storage/mod.rs"];
+/// In `node/src`. `storage/mod.rs` and `archive/mod.rs` exclude RocksDB and real stores from simulator builds.
+const ALLOWED: [&str; 7] =
+    ["archive/mod.rs", "rt/", "node/mod.rs", "node/io.rs", "lib.rs", "main.rs", "storage/mod.rs"];
 
 const WHY: &str = "the simulator must test the released code, so other files must not have variants for it";
 

@@ -45,6 +45,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::User(_) => USERS,
         Command::Role(RoleCommand::Get { .. } | RoleCommand::List) => "",
         Command::Role(_) => ROLES,
+        Command::Restore(_) => "repeat the command: it writes only what still differs",
         Command::MoveLeader(_) => "`topology` shows the leader",
         Command::Get(_)
         | Command::Watch(_)
@@ -53,6 +54,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Audit(_)
         | Command::Alarm(AlarmCommand::List)
         | Command::Snapshot(_)
+        | Command::Backup(_)
         | Command::Version => "",
     }
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use holdfast_client::{Login, Options};
 
+use crate::backup::BackupCommand;
 use crate::failure::Failure;
-use crate::input;
 use crate::output::{ByteStyle, Format, go};
+use crate::restore::{self, RestoreArgs};
 use crate::tls::TlsArgs;
+use crate::{input, lock, txn};
 
 /// Output of `version` and `--version` after the program's name. The API version is etcd's.
 pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
@@ -41,7 +43,7 @@ pub(crate) struct Globals {
     /// Timeout for setting up a connection
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     dial_timeout: Duration,
-    /// Timeout for a command, except watches, keep-alives, snapshots and defrag
+    /// Timeout for a command, except watches, keep-alives, snapshots, backups and defrag
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     command_timeout: Duration,
     /// User, as user or user:password [env: also ETCDCTL_USER]
@@ -114,7 +116,7 @@ pub(crate) enum Command {
     /// Deletes a key or a range of keys
     Del(DelArgs),
     /// Reads a transaction from standard input and executes it
-    #[command(after_help = TXN_HELP)]
+    #[command(after_help = txn::HELP)]
     Txn(TxnArgs),
     /// Watches a key or a range of keys until interrupted
     Watch(WatchArgs),
@@ -122,7 +124,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Lease(LeaseCommand),
     /// Holds a lock until interrupted, or while a command runs
-    #[command(after_help = LOCK_HELP)]
+    #[command(after_help = lock::HELP)]
     Lock(LockArgs),
     /// Campaigns in an election and leads until interrupted, or shows the leader
     Elect(ElectArgs),
@@ -157,28 +159,17 @@ pub(crate) enum Command {
     /// Snapshots: save
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// The archive: status, list, verify, now, prune, doctor, drill
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Brings the keys of a prefix back to an earlier time or revision, in the running cluster
+    #[command(after_help = restore::HELP)]
+    Restore(RestoreArgs),
     /// Transfers leadership to another member
     MoveLeader(MoveLeaderArgs),
     /// Shows the version
     Version,
 }
-
-const LOCK_HELP: &str = "\
-The command finds the lock's key in ETCD_LOCK_KEY, the revision in ETCD_LOCK_REV, and in HOLDFAST_FENCING_TOKEN the
-number that whatever the lock protects should compare. Its exit code is the exit code.";
-
-const TXN_HELP: &str = "\
-Three blocks, each ended by an empty line: comparisons, what to do if all hold, what to do otherwise.
-
-  mod(\"key1\") > \"0\"
-  value(\"key2\") = \"old\"
-
-  put key1 \"new value\"
-  get key2
-
-  del key1 --prefix
-
-Comparisons: value, ver (version), c (create), m (mod), lease; with =, !=, < or >.";
 
 #[derive(Debug, Args)]
 pub(crate) struct PutArgs {

@@ -19,9 +19,10 @@ const BAD_FEATURE: u8 = 4;
 const INTERRUPTED: u8 = 5;
 /// Reading or writing a file or a stream failed.
 const IO: u8 = 6;
-/// `topology`: the cluster accepts writes, but would not after the loss of one more zone.
+/// `topology`: the cluster accepts writes, but would not after the loss of one more zone. `backup` and `restore`: the
+/// output names a problem.
 const AT_RISK: u8 = 10;
-/// `topology`: the cluster accepts no writes.
+/// `topology`: the cluster accepts no writes. `backup`: the newest state cannot be restored.
 const UNAVAILABLE: u8 = 11;
 /// `audit`: a member has damaged or different data.
 const MEMBERS_DIFFER: u8 = 10;
@@ -82,12 +83,12 @@ impl Failure {
         Self::file("cannot write the answer", error)
     }
 
-    /// The cluster works, but would not survive the loss of any zone. The output has the reason.
+    /// It works, but something needs attention, such as a zone whose loss stops writes. The output has the reason.
     pub(crate) fn at_risk() -> Self {
         Self::new(AT_RISK, "")
     }
 
-    /// The cluster does not work. The output has the reason.
+    /// The cluster or its archive does not work. The output has the reason.
     pub(crate) fn unavailable() -> Self {
         Self::new(UNAVAILABLE, "")
     }

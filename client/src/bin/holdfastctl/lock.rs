@@ -17,6 +17,10 @@ use crate::args::{ElectArgs, LockArgs, bytes};
 use crate::failure::{Failure, warn};
 use crate::output::{Listing, ValueStyle};
 
+pub(crate) const HELP: &str = "\
+The command finds the lock's key in ETCD_LOCK_KEY, the revision in ETCD_LOCK_REV, and in HOLDFAST_FENCING_TOKEN the
+number that whatever the lock protects should compare. Its exit code is the exit code.";
+
 /// etcdctl has no flag for the TTL of an election.
 const ELECTION_TTL_S: i64 = 60;
 

@@ -12,6 +12,7 @@ mod advice;
 mod args;
 mod audit;
 mod auth;
+mod backup;
 mod endpoint;
 mod failure;
 mod input;
@@ -21,6 +22,9 @@ mod lock;
 mod maintenance;
 mod member;
 mod output;
+mod progress;
+mod restore;
+mod snapshot;
 mod tls;
 mod topology;
 mod txn;
@@ -108,7 +112,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Upgrade(UpgradeCommand::Finish) => maintenance::finish_upgrade(&session).await,
         Command::Alarm(command) => maintenance::alarm(&session, command).await,
         Command::Defrag(args) => maintenance::defrag(&session, args).await,
-        Command::Snapshot(command) => maintenance::snapshot(&session, command).await,
+        Command::Snapshot(command) => snapshot::snapshot(&session, command).await,
+        Command::Backup(command) => backup::backup(&session, command).await,
+        Command::Restore(args) => restore::restore(&session, args).await,
         Command::MoveLeader(args) => maintenance::move_leader(&session, args).await,
         Command::Version => output::line(&format!("holdfastctl {}", args::VERSION)),
     }

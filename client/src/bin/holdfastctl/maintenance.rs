@@ -1,17 +1,15 @@
-//! `alarm`, `defrag`, `snapshot`, `move-leader`, `upgrade`.
+//! `alarm`, `defrag`, `move-leader`, `upgrade`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use holdfast_client::proto::etcdserverpb::{AlarmResponse, AlarmType};
 
 use crate::Session;
-use crate::args::{AlarmCommand, ClusterArgs, MoveLeaderArgs, SnapshotCommand};
+use crate::args::{AlarmCommand, ClusterArgs, MoveLeaderArgs};
 use crate::endpoint::{Endpoints, NO_CLIENT_URL};
 use crate::failure::{Failure, warn};
 use crate::member::member_id;
-use crate::output::{self, Alarms, go};
+use crate::output::{self, Alarms};
 
 pub(crate) async fn alarm(session: &Session, command: AlarmCommand) -> Result<(), Failure> {
     let raised = session.client.alarms().await?;
@@ -56,47 +54,6 @@ pub(crate) async fn defrag(session: &Session, args: ClusterArgs) -> Result<(), F
         }
     }
     failed
-}
-
-pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
-    let SnapshotCommand::Save { path } = command;
-    let [endpoint] = session.endpoints.as_slice() else {
-        let message = "snapshot must be requested to one selected node, not multiple; give one --endpoints";
-        return Err(Failure::args(format!("{message} {:?}", session.endpoints)));
-    };
-    let begun = Instant::now();
-    let part = PathBuf::from(format!("{}.part", path.display()));
-    let outcome = save(session, endpoint, &path, &part).await;
-    match outcome {
-        Ok(bytes) => {
-            let size = go::size(bytes);
-            warn(&format!("fetched {size} from {endpoint} in {}; checksum verified", go::duration(begun.elapsed())));
-            output::line(&format!("Snapshot saved at {}", path.display()))
-        }
-        Err(failure) => {
-            // Removes the incomplete file, if there is one.
-            let _ = std::fs::remove_file(&part);
-            Err(failure)
-        }
-    }
-}
-
-/// Saves to a temporary file first, so that `path` exists only once the snapshot is complete, verified and synced.
-async fn save(session: &Session, endpoint: &str, path: &Path, part: &Path) -> Result<u64, Failure> {
-    let creating = |error| Failure::file(&format!("cannot create {}", part.display()), &error);
-    // A leftover file may be readable by other users.
-    let _ = std::fs::remove_file(part);
-    let mut options = tokio::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(part).await.map_err(creating)?;
-    let saved = session.client.snapshot(endpoint, &mut file).await?;
-    let finishing = |error| Failure::file(&format!("cannot finish {}", path.display()), &error);
-    file.sync_all().await.map_err(finishing)?;
-    drop(file);
-    tokio::fs::rename(part, path).await.map_err(finishing)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let folder = tokio::fs::File::open(folder).await.map_err(finishing)?;
-    folder.sync_all().await.map_err(finishing)?;
-    Ok(saved.bytes)
 }
 
 pub(crate) async fn finish_upgrade(session: &Session) -> Result<(), Failure> {

@@ -8,6 +8,19 @@ use crate::failure::Failure;
 use crate::output;
 use crate::txn_script::{parse_compare, parse_operation};
 
+pub(crate) const HELP: &str = "\
+Three blocks, each ended by an empty line: comparisons, what to do if all hold, what to do otherwise.
+
+  mod(\"key1\") > \"0\"
+  value(\"key2\") = \"old\"
+
+  put key1 \"new value\"
+  get key2
+
+  del key1 --prefix
+
+Comparisons: value, ver (version), c (create), m (mod), lease; with =, !=, < or >.";
+
 pub(crate) async fn txn(session: &Session, args: TxnArgs) -> Result<(), Failure> {
     let mut lines = std::io::stdin().lock().lines();
     let mut block = |title: &str| -> Result<Vec<String>, Failure> {

@@ -19,7 +19,6 @@ use holdfast_node::ops::{AutoCompaction, LearnerPromotion};
 use holdfast_node::raft::{MemberList, Timing};
 use holdfast_node::storage::{BufferedEngineFactory, MemoryEngineFactory};
 use holdfast_node::types::{FeatureLevel, Revision, TlsSettings};
-use holdfast_node::wal::WalOptions;
 use holdfast_node::{mvcc, rt};
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
@@ -27,8 +26,9 @@ use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use parking_lot::Mutex;
 
+use super::cluster_options::ClusterOptions;
+use super::object_store::FaultyObjectStore;
 use super::{Trace, limits};
-use crate::nemesis::ClusterSpec;
 use crate::testbed::{NodeIndex, StateHash};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -36,42 +36,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Entries kept after a snapshot.
 const CATCH_UP_ENTRIES: u64 = 20;
-pub(super) const LOG_SLOTS: u32 = 128;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-
-/// Limits are small, so that segments roll over and snapshots are made within seconds.
-#[derive(Clone, Debug)]
-pub struct ClusterOptions {
-    /// Indexed by node.
-    pub zones: Vec<String>,
-    pub snapshot_entries: u64,
-    pub log: WalOptions,
-    /// Nodes that represent another version.
-    pub feature_levels: BTreeMap<NodeIndex, FeatureLevel>,
-}
-
-impl Default for ClusterOptions {
-    fn default() -> Self {
-        Self {
-            zones: ["a", "b", "c"].map(str::to_owned).to_vec(),
-            snapshot_entries: 100,
-            log: WalOptions { slots: LOG_SLOTS, data_bytes: 16 * 1024, ..WalOptions::default() },
-            feature_levels: BTreeMap::new(),
-        }
-    }
-}
-
-impl From<&ClusterSpec> for ClusterOptions {
-    fn from(spec: &ClusterSpec) -> Self {
-        Self {
-            zones: spec.zones.clone(),
-            snapshot_entries: spec.snapshot_entries,
-            log: WalOptions { slots: LOG_SLOTS, data_bytes: spec.segment_bytes, ..WalOptions::default() },
-            ..Self::default()
-        }
-    }
-}
 
 #[derive(Clone)]
 pub(super) struct Machine {
@@ -175,16 +141,17 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
         tls: TlsSettings::default(),
         auth: AuthSettings::default(),
         audit: AuditSettings::Off,
+        archive: options.archive.clone(),
         feature_level: options.feature_levels.get(&index).copied().unwrap_or(FeatureLevel::SUPPORTED),
     }
 }
 
 /// Also starts its server.
-fn build_machine(settings: Settings, index: NodeIndex) -> Machine {
+fn build_machine(options: &ClusterOptions, index: NodeIndex, role: Role) -> Machine {
     let handle = Handle::current();
     let disk = FaultyDisk::new(handle.seed().wrapping_mul(31).wrapping_add(index as u64));
     let state = Arc::new(MachineState {
-        settings: Mutex::new(settings),
+        settings: Mutex::new(settings(options, index, role)),
         disk: Mutex::new(disk),
         server: Mutex::default(),
         power_loss: Mutex::default(),
@@ -192,8 +159,8 @@ fn build_machine(settings: Settings, index: NodeIndex) -> Machine {
         is_stopped: AtomicBool::default(),
     });
     let init = {
-        let state = Arc::clone(&state);
-        move || serve(Arc::clone(&state))
+        let (state, object_store) = (Arc::clone(&state), options.object_store.clone());
+        move || serve(Arc::clone(&state), object_store.clone())
     };
     let handle = handle.create_node().name(name(index)).ip(address(index)).init(init).build();
     Machine { handle, state }
@@ -201,12 +168,15 @@ fn build_machine(settings: Settings, index: NodeIndex) -> Machine {
 
 impl SimCluster {
     pub fn start(options: &ClusterOptions, trace: Trace) -> Self {
-        let machines = (0..options.zones.len())
-            .map(|index| build_machine(settings(options, index, Role::InitialMember), index))
-            .collect();
+        let machines =
+            (0..options.zones.len()).map(|index| build_machine(options, index, Role::InitialMember)).collect();
         let client =
             Handle::current().create_node().name("client").ip(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100))).build();
         Self { machines: Mutex::new(machines), client, options: Mutex::new(options.clone()), trace }
+    }
+
+    pub fn object_store(&self) -> FaultyObjectStore {
+        self.options.lock().object_store.clone()
     }
 
     pub fn next_peer_url(&self) -> String {
@@ -219,7 +189,7 @@ impl SimCluster {
         self.trace.log(format!("{} starts, to join", name(index)));
         let mut options = self.options.lock();
         options.zones.push(zone.to_owned());
-        let machine = build_machine(settings(&options, index, Role::Joiner), index);
+        let machine = build_machine(&options, index, Role::Joiner);
         self.machines.lock().push(machine);
         index
     }
@@ -398,7 +368,7 @@ impl SimCluster {
     pub async fn stop_gracefully(&self, index: NodeIndex) {
         let Some(server) = self.server(index) else { return };
         self.trace.log(format!("{} begins to shut down", name(index)));
-        let stopping = self.machine(index).handle.spawn(async move { server.stop().await });
+        let stopping = self.current_run(index).spawn(async move { server.stop().await });
         // A disconnected node, or one with a hung disk, is killed later.
         let _in_time = madsim::time::timeout(STOP_TIMEOUT, stopping).await;
     }
@@ -410,7 +380,12 @@ impl SimCluster {
         F: Future<Output = T> + Send + 'static,
     {
         let work = work(self.server(index)?);
-        madsim::time::timeout(limit, self.machine(index).handle.spawn(work)).await.ok()?.ok()
+        madsim::time::timeout(limit, self.current_run(index).spawn(work)).await.ok()?.ok()
+    }
+
+    /// The handle from before a restart belongs to the killed process, whose tasks never run.
+    fn current_run(&self, index: NodeIndex) -> NodeHandle {
+        Handle::current().get_node(self.machine_id(index)).expect("machines are never removed")
     }
 
     pub fn machine_id(&self, index: NodeIndex) -> madsim::task::NodeId {
@@ -448,7 +423,7 @@ pub(super) fn state_hash(node: &Node) -> StateHash {
 }
 
 /// The main task of a machine; runs until it is killed.
-async fn serve(state: Arc<MachineState>) {
+async fn serve(state: Arc<MachineState>, object_store: FaultyObjectStore) {
     // Weak, as the server holds this and the state holds the server.
     let (halting, restarting) = (Arc::downgrade(&state), Arc::downgrade(&state));
     let settings = state.settings.lock().clone();
@@ -457,6 +432,7 @@ async fn serve(state: Arc<MachineState>) {
     let io = Io {
         disk: Arc::new(disk),
         engines: Arc::new(BufferedEngineFactory::new(Arc::new(engines), limits::MEMTABLE_BYTES_MAX)),
+        object_stores: Arc::new(object_store),
         halt: Halt::with_restart(
             move |reason| {
                 if let Some(state) = halting.upgrade() {
@@ -470,21 +446,21 @@ async fn serve(state: Arc<MachineState>) {
             },
         ),
     };
-    loop {
-        match Node::start(settings.clone(), io.clone()).await {
-            Ok(node) => {
-                *state.server.lock() = Some(Arc::new(node));
-                return futures::future::pending().await;
-            }
-            // It found no cluster, or is not a member yet: restart it, as a supervisor would.
-            Err(StartError::Bootstrap(error)) if settings.initial_cluster_state == ClusterState::Existing => {
-                tracing::warn!(%error, "node join failed, retrying");
-                madsim::time::sleep(REJOIN_INTERVAL).await;
-            }
-            Err(error) => {
-                tracing::error!(%error, "node start failed");
-                return state.halt(&format!("startup failed: {error}"));
-            }
+    let joins = settings.initial_cluster_state == ClusterState::Existing;
+    match Node::start(settings, io).await {
+        Ok(node) => {
+            *state.server.lock() = Some(Arc::new(node));
+            futures::future::pending().await
+        }
+        // It found no cluster, or is not a member yet: restart it, as a supervisor would. That frees its ports.
+        Err(StartError::Bootstrap(error)) if joins => {
+            tracing::warn!(%error, "node join failed, retrying");
+            madsim::time::sleep(REJOIN_INTERVAL).await;
+            state.restart();
+        }
+        Err(error) => {
+            tracing::error!(%error, "node start failed");
+            state.halt(&format!("startup failed: {error}"));
         }
     }
 }

@@ -8,7 +8,7 @@ use holdfast_node::rt;
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 use holdfast_node::wal::WalOptions;
 
-use super::cluster::LOG_SLOTS;
+use super::cluster_options::LOG_SLOTS;
 use super::scenarios::{Acked, check_everything, put_many, put_without};
 use super::{ClusterOptions, SimCluster, Trace};
 use crate::nemesis::CorruptionTarget;

@@ -12,13 +12,16 @@
 //!
 //! The simulation is deterministic: equal seeds give byte-identical traces, in any process.
 
+mod archive;
 mod bootstrap;
 mod changes;
 mod cluster;
+mod cluster_options;
 mod corruption;
 mod disks;
 mod limits;
 mod members;
+mod object_store;
 mod power_loss;
 mod scenarios;
 mod seed_sweep;
@@ -27,9 +30,11 @@ mod trace;
 mod upgrade;
 mod watches;
 
+pub use archive::{archive_gap, archive_outage};
 pub use bootstrap::{interrupted_bootstrap, lost_initial_member};
 pub use changes::interrupted_membership_change;
-pub use cluster::{ClusterOptions, SimCluster};
+pub use cluster::SimCluster;
+pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
 pub use scenarios::{catch_up, failover};

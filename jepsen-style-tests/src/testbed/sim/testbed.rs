@@ -18,8 +18,10 @@ use holdfast_node::rt::nemesis::LinkFaults;
 use madsim::net::NetSim;
 use parking_lot::Mutex;
 
-use super::cluster::{ClusterOptions, SimCluster, state_hash};
+use super::cluster::{SimCluster, state_hash};
 use super::trace::Trace;
+use super::{ClusterOptions, archive};
+use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
 use crate::checker::raft_safety::RaftSafetyChecker;
@@ -116,7 +118,7 @@ impl SimTestbed {
                 event_trace.log(format!("VIOLATION {violation}"));
             }
         })));
-        let cluster = SimCluster::start(&ClusterOptions::from(spec), trace.clone());
+        let cluster = SimCluster::start(&archive::for_some_campaigns(ClusterOptions::from(spec)), trace.clone());
         let state = State {
             active_faults: ActiveFaults::default(),
             machines: spec.zones.iter().map(|zone| Machine::new(zone)).collect(),
@@ -432,6 +434,12 @@ impl Testbed for SimTestbed {
     fn hash(&self, node: NodeIndex) -> BoxFuture<'_, Result<StateHash, String>> {
         let server = self.cluster.server(node);
         Box::pin(ready(server.map(|server| state_hash(&server)).ok_or_else(|| "not running".to_owned())))
+    }
+
+    fn check_archive<'a>(&'a self, writes: &'a AcknowledgedWrites) -> BoxFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            archive::check_campaign(&self.cluster, &self.members(), writes).await.err().into_iter().collect()
+        })
     }
 
     fn halted_nodes(&self) -> Vec<(NodeIndex, String)> {

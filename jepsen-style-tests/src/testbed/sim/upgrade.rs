@@ -1,6 +1,6 @@
 //! Scenarios of members that support different feature levels.
 //!
-//! No version has a second level yet. So the level in a node's settings represents its version, and keys with a prefix
+//! The next level does not exist yet. So the level in a node's settings represents its version, and keys with a prefix
 //! represent data in a new format: they are written only through a member that finds the cluster at the new level.
 
 use std::collections::BTreeMap;

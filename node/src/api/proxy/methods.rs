@@ -23,6 +23,7 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         | ("etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
         | ("etcdserverpb.Cluster", "MemberList")
         | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
+        | ("holdfast.v1.Backup", "FindRevision")
         | ("v3electionpb.Election", "Leader") => MethodKind::Read,
         ("v3electionpb.Election", "Observe") => MethodKind::Subscription,
         ("etcdserverpb.KV", "Txn") => MethodKind::Txn,
@@ -44,9 +45,9 @@ mod tests {
 
     #[test]
     fn all_calls_about_data_are_passed_on() {
-        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Health"];
+        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Backup", "Health"];
         for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
-            for method in service.methods().filter(|method| method.name() != "MemberList") {
+            for method in service.methods().filter(|method| !["MemberList", "FindRevision"].contains(&method.name())) {
                 let path = format!("/{}/{}", service.full_name(), method.name());
                 let is_local = method.is_client_streaming() || local.contains(&service.name());
                 assert_eq!(kind_of(&path).is_none(), is_local, "{path}");

@@ -1,4 +1,5 @@
 //! `snapshot restore`: creates the data directory of one member of a new cluster from a snapshot file.
+//! `from_archive.rs` does the same from an archive.
 //!
 //! ```text
 //!   <data dir>/RESTORING    created first: the directory is incomplete
@@ -14,20 +15,24 @@
 //! each other first (`bootstrap/wait.rs`), so a directory restored again after the cluster ran is rejected like a
 //! lost disk. See decisions/0015.
 
+mod from_archive;
 pub(super) mod marker;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use holdfast_proto::peer::{MemberInfo, Membership, VoterSet};
 
+use crate::archive::ArchiveError;
 use crate::backup::{DigestCheck, ImportError, ImportSummary, SnapshotError, SnapshotReader, import};
 use crate::env::{Disk, LOST_AND_FOUND, OpenMode};
 use crate::node::io::Io;
 use crate::state::{self, ApplyError, CommittedPayload, StateMachine};
 use crate::storage::{EngineError, Store};
 use crate::types::{ClusterId, FeatureLevel, MemberId, derive_cluster_id, derive_member_id};
+pub use from_archive::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
 use marker::{BOOTSTRAP_LOG_ID, FILE, RestoreMarker};
 
 /// An empty file that exists while the directory is incomplete.
@@ -57,6 +62,10 @@ pub struct RestoreSummary {
 pub enum RestoreError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("no member to restore")]
+    NoMembers,
     #[error("{0}")]
     Import(#[from] ImportError),
     #[error("data directory not empty: {dir}; move it away, or use another --data-dir")]
@@ -74,33 +83,59 @@ pub enum RestoreError {
 }
 
 pub fn restore(io: &Io, plan: &RestoreOptions) -> Result<RestoreSummary, RestoreError> {
-    let disk = io.disk.as_ref();
-    let in_dir = |source| RestoreError::Io { path: plan.data_dir.clone(), source };
-    if !plan.initial_cluster.contains_key(&plan.name) {
-        let known = plan.initial_cluster.keys().cloned().collect();
-        return Err(RestoreError::NotAMember { name: plan.name.clone(), known });
+    check_member(&plan.name, &plan.initial_cluster)?;
+    let mut dir = NewDataDir::create(&io.disk, &plan.data_dir)?;
+    let snapshot = SnapshotReader::open(io.disk.as_ref(), &plan.file, plan.check)?;
+    let done = write_restored_state(io, plan, &snapshot)?;
+    dir.complete().map(|()| done)
+}
+
+fn check_member(name: &str, initial_cluster: &BTreeMap<String, Vec<String>>) -> Result<(), RestoreError> {
+    if initial_cluster.contains_key(name) {
+        return Ok(());
     }
-    let exists = disk.exists(&plan.data_dir).map_err(in_dir)?;
-    if exists {
-        reject_used_dir(disk, &plan.data_dir)?;
+    Err(RestoreError::NotAMember { name: name.to_owned(), known: initial_cluster.keys().cloned().collect() })
+}
+
+/// A data directory that is being restored. Dropping it removes its content, unless it is complete.
+struct NewDataDir {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    existed: bool,
+    is_complete: bool,
+}
+
+impl NewDataDir {
+    fn create(disk: &Arc<dyn Disk>, path: &Path) -> Result<Self, RestoreError> {
+        let in_dir = |source| RestoreError::Io { path: path.to_owned(), source };
+        let existed = disk.exists(path).map_err(in_dir)?;
+        if existed {
+            reject_used_dir(disk.as_ref(), path)?;
+        }
+        disk.create_dir_all(path).map_err(in_dir)?;
+        let marker = path.join(UNFINISHED_MARKER);
+        create_synced(disk.as_ref(), &marker, &[]).map_err(|source| match source.kind() {
+            io::ErrorKind::AlreadyExists => RestoreError::IncompleteRestore { dir: path.to_owned() },
+            _ => RestoreError::Io { path: marker.clone(), source },
+        })?;
+        Ok(Self { disk: Arc::clone(disk), path: path.to_owned(), existed, is_complete: false })
     }
-    // Checks the file before anything is written.
-    let snapshot = SnapshotReader::open(disk, &plan.file, plan.check)?;
-    disk.create_dir_all(&plan.data_dir).map_err(in_dir)?;
-    let marker = plan.data_dir.join(UNFINISHED_MARKER);
-    create_synced(disk, &marker, &[]).map_err(|source| match source.kind() {
-        io::ErrorKind::AlreadyExists => RestoreError::IncompleteRestore { dir: plan.data_dir.clone() },
-        _ => RestoreError::Io { path: marker.clone(), source },
-    })?;
-    let filled = write_restored_state(io, plan, &snapshot).and_then(|done| {
-        disk.remove_file(&marker).and_then(|()| disk.sync_dir(&plan.data_dir)).map_err(in_dir)?;
-        Ok(done)
-    });
-    if filled.is_err() {
-        // The error of the restore matters more than one of the cleanup.
-        let _ = remove_partial_restore(disk, &plan.data_dir, exists);
+
+    fn complete(&mut self) -> Result<(), RestoreError> {
+        let removed =
+            self.disk.remove_file(&self.path.join(UNFINISHED_MARKER)).and_then(|()| self.disk.sync_dir(&self.path));
+        self.is_complete = removed.is_ok();
+        removed.map_err(|source| RestoreError::Io { path: self.path.clone(), source })
     }
-    filled
+}
+
+impl Drop for NewDataDir {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            // The error of the restore matters more than one of the cleanup.
+            let _ = remove_partial_restore(self.disk.as_ref(), &self.path, self.existed);
+        }
+    }
 }
 
 /// The target directory must be empty, except for the file system's own lost+found at a mount point.
@@ -154,11 +189,15 @@ fn write_restored_state(
     engine.flush()?;
     drop(engine);
     drop(store);
-    let path = dir.join(FILE);
-    create_synced(io.disk.as_ref(), &path, &restored.encode()).map_err(|source| RestoreError::Io { path, source })?;
+    write_marker(io.disk.as_ref(), dir, &restored)?;
     let own = restored.members.get(&restored.name).cloned().unwrap_or_default();
     let member = derive_member_id(&own, &restored.token, None);
     Ok(RestoreSummary { imported, cluster: derive_cluster_id(&ids), member })
+}
+
+fn write_marker(disk: &dyn Disk, dir: &Path, marker: &RestoreMarker) -> Result<(), RestoreError> {
+    let path = dir.join(FILE);
+    create_synced(disk, &path, &marker.encode()).map_err(|source| RestoreError::Io { path, source })
 }
 
 fn new_marker(plan: &RestoreOptions, snapshot: &SnapshotReader) -> RestoreMarker {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Meta, Lease, Auth    copied from this member, in one view; they set the log index and the revision
+//!   Times                the same
 //!   Versions             page by page from all members; those that can read a range must agree on it
 //!   History              each listed event from the first member where it verifies, this one first
 //!   Current, LeaseKey    derived from the newest version of each key
@@ -106,7 +107,7 @@ fn copy_metadata(view: &dyn View, target: &dyn Engine) -> Result<(u64, RevisionB
     lease::leases(view)?;
     AuthState::load(view).map_err(io::Error::other)?;
     let (mut batch, mut written) = (Batch::default(), Ok(()));
-    for column in [Column::Meta, Column::Lease, Column::Auth] {
+    for column in [Column::Meta, Column::Lease, Column::Auth, Column::Times] {
         view.scan(column, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
             batch.put(column, key.to_vec(), value.to_vec());
             if written.is_ok() && batch.ops().len() >= BATCH_ROWS_MAX {

@@ -10,8 +10,10 @@
 
 mod audit;
 mod auth;
+mod backup;
 pub(crate) mod go;
 mod json;
+mod restore;
 mod simple;
 mod table;
 
@@ -30,6 +32,7 @@ use crate::failure::Failure;
 pub(crate) use audit::AuditOutcome;
 pub(crate) use auth::TextAnswer;
 pub(crate) use json::ToJson;
+pub(crate) use restore::{RestoreTotals, RestoredKey};
 pub(crate) use simple::Simple;
 pub(crate) use table::Tabular;
 
@@ -73,15 +76,37 @@ impl Printer {
             Format::Json => write(&json::text(&answer.json())),
             Format::Table => match answer.table(self.bytes) {
                 Some(tables) => write(tables.iter().map(table::Table::text).collect::<Vec<_>>().join("\n").as_bytes()),
-                None => Err(Failure::feature("table not supported as output format; use -w simple or -w json")),
+                None => Err(no_table()),
             },
         }
+    }
+
+    /// For a file.
+    pub(crate) fn render<A: Simple + ToJson>(format: Format, answer: &A) -> Vec<u8> {
+        if format == Format::Json { json::text(&answer.json()) } else { answer.simple(ByteStyle::Raw) }
+    }
+
+    /// Fails for the format `table`. For commands that must not find out after they have written.
+    pub(crate) fn reject_table(self) -> Result<(), Failure> {
+        if self.format == Format::Table { Err(no_table()) } else { Ok(()) }
     }
 
     /// Prints responses that only programs need.
     pub(crate) fn show_if_json(&self, answer: &impl ToJson) -> Result<(), Failure> {
         if self.format == Format::Json { write(&json::text(&answer.json())) } else { Ok(()) }
     }
+}
+
+/// `1 key`, `2 keys`.
+fn counted(count: impl Into<u64>, noun: &str) -> String {
+    match count.into() {
+        1 => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
+fn no_table() -> Failure {
+    Failure::feature("table not supported as output format; use -w simple or -w json")
 }
 
 /// Prints a line that is the same in every format.

@@ -1,0 +1,140 @@
+//! Restores the keys of a prefix in a running cluster to an earlier revision or time. Holdfast only, except for
+//! revisions that are not compacted.
+//!
+//! ```text
+//!   keys at the target    from the cluster's history, else from the archive    \
+//!                                                                               > differences --> guarded transactions
+//!   keys now              all pages at one revision                            /
+//! ```
+//!
+//! Both sides are read in pages and in key order, so memory does not grow with the prefix.
+
+mod pages;
+mod write;
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::v1::{BackupProgress, RestoreTarget};
+
+use self::pages::Pages;
+use self::write::Writer;
+use crate::{Client, Error};
+
+/// What to restore, and how to treat keys that do not fit.
+#[derive(Clone, Debug)]
+pub struct PrefixRestore {
+    /// Empty: all keys.
+    pub prefix: Bytes,
+    pub target: RestoreTarget,
+    /// Delete keys that did not exist at the target.
+    pub deletes_newer: bool,
+    /// Restore keys whose lease is gone, without a lease. They then never expire.
+    pub drops_lost_leases: bool,
+    /// Report the differences, and write nothing.
+    pub is_dry_run: bool,
+}
+
+/// A key whose value or lease differs from that at the target.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyDifference {
+    /// `None` if the key did not exist at the target.
+    pub then: Option<KeyValue>,
+    /// `None` if the key does not exist now.
+    pub now: Option<KeyValue>,
+}
+
+impl KeyDifference {
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        self.then.as_ref().or(self.now.as_ref()).map_or(&[], |kv| &kv.key)
+    }
+}
+
+/// What became of a difference. In a dry run, what would.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyOutcome {
+    Restored,
+    RestoredWithoutLease,
+    Deleted,
+    /// Created after the target, and left alone.
+    KeptNewer,
+    /// Not restored, because its lease has ended.
+    LeaseGone,
+    /// Not written, because another client changed the key after it was compared.
+    Conflict,
+    /// The cluster rejects the write of this key.
+    TooLarge,
+}
+
+#[derive(Clone, Debug)]
+pub enum RestoreEvent<'a> {
+    /// Of the restore from the archive, before the first key.
+    Progress(&'a BackupProgress),
+    /// Before the first write. See [`RestoreSummary::compared_revision`].
+    Comparing {
+        revision: i64,
+    },
+    Key(&'a KeyDifference, KeyOutcome),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreSummary {
+    /// The revision of the target.
+    pub revision: i64,
+    pub is_from_archive: bool,
+    /// The revision with which the target was compared. Restoring to it undoes this restore.
+    pub compared_revision: i64,
+    pub equal_keys: u64,
+    /// Each is atomic. Other clients may read between them.
+    pub transactions: u64,
+}
+
+impl Client {
+    /// Writes back what differs from the target, as new revisions. A key is written only if it has not changed since it
+    /// was compared. Calls `on_event` for each key that differs.
+    ///
+    /// # Errors
+    /// Rejected if neither the history nor the archive has the target. After any error, the keys that were reported are
+    /// written, and the same call continues with the rest.
+    pub async fn restore_prefix(
+        &self,
+        restore: &PrefixRestore,
+        mut on_event: impl FnMut(RestoreEvent<'_>),
+    ) -> Result<RestoreSummary, Error> {
+        // The target first: the archive may take minutes, in which the present changes.
+        let mut then =
+            Pages::of_target(self, restore, &mut |progress| on_event(RestoreEvent::Progress(progress))).await?;
+        let mut now = Pages::of_history(self, &restore.prefix, 0).await?;
+        on_event(RestoreEvent::Comparing { revision: now.revision });
+        let mut summary = RestoreSummary {
+            revision: then.revision,
+            is_from_archive: then.is_from_archive(),
+            compared_revision: now.revision,
+            ..RestoreSummary::default()
+        };
+        let mut writer =
+            Writer::new(self, restore, |difference, outcome| on_event(RestoreEvent::Key(difference, outcome)));
+        loop {
+            let order = match (then.peek().await?, now.peek().await?) {
+                (None, None) => break,
+                (Some(then), Some(now)) => then.key.cmp(&now.key),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+            };
+            let difference = KeyDifference {
+                then: order.is_le().then(|| then.pop()).flatten(),
+                now: order.is_ge().then(|| now.pop()).flatten(),
+            };
+            match (&difference.then, &difference.now) {
+                (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
+                    summary.equal_keys += 1;
+                }
+                _ => summary.equal_keys += u64::from(!writer.add(difference).await?),
+            }
+        }
+        summary.transactions = writer.finish().await?;
+        Ok(summary)
+    }
+}

@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# Deletes a prefix by mistake and brings it back. Then loses the whole cluster, and restores it from its archive.
+# demo-cluster.sh has the variables.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+# shellcheck source=deploy/demo-cluster.sh
+. deploy/demo-cluster.sh
+
+find_ports 6
+everyone=$(urls_without none)
+control() { "$ctl" --endpoints "$everyone" "$@"; }
+show() { info "\$ holdfastctl $*"; control "$@" | indent; }
+
+start_cluster() {
+    local i
+    for i in 0 1 2; do start_node "$i"; done
+    for i in 0 1 2; do wait_ready "$i"; done
+}
+
+wait_archived() {
+    local until=$((SECONDS + wait_max_s)) revision
+    revision=$(control get any -w json | grep -o '"revision":[0-9]*')
+    until control backup status -w json | grep -q "\"restorable\":true,$revision,"; do
+        [ "$SECONDS" -lt "$until" ] || fail "the archive is behind after $wait_max_s s"
+        sleep 0.2
+    done
+}
+
+step "Three nodes archive to a directory"
+mkdir "$folder/archive"
+serve_flags=(--archive-url "$folder/archive")
+start_cluster
+for key in app/database app/flags app/limits billing/plan; do
+    control put "$key" "settings of ${key#*/}" >/dev/null
+done
+wait_archived
+show backup status
+app=$(control get app/ --prefix)
+sleep 1
+good_time=$(date +%FT%T)
+
+step "After $good_time, a script deletes the wrong prefix. Other clients go on writing"
+show del app/ --prefix
+show put billing/plan changed
+billing=$(control get billing/ --prefix -w json | grep -o '"kvs".*')
+
+step "What would come back?"
+show restore --prefix app/ --to "$good_time" --dry-run
+
+step "Bring it back"
+show restore --prefix app/ --to "$good_time"
+[ "$(control get app/ --prefix)" = "$app" ] || fail "app/ is not as it was"
+[ "$(control get billing/ --prefix -w json | grep -o '"kvs".*')" = "$billing" ] || fail "billing/ was touched"
+info "app/ is as it was, and billing/ is untouched"
+
+step "A drill proves that the archive works"
+wait_archived
+show backup drill --report-dir "$folder"
+everything=$(control get "" --prefix)
+
+step "All three machines are lost, with their disks"
+kill -9 "${pids[@]}"
+for pid in "${pids[@]}"; do
+    while kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
+done
+rm -r "$folder"/n[123]
+restore=(restore --from "$folder/archive" --to latest --data-dir "$folder")
+restore+=(--members "n1=$(peer_url 0),n2=$(peer_url 1),n3=$(peer_url 2)")
+info "\$ holdfast ${restore[*]}"
+"$serve" "${restore[@]}" | indent
+start_cluster
+[ "$(control get "" --prefix)" = "$everything" ] || fail "the restored cluster has other keys"
+info "The new cluster has every key"

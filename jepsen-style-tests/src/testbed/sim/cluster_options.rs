@@ -1,0 +1,51 @@
+//! The shape and the settings of a simulated cluster.
+
+use std::collections::BTreeMap;
+
+use holdfast_node::ops::ArchiveSettings;
+use holdfast_node::types::FeatureLevel;
+use holdfast_node::wal::WalOptions;
+
+use super::object_store::FaultyObjectStore;
+use crate::nemesis::ClusterSpec;
+use crate::testbed::NodeIndex;
+
+pub(super) const LOG_SLOTS: u32 = 128;
+
+/// Limits are small, so that segments roll over and snapshots are made within seconds.
+#[derive(Clone, Debug)]
+pub struct ClusterOptions {
+    /// Indexed by node.
+    pub zones: Vec<String>,
+    pub snapshot_entries: u64,
+    pub log: WalOptions,
+    /// Nodes that represent another version.
+    pub feature_levels: BTreeMap<NodeIndex, FeatureLevel>,
+    pub archive: Option<ArchiveSettings>,
+    /// Shared by all nodes.
+    pub object_store: FaultyObjectStore,
+}
+
+impl Default for ClusterOptions {
+    fn default() -> Self {
+        Self {
+            zones: ["a", "b", "c"].map(str::to_owned).to_vec(),
+            snapshot_entries: 100,
+            log: WalOptions { slots: LOG_SLOTS, data_bytes: 16 * 1024, ..WalOptions::default() },
+            feature_levels: BTreeMap::new(),
+            archive: None,
+            object_store: FaultyObjectStore::default(),
+        }
+    }
+}
+
+impl From<&ClusterSpec> for ClusterOptions {
+    fn from(spec: &ClusterSpec) -> Self {
+        Self {
+            zones: spec.zones.clone(),
+            snapshot_entries: spec.snapshot_entries,
+            log: WalOptions { slots: LOG_SLOTS, data_bytes: spec.segment_bytes, ..WalOptions::default() },
+            ..Self::default()
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! A store that is away or damaged, and a cluster that went back in time.
+
+use std::time::Duration;
+
+use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, http_get, run, until};
+use holdfast_node::archive::{PutMode, StoreError};
+
+use crate::fixture::{Store, archived, ctl, expect, objects, started};
+
+/// The request has `If-None-Match: *`.
+pub async fn conditional_put() {
+    let store = Store::new();
+    let objects = store.open();
+    objects.put("a/b", "first".into(), PutMode::Create).await.unwrap();
+    assert_eq!(objects.put("a/b", "second".into(), PutMode::Create).await, Err(StoreError::Exists));
+    assert_eq!(objects.get("a/b").await.unwrap(), "first");
+    assert_eq!(objects.get("a/c").await, Err(StoreError::NotFound));
+}
+
+async fn write(cluster: &ProcessCluster, writes: usize, value: &str) -> i64 {
+    let (client, mut revision) = (cluster.client(), 0);
+    for number in 0..writes {
+        revision = client.put(format!("key/{number}"), value).await.expect("a write").header.unwrap().revision;
+    }
+    revision
+}
+
+async fn wait_for_metric(cluster: &ProcessCluster, name: &str, is_expected: fn(f64) -> bool) {
+    until(WAIT_TIMEOUT, name, || async {
+        let (_, text) = http_get(&cluster.endpoint(0), "/metrics");
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        if value.is_some_and(is_expected) { Ok(()) } else { Err(format!("{value:?}")) }
+    })
+    .await;
+}
+
+/// Meanwhile the log would be purged many times, and all members are killed.
+pub async fn store_away() {
+    let store = Store::directory();
+    let spec = store
+        .spec(3)
+        .flag("--snapshot-count", 20)
+        .flag("--snapshot-catchup-entries", 5)
+        .flag("--drill-schedule", "daily");
+    let mut cluster = started(&spec).await;
+    wait_for_metric(&cluster, "holdfast_archive_drill_success_timestamp_seconds", |unix_s| unix_s > 0.0).await;
+    let away = store.folder.path().join("away");
+    std::fs::rename(store.dir(), &away).unwrap();
+    write(&cluster, 200, "first").await;
+    wait_for_metric(&cluster, "holdfast_archive_lag_seconds", |lag_s| lag_s > 2.0).await;
+    expect(&ctl(&cluster, "backup status"), 10, &["uploading the log failed", "directory not found"]);
+    expect(&ctl(&cluster, "backup doctor"), 11, &["FAILED   write"]);
+    (0..3).for_each(|node| cluster.kill9(node));
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_formed().await;
+    let revision = write(&cluster, 200, "second").await;
+
+    std::fs::rename(&away, store.dir()).unwrap();
+    let status = archived(&cluster).await;
+    assert_eq!((status.revision, status.base.unwrap().revision), (revision, 1), "no new base is needed");
+    assert!(status.drill_passed_unix_ms > 0, "the last drill is found in the archive");
+    expect(&ctl(&cluster, "backup verify --level replay"), 0, &["0 gaps, 0 problems"]);
+}
+
+pub async fn damage() {
+    let store = Store::directory();
+    let cluster = started(&store.spec(1)).await;
+    let whole = write(&cluster, 5, "first").await;
+    archived(&cluster).await;
+    let segments = objects(&store, "log").len();
+    for value in ["second", "third"] {
+        write(&cluster, 5, value).await;
+        archived(&cluster).await;
+    }
+    let flip = |file: &std::path::Path| {
+        let mut bytes = std::fs::read(file).unwrap();
+        bytes[20] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+    };
+    flip(&objects(&store, "log")[segments]);
+    let restore = |to: &str| store.restore(&format!("--to {to} --data-dir {}/{to}", store.folder.path().display()));
+    expect(
+        &restore("latest"),
+        10,
+        &["checksum mismatch", &format!("Restored revision {whole},"), "LAST PROVABLE POINT"],
+    );
+    expect(&restore("revision:9"), 1, &[&format!("use --to 'revision {whole}'")]);
+    expect(&ctl(&cluster, "backup verify --level list"), 0, &[]);
+    let drill = format!("backup drill --report-dir {}", store.folder.path().display());
+    expect(&ctl(&cluster, &drill), 11, &["drill FAILED", "checksum mismatch"]);
+    wait_for_metric(&cluster, "holdfast_archive_drill_failed", |failed| failed == 1.0).await;
+    assert_eq!(archived(&cluster).await.base.unwrap().revision, whole + 10);
+    expect(&ctl(&cluster, "backup verify"), 10, &["The newest state is not affected"]);
+
+    // A base that reused these chunks would be damaged too.
+    objects(&store, "files").iter().for_each(|file| flip(file));
+    expect(&ctl(&cluster, "backup verify"), 11, &["The newest state is affected"]);
+    archived(&cluster).await;
+    expect(&restore("revision:16"), 0, &["Restored revision 16,"]);
+
+    // An empty directory replaces one that was away. No listing is needed to find that.
+    std::fs::remove_dir_all(store.dir()).unwrap();
+    write(&cluster, 1, "fourth").await;
+    cluster.wait_for_log(0, "archive upload failed").await;
+    std::fs::create_dir(store.dir()).unwrap();
+    until(WAIT_TIMEOUT, "new base", || async {
+        let base = archived(&cluster).await.base.unwrap_or_default();
+        if base.revision == 17 { Ok(()) } else { Err(format!("{base:?}")) }
+    })
+    .await;
+    expect(&restore("revision:17"), 0, &["Restored revision 17,"]);
+}
+
+pub async fn rolled_back() {
+    let store = Store::directory();
+    let mut cluster = started(&store.spec(1)).await;
+    let copy = store.folder.path().join("copy");
+    cluster.terminate(0).await;
+    let paths = [cluster.data_dir(0), &copy].map(|path| path.display().to_string());
+    expect(&run("cp".as_ref(), &[&["-a".to_owned()], &paths[..]].concat(), "", Duration::from_secs(60)), 0, &[]);
+    cluster.restart(0).await;
+    write(&cluster, 10, "first").await;
+    cluster.terminate(0).await;
+    let segments = objects(&store, "log");
+
+    cluster.set_data_dir(0, copy);
+    cluster.restart(0).await;
+    cluster.wait_for_log(0, "archive has another history").await;
+    // Now the cluster is ahead of the archive, with other entries.
+    write(&cluster, 20, "second").await;
+    until(WAIT_TIMEOUT, "comparison of entries", || async {
+        let status = ctl(&cluster, "backup status");
+        if status.code == Some(11) && status.out().contains("differs") { Ok(()) } else { Err(status.out()) }
+    })
+    .await;
+    assert_eq!(objects(&store, "log"), segments);
+}

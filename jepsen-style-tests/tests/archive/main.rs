@@ -1,0 +1,62 @@
+//! The archive, restores and drills, with real processes and a directory or a real object store.
+//!
+//! HOLDFAST_TEST_ARCHIVE_URL and HOLDFAST_TEST_ARCHIVE_OPTIONS name an object store and its options file.
+//! `make archive` starts one, and also runs the measurements.
+
+#![cfg(not(madsim))]
+
+mod faults;
+mod fixture;
+mod measurements;
+mod restores;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_rejects_a_second_conditional_put() {
+    faults::conditional_put().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_prefix_comes_back_from_history_and_from_the_archive() {
+    restores::prefix().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefix_restore_reports_conflicts_and_fits_small_transactions() {
+    restores::prefix_with_conflicts().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_cluster_is_restored_with_its_users_and_leases() {
+    restores::whole_cluster().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_snapshot_is_resumed() {
+    restores::resumed_snapshot().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_that_was_away_gets_every_write() {
+    faults::store_away().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_archive_is_reported_and_gets_a_new_base() {
+    faults::damage().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_that_was_rolled_back_does_not_write_into_its_archive() {
+    faults::rolled_back().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_write_is_missing_after_leaders_were_killed() {
+    measurements::recovery_point().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement of several minutes: make archive"]
+async fn speed_of_bases_and_restores() {
+    measurements::speed().await;
+}

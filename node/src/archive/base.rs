@@ -1,0 +1,318 @@
+//! Bases: the files of a checkpoint in chunks, and a manifest that is written last.
+//!
+//! ```text
+//! files/<upload id>-<digest>                        8 MiB of a file
+//! bases/<last index>-<creation time>-<digest>       the manifest
+//! ```
+//!
+//! A base reuses the chunks of the one before. New chunks have the id of their upload in the key, so a damaged chunk
+//! can be replaced without an overwrite.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_proto::archive::{Chunk, File, Manifest};
+use holdfast_proto::v1::ArchivedBase;
+
+use super::error::split_damage;
+use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
+use super::state_hash::hash_state;
+use super::{Archive, ArchiveError, Progress, Workspace};
+use crate::env::{Disk, OpenMode};
+use crate::storage::{self, CheckpointFile, Store};
+use crate::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
+use crate::{mvcc, rt, state};
+
+const CHUNK_BYTES: u64 = 8 * 1024 * 1024;
+/// Concurrent chunks. Uploads leave most calls of the store to the log.
+const UPLOADS_MAX: usize = 3;
+pub(super) const DOWNLOADS_MAX: usize = 8;
+/// Of the checkpoint. A member removes all checkpoints when it starts.
+const NAME_PREFIX: &str = "for-archive-";
+
+#[derive(Clone, Debug)]
+pub struct Base {
+    pub info: ArchivedBase,
+    pub(super) manifest: Manifest,
+}
+
+/// The member that makes a base.
+pub struct BaseSource {
+    pub store: Arc<Store>,
+    pub disk: Arc<dyn Disk>,
+    pub member: MemberId,
+    pub member_name: String,
+    /// The newest base.
+    pub previous: Option<ArchivedBase>,
+    /// Then none of its chunks are reused.
+    pub is_previous_damaged: bool,
+    /// Random. Chunks with this id that are in the store are not uploaded again.
+    pub upload_id: u64,
+}
+
+pub(super) fn chunk_key(chunk: &Chunk) -> String {
+    key_of(FILES, &[chunk.upload_id], &chunk.sha256)
+}
+
+impl Base {
+    pub fn log_id(&self) -> LogId {
+        LogId { term: self.manifest.term, index: self.info.index }
+    }
+
+    pub fn leader_unix_ms(&self) -> u64 {
+        self.manifest.leader_unix_ms
+    }
+
+    pub(super) fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        self.manifest.files.iter().flat_map(|file| &file.chunks)
+    }
+
+    /// Its chunks that have the right size in the listing, by their digests.
+    fn stored_chunks(&self, sizes: &BTreeMap<String, u64>) -> BTreeMap<Bytes, Chunk> {
+        let stored = self.chunks().filter(|chunk| sizes.get(&chunk_key(chunk)) == Some(&chunk.stored_bytes));
+        stored.map(|chunk| (chunk.sha256.clone(), chunk.clone())).collect()
+    }
+}
+
+impl Archive {
+    /// Reads a manifest.
+    pub async fn get_base(&self, key: &str) -> Result<Base, ArchiveError> {
+        let manifest = self.get_message(key, |manifest: &Manifest| &manifest.timeline).await?;
+        let info = ArchivedBase { key: key.to_owned(), ..manifest.base.clone().unwrap_or_default() };
+        if numbers_in(key, BASES) != Some([info.index, info.created_unix_ms]) {
+            return Err(ArchiveError::damaged(key, "content does not match the name"));
+        }
+        // A restore must not write outside its directory.
+        let is_plain = |file: &File| Path::new(&file.name).file_name().is_some_and(|name| *name == *file.name);
+        if !manifest.files.iter().all(is_plain) {
+            return Err(ArchiveError::damaged(key, "invalid file name"));
+        }
+        Ok(Base { info, manifest })
+    }
+
+    /// Uploads a new checkpoint of the source's state.
+    pub async fn create_base(&self, source: &BaseSource, progress: &Progress) -> Result<ArchivedBase, ArchiveError> {
+        progress.begin("making a checkpoint", 0);
+        let (store, name) = (Arc::clone(&source.store), format!("{NAME_PREFIX}{:016x}", rt::random_u64()));
+        let (made, to_make) = (name.clone(), Arc::clone(&store));
+        let files = rt::spawn_blocking(move || {
+            to_make.check_space_to_flush()?;
+            to_make.checkpoint_files(&made)
+        });
+        let files = files.await??;
+        let created = self.upload_checkpoint(source, &name, files, progress).await;
+        if let Err(error) = rt::spawn_blocking(move || store.remove_checkpoint(&name)).await? {
+            tracing::warn!(%error, "checkpoint removal failed");
+        }
+        created
+    }
+
+    async fn upload_checkpoint(
+        &self,
+        source: &BaseSource,
+        name: &str,
+        files: Vec<CheckpointFile>,
+        progress: &Progress,
+    ) -> Result<ArchivedBase, ArchiveError> {
+        let previous = match &source.previous {
+            Some(previous) => split_damage(self.get_base(&previous.key).await)?.ok(),
+            None => None,
+        };
+        let stored = self.stored_sizes().await?;
+        let reusable =
+            previous.as_ref().filter(|_| !source.is_previous_damaged).map(|base| base.stored_chunks(&stored));
+        let upload = Upload {
+            archive: self.clone(),
+            disk: Arc::clone(&source.disk),
+            dir: source.store.checkpoint_dir(name)?,
+            id: source.upload_id,
+            reusable: Arc::new(reusable.unwrap_or_default()),
+            stored: Arc::new(stored),
+            progress: progress.clone(),
+        };
+        let files = upload.files(files).await?;
+        // After the upload, because opening a checkpoint changes its files.
+        progress.begin("verifying the checkpoint", 0);
+        let (store, name, hashing) = (Arc::clone(&source.store), name.to_owned(), progress.clone());
+        let mut manifest = rt::spawn_blocking(move || describe(&store, &name, &hashing)).await??;
+        let bytes = |is_counted: &dyn Fn(&Chunk) -> bool| {
+            files.iter().flat_map(|file| &file.chunks).filter(|chunk| is_counted(chunk)).map(|chunk| chunk.bytes).sum()
+        };
+        let position = manifest.base.take().unwrap_or_default();
+        // Bases at the same index are ordered by this time, so it must not go back with the clock.
+        let same_index = source.previous.as_ref().filter(|previous| previous.index == position.index);
+        let info = ArchivedBase {
+            created_unix_ms: rt::wall_unix_ms().max(same_index.map_or(0, |same| same.created_unix_ms + 1)),
+            bytes: bytes(&|_| true),
+            uploaded_bytes: bytes(&|chunk| chunk.upload_id == upload.id),
+            member_id: source.member.0,
+            member_name: source.member_name.clone(),
+            ..position
+        };
+        let previous = previous.map(|previous| previous.info.key).unwrap_or_default();
+        let manifest =
+            Manifest { timeline: self.timeline().to_owned(), base: Some(info.clone()), previous, files, ..manifest };
+        let key = self.put_message(BASES, &[info.index, info.created_unix_ms], manifest.clone()).await?;
+        let base = Base { info: ArchivedBase { key, ..info }, manifest };
+        self.confirm_chunks(&base).await.map(|()| base.info)
+    }
+
+    async fn stored_sizes(&self) -> Result<BTreeMap<String, u64>, ArchiveError> {
+        Ok(self.list(FILES).await?.into_iter().map(|object| (object.key, object.bytes)).collect())
+    }
+
+    /// Retention may have removed chunks before the manifest referred to them.
+    async fn confirm_chunks(&self, base: &Base) -> Result<(), ArchiveError> {
+        let stored = self.stored_sizes().await?;
+        let unlisted: Vec<String> = base.chunks().map(chunk_key).filter(|key| !stored.contains_key(key)).collect();
+        for key in unlisted {
+            // The listing may only be outdated.
+            self.get(&key, |_| Ok(())).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the files of the base into the workspace's directory, which must not exist, and syncs them.
+    pub(super) async fn download_base(
+        &self,
+        base: &Base,
+        workspace: &Workspace,
+        progress: &Progress,
+    ) -> Result<(), ArchiveError> {
+        let level = FeatureLevel(base.manifest.feature_level);
+        UnsupportedLevel::check(level, FeatureLevel::SUPPORTED, &base.manifest.version)?;
+        progress.begin("downloading the base", base.info.bytes);
+        let (bytes, files) = (base.info.bytes, base.manifest.files.clone());
+        let creating = workspace.run(move |workspace| {
+            workspace.disk.create_dir_all(&workspace.dir)?;
+            workspace.check_space(bytes)?;
+            let create =
+                |file: &File| workspace.disk.open(&workspace.dir.join(&file.name), OpenMode::CreateNew)?.sync();
+            files.iter().try_for_each(create)?;
+            Ok(workspace.disk.sync_dir(&workspace.dir)?)
+        });
+        creating.await?;
+        let mut parts = Vec::new();
+        for file in &base.manifest.files {
+            let mut offset = 0;
+            for chunk in &file.chunks {
+                parts.push((chunk_key(chunk), workspace.dir.join(&file.name), offset));
+                offset += chunk.bytes;
+            }
+        }
+        // After an error it waits for the downloads that have begun, because the caller removes their files.
+        let (mut running, mut result) = (FuturesUnordered::new(), Ok(()));
+        for (key, path, offset) in parts {
+            if running.len() == DOWNLOADS_MAX {
+                result = running.next().await.unwrap_or(Ok(()));
+            }
+            if result.is_err() {
+                break;
+            }
+            running.push(self.download_chunk(key, (path, offset), workspace.clone(), progress.clone()));
+        }
+        while let Some(finished) = running.next().await {
+            result = result.and(finished);
+        }
+        result
+    }
+
+    async fn download_chunk(
+        &self,
+        key: String,
+        (path, offset): (PathBuf, u64),
+        workspace: Workspace,
+        progress: Progress,
+    ) -> Result<(), ArchiveError> {
+        let write = move |content: Bytes| {
+            workspace.check_space(content.len() as u64)?;
+            let file = workspace.disk.open(&path, OpenMode::ReadWrite)?;
+            file.write_all_at(&content, offset)?;
+            // At once, because a large sync would delay those of a member's log on the same disk.
+            file.sync()?;
+            progress.advance(content.len() as u64)
+        };
+        self.get(&key, write).await
+    }
+}
+
+/// The position and the hash of a checkpoint. Damage of the member's state must not get into a base, so all is read.
+fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, ArchiveError> {
+    let engine = store.open_checkpoint(name)?;
+    engine.verify()?;
+    let view = engine.view();
+    let applied = state::applied(&*view)?.unwrap_or_default();
+    let base = ArchivedBase { index: applied.index, revision: mvcc::revision(&*view)?.0, ..ArchivedBase::default() };
+    Ok(Manifest {
+        base: Some(base),
+        term: applied.term,
+        // A new or restored cluster has no time before its first write.
+        leader_unix_ms: Some(state::leader_unix_ms(&*view)?)
+            .filter(|known| *known > 0)
+            .unwrap_or_else(rt::wall_unix_ms),
+        feature_level: storage::feature_level(&*view)?.0,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        state_hash: hash_state(&*view, progress)?,
+        ..Manifest::default()
+    })
+}
+
+#[derive(Clone)]
+struct Upload {
+    archive: Archive,
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    id: u64,
+    /// By their digests.
+    reusable: Arc<BTreeMap<Bytes, Chunk>>,
+    /// The sizes of all chunks in the store, by key.
+    stored: Arc<BTreeMap<String, u64>>,
+    progress: Progress,
+}
+
+impl Upload {
+    async fn files(&self, files: Vec<CheckpointFile>) -> Result<Vec<File>, ArchiveError> {
+        self.progress.begin("uploading the base", files.iter().map(|file| file.length).sum());
+        let mut parts = Vec::new();
+        for (number, file) in files.iter().enumerate() {
+            let offsets = (0..file.length.div_ceil(CHUNK_BYTES)).map(|chunk| chunk * CHUNK_BYTES);
+            parts.extend(
+                offsets.map(|offset| (number, file.name.clone(), offset..file.length.min(offset + CHUNK_BYTES))),
+            );
+        }
+        let mut uploaded: Vec<File> =
+            files.into_iter().map(|file| File { name: file.name, chunks: Vec::new() }).collect();
+        let uploads = stream::iter(parts)
+            .map(|(number, name, range)| async move { self.chunk(name, range).await.map(|chunk| (number, chunk)) });
+        let mut uploads = uploads.buffered(UPLOADS_MAX);
+        while let Some((number, chunk)) = uploads.try_next().await? {
+            self.progress.advance(chunk.bytes)?;
+            uploaded[number].chunks.push(chunk);
+        }
+        Ok(uploaded)
+    }
+
+    async fn chunk(&self, name: String, range: std::ops::Range<u64>) -> Result<Chunk, ArchiveError> {
+        let upload = self.clone();
+        let encoding = rt::spawn_blocking(move || {
+            let mut content = vec![0; (range.end - range.start) as usize];
+            upload.disk.open(&upload.dir.join(name), OpenMode::Read)?.read_exact_at(&mut content, range.start)?;
+            let digest = sha256(&content);
+            if let Some(known) = upload.reusable.get(&digest) {
+                return Ok((known.clone(), None));
+            }
+            let Encoded { digest, stored } = Encoded::new(&content, digest);
+            let (bytes, stored_bytes) = (content.len() as u64, stored.len() as u64);
+            Ok::<_, ArchiveError>((Chunk { upload_id: upload.id, sha256: digest, bytes, stored_bytes }, Some(stored)))
+        });
+        let (chunk, stored) = encoding.await??;
+        if let Some(stored) = stored.filter(|_| self.stored.get(&chunk_key(&chunk)) != Some(&chunk.stored_bytes)) {
+            self.archive.put(&chunk_key(&chunk), stored).await?;
+        }
+        Ok(chunk)
+    }
+}

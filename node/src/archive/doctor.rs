@@ -1,0 +1,76 @@
+//! Tests an object store with a small object: permissions, conditions, protection and clock.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_proto::v1::DoctorCheck;
+use holdfast_proto::v1::doctor_check::Result as CheckResult;
+
+use super::objects::{PROBES, key_of, sha256, within};
+use super::{Archive, PutMode, StoreError};
+use crate::rt;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Stores report whole seconds.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 3000;
+const PROBE: Bytes = Bytes::from_static(b"written by holdfastctl backup doctor\n");
+const OTHER: Bytes = Bytes::from_static(b"overwritten by holdfastctl backup doctor\n");
+const UNPROTECTED: &str = "these credentials can destroy the archive, unless the bucket keeps versions under an object \
+                           lock; see docs/BACKUP.md#object-lock";
+
+fn check(name: &str, result: CheckResult, detail: impl Into<String>) -> DoctorCheck {
+    DoctorCheck { name: name.to_owned(), result: result.into(), detail: detail.into() }
+}
+
+impl Archive {
+    /// Touches no object of the archive.
+    pub async fn doctor(&self) -> Vec<DoctorCheck> {
+        use CheckResult::{Failed, Passed, Warning};
+        let (store, path) = (self.store(), self.path(&key_of(PROBES, &[rt::random_u64()], &sha256(&PROBE))));
+        let before = rt::wall_unix_ms();
+        if let Err(error) = within(TIMEOUT, store.put(&path, PROBE, PutMode::Create)).await {
+            return vec![check("write", Failed, error.to_string())];
+        }
+        let after = rt::wall_unix_ms();
+        let mut checks = vec![check("write", Passed, format!("{} ms", after.saturating_sub(before)))];
+        checks.push(match within(TIMEOUT, store.get(&path)).await {
+            Ok(read) if read == PROBE => check("read", Passed, ""),
+            Ok(_) => check("read", Failed, "the store returned other bytes"),
+            Err(error) => check("read", Failed, error.to_string()),
+        });
+        let listed = within(TIMEOUT, store.list(&self.path(PROBES))).await;
+        match listed.map(|objects| objects.into_iter().find(|object| object.key == path)) {
+            Ok(Some(object)) => {
+                checks.extend([check("list", Passed, ""), clock(object.modified_unix_ms, before, after)]);
+            }
+            Ok(None) => checks.push(check("list", Warning, "a new object is not listed at once")),
+            Err(error) => checks.push(check("list", Failed, error.to_string())),
+        }
+        checks.push(match within(TIMEOUT, store.put(&path, OTHER, PutMode::Create)).await {
+            Err(StoreError::Exists) => check("put-if-absent", Passed, ""),
+            Ok(()) => check("put-if-absent", Warning, "ignored by the store; the archive works without it"),
+            Err(error) => check("put-if-absent", Failed, error.to_string()),
+        });
+        checks.push(match within(TIMEOUT, store.put(&path, OTHER, PutMode::Overwrite)).await {
+            Ok(()) => check("overwrite", Warning, format!("allowed: {UNPROTECTED}")),
+            Err(error) => check("overwrite", Passed, format!("rejected: {error}")),
+        });
+        checks.push(match within(TIMEOUT, store.delete(&path)).await {
+            Ok(()) => check("delete", Warning, "allowed: retention needs it, but so would an attacker"),
+            Err(error) => check("delete", Passed, format!("rejected, so retention cannot free space: {error}")),
+        });
+        checks
+    }
+}
+
+/// The store stamped an object between two readings of this member's clock.
+fn clock(stamped: u64, before: u64, after: u64) -> DoctorCheck {
+    let (difference, direction) =
+        if stamped > after { (stamped - after, "behind") } else { (before.saturating_sub(stamped), "ahead of") };
+    if difference <= CLOCK_DIFFERENCE_MS_MAX {
+        return check("clock", CheckResult::Passed, "");
+    }
+    let detail =
+        format!("this member is {} s {direction} the store; restores to a time use its clock", difference / 1000);
+    check("clock", CheckResult::Warning, detail)
+}

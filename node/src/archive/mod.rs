@@ -1,0 +1,53 @@
+//! The archive: the log and copies of the state in an object store, and restores from it.
+//!
+//! ```text
+//!   base            base                    base              a checkpoint's files, and a manifest (base.rs)
+//!    |               |                       |
+//!    [segment][segment][segment]   gap   [segment][segment]   committed entries (segment.rs)
+//!                    `------ replay ->|                       the newest base before the target, then the log
+//! ```
+//!
+//! - Objects never change. Each key contains the digest of its content (`objects.rs`), which every read verifies.
+//! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
+//!   do so at once. A hash chain over the entries proves that segments belong together.
+//! - Nothing here needs a running member. `ops/archiver/` decides who uploads what, and when.
+//!
+//! See decisions/0022, and docs/FORMATS.md for the objects.
+
+mod base;
+mod catalog;
+mod doctor;
+mod error;
+mod log_reader;
+mod memory_store;
+mod merge;
+mod objects;
+mod progress;
+#[cfg(not(madsim))]
+mod remote_store;
+mod replay;
+mod restore;
+mod retention;
+mod segment;
+mod state_hash;
+mod store;
+#[cfg(all(test, not(madsim)))]
+mod tests;
+mod verify;
+
+pub use base::{Base, BaseSource};
+pub use catalog::{Catalog, SegmentEntry};
+pub use error::ArchiveError;
+pub use memory_store::MemoryObjectStore;
+pub use objects::Archive;
+pub use progress::Progress;
+#[cfg(not(madsim))]
+pub use remote_store::RemoteStores;
+pub use restore::{Restored, Workspace};
+pub use retention::Retention;
+pub use segment::{SEGMENT_BYTES, Segment, start_of_chain};
+pub use state_hash::{KeysHash, hash_keys};
+pub use store::{
+    ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation, check_url,
+};
+pub use verify::Verified;

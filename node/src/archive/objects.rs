@@ -1,0 +1,229 @@
+//! The objects of one timeline: their keys, their encoding, and calls to the store with timeouts and retries.
+//!
+//! ```text
+//! key     = timeline "/" directory "/" fields "-" digest       digest: SHA-256 of the content, in hexadecimal
+//! object  = "HFARCH01" | length of the content u32 | content as one LZ4 block | crc32 of all before
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use sha2::{Digest as _, Sha256};
+
+use super::error::ArchiveError;
+use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
+use crate::codec::checksum::{append_checksum, strip_checksum};
+use crate::rt;
+use crate::types::ClusterId;
+
+pub(super) const LOG: &str = "log";
+pub(super) const BASES: &str = "bases";
+pub(super) const FILES: &str = "files";
+pub(super) const PRUNED: &str = "pruned";
+pub(super) const DRILLS: &str = "drills";
+pub(super) const PROBES: &str = "doctor";
+
+/// Larger than a segment with the largest entry.
+pub(super) const OBJECT_BYTES_MAX: usize = 128 * 1024 * 1024;
+const MAGIC: &[u8; 8] = b"HFARCH01";
+
+/// For an object of several megabytes on a slow link.
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
+/// For hundreds of thousands of objects.
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Delays before further attempts of a call.
+const RETRY_DELAYS: &[Duration] =
+    &[Duration::from_millis(100), Duration::from_millis(400), Duration::from_secs(1), Duration::from_secs(3)];
+
+/// The archive of one cluster. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    store: Arc<dyn ObjectStore>,
+    timeline: Arc<str>,
+    retry_delays: &'static [Duration],
+}
+
+/// Content in the form in which it is stored.
+pub(super) struct Encoded {
+    pub digest: Bytes,
+    pub stored: Bytes,
+}
+
+impl Encoded {
+    pub fn new(content: &[u8], digest: Bytes) -> Self {
+        let mut stored = [MAGIC.as_slice(), &lz4_flex::compress_prepend_size(content)].concat();
+        append_checksum(&mut stored);
+        Self { digest, stored: stored.into() }
+    }
+
+    pub fn of_message(message: &impl Message) -> Self {
+        let content = message.encode_to_vec();
+        Self::new(&content, sha256(&content))
+    }
+}
+
+pub(super) fn sha256(content: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&Sha256::digest(content))
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The numbers in the name of an object in `dir`. `None` if it has not exactly `N` of them and a digest.
+pub(super) fn numbers_in<const N: usize>(key: &str, dir: &str) -> Option<[u64; N]> {
+    let (numbers, digest) = key.strip_prefix(dir)?.strip_prefix('/')?.rsplit_once('-')?;
+    let numbers: Vec<u64> = numbers.split('-').map(str::parse).collect::<Result<_, _>>().ok()?;
+    numbers.try_into().ok().filter(|_| digest.len() == 64)
+}
+
+/// A key that sorts by its numbers.
+pub(super) fn key_of(dir: &str, numbers: &[u64], digest: &[u8]) -> String {
+    let numbers: String = numbers.iter().map(|number| format!("{number:020}-")).collect();
+    format!("{dir}/{numbers}{}", hex(digest))
+}
+
+/// The content, if it matches the digest in the key.
+pub(super) fn decode(key: &str, stored: &[u8]) -> Result<Bytes, ArchiveError> {
+    let damaged = |detail| ArchiveError::damaged(key, detail);
+    let checked = strip_checksum(stored).ok_or_else(|| damaged("checksum mismatch"))?;
+    let framed = checked.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
+    let (length, block) = framed.ok_or_else(|| damaged("unknown format; use the version that wrote it"))?;
+    let length = u32::from_le_bytes(*length) as usize;
+    let content = (length <= OBJECT_BYTES_MAX).then(|| lz4_flex::decompress(block, length).ok()).flatten();
+    let content = content.ok_or_else(|| damaged("invalid compression"))?;
+    if !key.ends_with(&hex(&sha256(&content))) {
+        return Err(damaged("content does not match the digest in the name"));
+    }
+    Ok(content.into())
+}
+
+impl Archive {
+    pub fn new(store: Arc<dyn ObjectStore>, timeline: &str) -> Self {
+        Self { store, timeline: timeline.into(), retry_delays: RETRY_DELAYS }
+    }
+
+    /// The random `history_id` distinguishes clusters that were created with the same settings.
+    pub fn timeline_of(cluster: ClusterId, history_id: u64) -> String {
+        format!("{:016x}-{history_id:016x}", cluster.0)
+    }
+
+    /// The timelines in a store, sorted.
+    pub async fn timelines(store: &Arc<dyn ObjectStore>) -> Result<Vec<String>, ArchiveError> {
+        let root = Self::new(Arc::clone(store), "");
+        let names = root.attempts(LIST_TIMEOUT, || store.list_top()).await;
+        let mut names = names.map_err(|error| store_error("list", "timelines", &error))?;
+        let is_id = |id: &str| id.len() == 16 && u64::from_str_radix(id, 16).is_ok();
+        names.retain(|name| name.split_once('-').is_some_and(|(cluster, history)| is_id(cluster) && is_id(history)));
+        names.sort();
+        Ok(names)
+    }
+
+    pub fn timeline(&self) -> &str {
+        &self.timeline
+    }
+
+    /// For callers that repeat calls themselves.
+    #[must_use]
+    pub fn without_retries(&self) -> Self {
+        Self { retry_delays: &[], ..self.clone() }
+    }
+
+    pub(super) fn store(&self) -> &dyn ObjectStore {
+        self.store.as_ref()
+    }
+
+    pub(super) fn path(&self, key: &str) -> String {
+        format!("{}/{key}", self.timeline)
+    }
+
+    /// Never overwrites. An object that exists must be whole: an earlier attempt may have written it.
+    pub(super) async fn put(&self, key: &str, stored: Bytes) -> Result<(), ArchiveError> {
+        let path = self.path(key);
+        match self.attempts(OBJECT_TIMEOUT, || self.store.put(&path, stored.clone(), PutMode::Create)).await {
+            Err(StoreError::Exists) => self.get(key, |_| Ok(())).await,
+            put => put.map_err(|error| store_error("put", key, &error)),
+        }
+    }
+
+    /// Verifies the content and passes it to `take`, on a thread that may block.
+    pub(super) async fn get<T: Send + 'static>(
+        &self,
+        key: &str,
+        take: impl FnOnce(Bytes) -> Result<T, ArchiveError> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
+        let (path, key) = (self.path(key), key.to_owned());
+        match self.attempts(OBJECT_TIMEOUT, || self.store.get(&path)).await {
+            Ok(stored) => rt::spawn_blocking(move || take(decode(&key, &stored)?)).await?,
+            Err(StoreError::NotFound) => Err(ArchiveError::damaged(&key, "missing")),
+            Err(error) => Err(store_error("get", &key, &error)),
+        }
+    }
+
+    /// Reads a message that names its timeline.
+    pub(super) async fn get_message<M: Message + Default + 'static>(
+        &self,
+        key: &str,
+        timeline_of: fn(&M) -> &str,
+    ) -> Result<M, ArchiveError> {
+        let message = self.get(key, |content| Ok(M::decode(content))).await?;
+        let message = message.map_err(|error| ArchiveError::damaged(key, error.to_string()))?;
+        match timeline_of(&message) {
+            timeline if timeline == self.timeline() => Ok(message),
+            timeline => Err(ArchiveError::damaged(key, format!("belongs to timeline {timeline:?}"))),
+        }
+    }
+
+    /// Returns the key.
+    pub(super) async fn put_message(
+        &self,
+        dir: &str,
+        numbers: &[u64],
+        message: impl Message + 'static,
+    ) -> Result<String, ArchiveError> {
+        let encoded = rt::spawn_blocking(move || Encoded::of_message(&message)).await?;
+        let key = key_of(dir, numbers, &encoded.digest);
+        self.put(&key, encoded.stored).await.map(|()| key)
+    }
+
+    /// The objects in `dir`, or all if that is empty. Sorted by key.
+    pub(super) async fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, ArchiveError> {
+        let path = self.path(dir);
+        let listed = self.attempts(LIST_TIMEOUT, || self.store.list(path.trim_end_matches('/'))).await;
+        let mut objects = listed.map_err(|error| store_error("list", &path, &error))?;
+        let prefix = self.path("");
+        let sorting = rt::spawn_blocking(move || {
+            objects.retain(|object| object.key.starts_with(&prefix));
+            objects.iter_mut().for_each(|object| object.key.replace_range(..prefix.len(), ""));
+            objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+            objects
+        });
+        Ok(sorting.await?)
+    }
+
+    pub(super) async fn delete(&self, key: &str) -> Result<(), ArchiveError> {
+        let path = self.path(key);
+        let deleted = self.attempts(OBJECT_TIMEOUT, || self.store.delete(&path)).await;
+        deleted.map_err(|error| store_error("delete", key, &error))
+    }
+
+    async fn attempts<'a, T>(&self, timeout: Duration, call: impl Fn() -> StoreCall<'a, T>) -> Result<T, StoreError> {
+        let mut delays = self.retry_delays.iter();
+        loop {
+            match (within(timeout, call()).await, delays.next()) {
+                (Err(StoreError::Failed(_)), Some(delay)) => rt::sleep(*delay).await,
+                (result, _) => return result,
+            }
+        }
+    }
+}
+
+pub(super) async fn within<T>(timeout: Duration, call: StoreCall<'_, T>) -> Result<T, StoreError> {
+    rt::timeout(timeout, call).await.unwrap_or_else(|_| Err(StoreError::Failed(format!("no answer in {timeout:?}"))))
+}
+
+fn store_error(action: &'static str, key: &str, error: &StoreError) -> ArchiveError {
+    ArchiveError::Store { action, key: key.to_owned(), detail: error.to_string() }
+}

@@ -1,0 +1,245 @@
+//! Directories, S3, Azure Blob Storage and Google Cloud Storage, through the crate `object_store`.
+
+use std::error::Error;
+use std::fmt;
+use std::path::Path as LocalPath;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{FutureExt as _, TryStreamExt as _};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStoreExt as _, RetryConfig};
+use parking_lot::Mutex;
+
+use super::objects::OBJECT_BYTES_MAX;
+use super::store::{ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation};
+use crate::env::{RealDisk, read_file};
+use crate::rt::IsolatedRuntime;
+
+/// Concurrent calls, and so connections and open files.
+const CALLS_MAX: usize = 16;
+const OPTIONS_BYTES_MAX: u64 = 64 * 1024;
+/// Error texts contain the store's answer, which may be a whole web page.
+const ERROR_CHARS_MAX: usize = 600;
+
+type Backend = Arc<dyn object_store::ObjectStore>;
+
+#[derive(Debug)]
+pub struct RemoteStores;
+
+impl ObjectStoreFactory for RemoteStores {
+    fn open(&self, location: &StoreLocation) -> Arc<dyn ObjectStore> {
+        let client = Arc::new(Client { location: location.clone(), connected: Mutex::default() });
+        Arc::new(RemoteStore { client, runtime: IsolatedRuntime::new("archive", CALLS_MAX) })
+    }
+}
+
+struct RemoteStore {
+    client: Arc<Client>,
+    runtime: IsolatedRuntime,
+}
+
+/// Without the options, which are secret.
+impl fmt::Debug for RemoteStore {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_tuple("RemoteStore").field(&self.client.location.url).finish()
+    }
+}
+
+struct Client {
+    location: StoreLocation,
+    /// With the text of the options file from which it was built.
+    connected: Mutex<Option<(String, Backend)>>,
+}
+
+impl Client {
+    /// Reads the options file for each call, so that new credentials need no restart. Blocks.
+    fn backend(&self) -> Result<Backend, String> {
+        let url = &self.location.url;
+        if let Some(dir) = url.strip_prefix("file://") {
+            // The library would create it, on the root file system if a volume is not mounted.
+            if !LocalPath::new(dir).is_dir() {
+                return Err(format!("directory not found: {dir}; check the path, and whether its volume is mounted"));
+            }
+            let files = LocalFileSystem::new_with_prefix(dir).map_err(|error| describe(&error))?;
+            return Ok(Arc::new(files.with_fsync(true)));
+        }
+        let options = match &self.location.options_file {
+            Some(path) => read_file(&RealDisk, path, OPTIONS_BYTES_MAX)
+                .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+                .map_err(|error| format!("options file unreadable: {}: {error}", path.display()))?,
+            None => String::new(),
+        };
+        let mut connected = self.connected.lock();
+        if let Some((_, backend)) = connected.as_ref().filter(|(known, _)| *known == options) {
+            return Ok(Arc::clone(backend));
+        }
+        let backend = connect(url, &parse_options(&options)?)?;
+        *connected = Some((options, Arc::clone(&backend)));
+        Ok(backend)
+    }
+}
+
+/// Line number, name in lower case, and value.
+type StoreOption = (usize, String, String);
+
+/// Lines of `NAME=value`, as in the environment files of systemd and shells.
+fn parse_options(text: &str) -> Result<Vec<StoreOption>, String> {
+    let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let parse = |(number, line): (usize, &str)| {
+        let pair = line.trim_start_matches("export ").split_once('=');
+        let (name, value) = pair.ok_or_else(|| format!("invalid options file: line {number} is not NAME=value"))?;
+        Ok((number, name.trim().to_ascii_lowercase(), value.trim().trim_matches(['"', '\'']).to_owned()))
+    };
+    lines.map(parse).collect()
+}
+
+fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
+    crate::tls::install_default_provider();
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    // Callers repeat failed calls, and report them meanwhile.
+    let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(5), ..RetryConfig::default() };
+    // The builders have no common trait.
+    macro_rules! build {
+        ($builder:ty) => {{
+            let mut builder = <$builder>::from_env().with_url(format!("{scheme}://{bucket}")).with_retry(retry);
+            for (number, name, value) in options {
+                // Without the name, which may be a part of a secret.
+                let key = name.parse().map_err(|_| format!("invalid options file: unknown name in line {number}"))?;
+                builder = builder.with_config(key, value);
+            }
+            let store = builder.build().map_err(|error| describe(&error))?;
+            Ok(Arc::new(PrefixStore::new(store, Path::parse(prefix).map_err(|error| describe(&error))?)))
+        }};
+    }
+    match scheme {
+        "s3" => build!(AmazonS3Builder),
+        "gs" => build!(GoogleCloudStorageBuilder),
+        "az" => build!(MicrosoftAzureBuilder),
+        _ => Err(format!("unknown scheme: {scheme}")),
+    }
+}
+
+/// The error with its last cause, which the library's own text leaves out.
+fn describe(error: &(dyn Error + 'static)) -> String {
+    let text = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().map(ToString::to_string);
+    let short: String = text.chars().take(ERROR_CHARS_MAX).collect();
+    match cause.filter(|cause| !cause.contains('\n') && cause.len() < ERROR_CHARS_MAX && !short.contains(cause)) {
+        Some(cause) if cause.contains("URL scheme is not allowed") => {
+            format!("{short}: the endpoint does not use https; set AWS_ALLOW_HTTP=true to allow that")
+        }
+        Some(cause) => format!("{short}: {cause}"),
+        None => short,
+    }
+}
+
+impl From<object_store::Error> for StoreError {
+    fn from(error: object_store::Error) -> Self {
+        match error {
+            object_store::Error::AlreadyExists { .. } => Self::Exists,
+            other => Self::Failed(describe(&other)),
+        }
+    }
+}
+
+impl RemoteStore {
+    fn call<T, F>(&self, key: &str, call: impl FnOnce(Backend, Path) -> F + Send + 'static) -> StoreCall<'_, T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, StoreError>> + Send,
+    {
+        let (client, path) = (Arc::clone(&self.client), Path::parse(key));
+        let failed = |error: std::io::Error| StoreError::Failed(error.to_string());
+        let running = self.runtime.run(async move {
+            let backend = crate::rt::spawn_blocking(move || client.backend()).await.map_err(failed)?;
+            let path = path.map_err(|error| StoreError::Failed(error.to_string()))?;
+            call(backend.map_err(StoreError::Failed)?, path).await
+        });
+        async move { running.await.map_err(failed)? }.boxed()
+    }
+}
+
+impl ObjectStore for RemoteStore {
+    fn put<'a>(&'a self, key: &'a str, data: Bytes, mode: PutMode) -> StoreCall<'a, ()> {
+        self.call(key, move |backend, path| async move {
+            if mode == PutMode::Create {
+                match backend.put_opts(&path, data.clone().into(), object_store::PutMode::Create.into()).await {
+                    // Conditions are switched off. Keys contain digests, so an overwrite changes nothing.
+                    Err(object_store::Error::NotImplemented { .. }) => {}
+                    created => return Ok(created.map(drop)?),
+                }
+            }
+            Ok(backend.put(&path, data.into()).await.map(drop)?)
+        })
+    }
+
+    fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes> {
+        self.call(key, |backend, path| async move {
+            match backend.get(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Err(StoreError::NotFound),
+                // No object of ours is that large. The caller finds the empty content damaged.
+                Ok(object) if object.meta.size > 2 * OBJECT_BYTES_MAX as u64 => Ok(Bytes::new()),
+                object => Ok(object?.bytes().await?),
+            }
+        })
+    }
+
+    fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        self.call(dir, |backend, path| async move {
+            let objects = backend.list(Some(&path)).map_ok(|object| ObjectInfo {
+                key: object.location.into(),
+                bytes: object.size,
+                modified_unix_ms: u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0),
+            });
+            Ok(objects.try_collect().await?)
+        })
+    }
+
+    fn list_top(&self) -> StoreCall<'_, Vec<String>> {
+        self.call("", |backend, _| async move {
+            Ok(backend.list_with_delimiter(None).await?.common_prefixes.into_iter().map(String::from).collect())
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()> {
+        self.call(key, |backend, path| async move {
+            match backend.delete(&path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                deleted => Ok(deleted?),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_checked_without_showing_them() {
+        let options =
+            parse_options("# login\nexport AWS_REGION=\"eu\"\n\naws_server_side_encryption = AES256\n").unwrap();
+        assert_eq!(options[0], (2, "aws_region".to_owned(), "eu".to_owned()));
+        assert!(connect("s3://bucket/prefix", &options).is_ok());
+        let error = connect("s3://bucket", &parse_options("\nc2VjcmV0==").unwrap()).unwrap_err();
+        assert_eq!(error, "invalid options file: unknown name in line 2");
+        assert_eq!(parse_options("secret").unwrap_err(), "invalid options file: line 1 is not NAME=value");
+    }
+
+    #[tokio::test]
+    async fn missing_directory_is_not_created() {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = folder.path().join("volume");
+        let store = RemoteStores.open(&StoreLocation { url: format!("file://{}", dir.display()), options_file: None });
+        let error = store.put("a/b", Bytes::new(), PutMode::Create).await.unwrap_err();
+        assert!(error.to_string().contains("directory not found") && !dir.exists(), "{error}");
+    }
+}

@@ -1,0 +1,98 @@
+//! The interface to object stores.
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+/// Where an archive is, and how to log in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreLocation {
+    /// Accepted by [`check_url`].
+    pub url: String,
+    /// Lines of `NAME=value`, which override the environment.
+    pub options_file: Option<PathBuf>,
+}
+
+/// Returns the URL without a slash at the end, or what was expected.
+pub fn check_url(text: &str) -> Result<String, &'static str> {
+    const EXPECTED: &str = "s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or an absolute directory";
+    let url = text.trim().trim_end_matches('/');
+    let url = if url.starts_with('/') { format!("file://{url}") } else { url.to_owned() };
+    match url.split_once("://").ok_or(EXPECTED)? {
+        ("file", path) if path.starts_with('/') => Ok(url),
+        // The URL is logged, and shown to users.
+        ("s3" | "gs" | "az", rest) if rest.contains(['@', '?', '#']) => {
+            Err("a URL without credentials or options; these belong in the environment or the options file")
+        }
+        ("s3" | "gs" | "az", rest) if rest.split('/').all(|part| !matches!(part, "" | "." | "..")) => Ok(url),
+        _ => Err(EXPECTED),
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectInfo {
+    pub key: String,
+    pub bytes: u64,
+    /// By the store's clock.
+    pub modified_unix_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutMode {
+    /// Fails with [`StoreError::Exists`], if the store supports conditions.
+    Create,
+    Overwrite,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    #[error("not found")]
+    NotFound,
+    #[error("already exists")]
+    Exists,
+    /// A put or a delete may have been executed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub type StoreCall<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
+/// Keys are paths below the store's URL. Calls may hang: callers set timeouts.
+pub trait ObjectStore: Debug + Send + Sync + 'static {
+    /// Atomic, and durable when it returns.
+    fn put<'a>(&'a self, key: &'a str, data: Bytes, mode: PutMode) -> StoreCall<'a, ()>;
+
+    fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes>;
+
+    /// All objects below a directory, in any order. Recent changes may be missing.
+    fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>>;
+
+    /// The names of the top directories.
+    fn list_top(&self) -> StoreCall<'_, Vec<String>>;
+
+    /// Succeeds if the object does not exist.
+    fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()>;
+}
+
+/// Determines where archives are stored.
+pub trait ObjectStoreFactory: Debug + Send + Sync + 'static {
+    /// Connects to nothing and cannot fail, so that a store never keeps a member from starting.
+    fn open(&self, location: &StoreLocation) -> Arc<dyn ObjectStore>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_normalized_and_contain_no_secrets() {
+        assert_eq!(check_url("/mnt/archive/").as_deref(), Ok("file:///mnt/archive"));
+        assert_eq!(check_url("s3://bucket/a/b/").as_deref(), Ok("s3://bucket/a/b"));
+        for text in ["", "/", "archive", "file://archive", "s3://", "s3://b//a", "s3://key:secret@b", "ftp://host/a"] {
+            assert!(check_url(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! Archives of random histories: restores to any point, damage to every object, merges and retention.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_proto::archive::Link;
+use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest};
+use holdfast_proto::log::{Batch, Command};
+use holdfast_proto::v1::{ArchivedBase, RestoreTarget};
+use prost::Message as _;
+
+use super::*;
+use crate::apply::entry::{self, KIND_BATCH, KIND_BLANK};
+use crate::env::FaultyDisk;
+use crate::mvcc::{self, AsOf, ReadError};
+use crate::rt::TestRng;
+use crate::state::{StateMachine, command};
+use crate::storage::{MemoryEngineFactory, Store, View};
+use crate::types::{FeatureLevel, KeyRange, LeaseId, LogId, MemberId, RangeEnd, Revision};
+use crate::wal::RawEntry;
+
+const TIMELINE: &str = "0000000000000001-0000000000000002";
+const DAY_MS: u64 = 24 * 3600 * 1000;
+
+type Keys = Vec<holdfast_proto::mvccpb::KeyValue>;
+
+fn keys_at(view: &dyn View, at: AsOf) -> Keys {
+    let (all, mut keys) = (KeyRange { start: Bytes::new(), end: RangeEnd::Unbounded }, Vec::new());
+    let visit = &mut |key: &[u8], meta: mvcc::KeyMeta| {
+        keys.push(meta.to_key_value(Bytes::copy_from_slice(key), mvcc::read_value(view, key, &meta)?.value));
+        Ok::<_, ReadError>(ControlFlow::Continue(()))
+    };
+    mvcc::scan_keys(view, &all, at, visit).unwrap();
+    keys
+}
+
+/// A member that applies random entries, and its archive.
+struct Cluster {
+    objects: Arc<MemoryObjectStore>,
+    archive: Archive,
+    disk: Arc<FaultyDisk>,
+    store: Arc<Store>,
+    random: TestRng,
+    log: Vec<RawEntry>,
+    link: Link,
+    base: Option<ArchivedBase>,
+    unix_ms: u64,
+    /// The keys at each revision, as the member had them.
+    history: BTreeMap<i64, Keys>,
+    /// The revision after each entry with commands, by its time.
+    times: BTreeMap<u64, i64>,
+}
+
+impl Cluster {
+    /// With three bases, each followed by segments.
+    async fn new(timeline: &str, seed: u64, segments: usize) -> Self {
+        let (objects, disk) = (Arc::new(MemoryObjectStore::default()), Arc::new(FaultyDisk::new(seed)));
+        let engines = Arc::new(MemoryEngineFactory::new(disk.clone()));
+        let store = Arc::new(Store::open(engines, disk.clone(), Path::new("/data"), FeatureLevel::SUPPORTED).unwrap());
+        let mut cluster = Self {
+            archive: Archive::new(objects.clone(), timeline),
+            objects,
+            disk,
+            store,
+            random: TestRng::new(seed),
+            log: Vec::new(),
+            link: start_of_chain(LogId { term: 1, index: 0 }),
+            base: None,
+            unix_ms: 1_000_000,
+            history: BTreeMap::from([(1, Vec::new())]),
+            times: BTreeMap::new(),
+        };
+        cluster.apply(LogId { term: 1, index: 0 }, Some(Batch { leader_unix_ms: 1, ..Batch::default() }));
+        for _ in 0..3 {
+            cluster.make_base().await;
+            for _ in 0..segments {
+                cluster.write_segment().await;
+            }
+        }
+        cluster
+    }
+
+    fn below(&mut self, end: u64) -> u64 {
+        self.random.below(end)
+    }
+
+    fn revision(&self) -> i64 {
+        *self.history.last_key_value().unwrap().0
+    }
+
+    fn command(&mut self, term: u64) -> Command {
+        let (key, lease) = (Bytes::from(format!("k{}", self.below(12))), 1 + self.below(3) as i64);
+        let value = Bytes::from(self.below(1 << 40).to_string());
+        match self.below(14) {
+            0 => command::delete_range(DeleteRangeRequest { key, range_end: "k5".into(), ..Default::default() }),
+            1..=3 => command::lease_grant(LeaseGrantRequest { id: lease, ttl: 60 }, Duration::ZERO),
+            4 => command::lease_expire(&[1, 2, 3].map(LeaseId), term),
+            5 => command::compact(CompactionRequest { revision: self.revision() - 5, physical: false }),
+            6..=9 => command::put(PutRequest { key, value, lease, ..Default::default() }),
+            _ => command::put(PutRequest { key, value, ..Default::default() }),
+        }
+    }
+
+    fn apply(&mut self, log_id: LogId, batch: Option<Batch>) {
+        let kind = if batch.is_some() { KIND_BATCH } else { KIND_BLANK };
+        let raw =
+            RawEntry { log_id, kind, payload: batch.as_ref().map(Batch::encode_to_vec).unwrap_or_default().into() };
+        let engine = self.store.engine();
+        let effects = StateMachine::default().apply(&*engine.view(), &[entry::decode(raw.clone()).unwrap()]).unwrap();
+        engine.write(effects.batch).unwrap();
+        for revision in self.revision() + 1..=effects.revision.0 {
+            self.history.insert(revision, keys_at(&*engine.view(), AsOf::Revision(Revision(revision))));
+        }
+        self.times.extend(batch.map(|batch| (batch.leader_unix_ms, effects.revision.0)));
+        self.log.push(raw);
+    }
+
+    async fn write_segment(&mut self) {
+        for _ in 0..=self.below(4) {
+            let LogId { term, index } = self.log.last().unwrap().log_id;
+            if self.below(10) == 0 {
+                self.apply(LogId { term: term + 1, index: index + 1 }, None);
+                continue;
+            }
+            self.unix_ms += 250 * (1 + self.below(6));
+            let commands = (0..=self.below(6)).map(|_| self.command(term)).collect();
+            let batch = Batch { leader_unix_ms: self.unix_ms, commands, parts: Vec::new() };
+            self.apply(LogId { term, index: index + 1 }, Some(batch));
+        }
+        let entries = self.log[self.link.index as usize + 1..].to_vec();
+        let segment = Segment::new(self.link.clone(), entries, Some(Revision(self.revision())));
+        self.archive.put_segment(&segment).await.unwrap();
+        self.link = segment.last();
+    }
+
+    async fn make_base(&mut self) -> ArchivedBase {
+        let source = BaseSource {
+            store: Arc::clone(&self.store),
+            disk: self.disk.clone(),
+            member: MemberId(1),
+            member_name: "m1".to_owned(),
+            previous: self.base.clone(),
+            is_previous_damaged: false,
+            upload_id: self.random.next_u64(),
+        };
+        self.base.insert(self.archive.create_base(&source, &Progress::default()).await.unwrap()).clone()
+    }
+
+    /// A restored state must be one that the member had.
+    async fn restore(&self, target: RestoreTarget) -> Result<Restored, ArchiveError> {
+        let catalog = self.archive.catalog().await?;
+        let restored = self.archive.restore(&catalog, target, &workspace(), &Progress::default()).await?;
+        assert_eq!(keys_at(&*restored.engine.view(), AsOf::Newest), self.history[&restored.revision.0], "{target}");
+        Ok(restored)
+    }
+
+    async fn verify(&self) -> Verified {
+        let (catalog, progress) = (self.archive.catalog().await.unwrap(), Progress::default());
+        let mut verified = Verified::of_listing(&catalog, self.link.index, self.base.as_ref().map(|base| &*base.key));
+        self.archive.verify_checksums(&catalog, &mut verified, &progress).await.unwrap();
+        self.archive.verify_replay(&catalog, &mut verified, &workspace(), &progress).await.unwrap();
+        verified
+    }
+
+    fn keys(&self, dir: &str) -> Vec<String> {
+        self.objects.objects.lock().keys().filter(|key| key.contains(dir)).cloned().collect()
+    }
+
+    async fn prune(&self, history: Duration) -> holdfast_proto::v1::PruneReport {
+        let retention = Retention { history, weeks: 0, months: 0, object_age_min: Duration::ZERO };
+        let catalog = self.archive.catalog().await.unwrap();
+        self.archive.prune(&catalog, &retention, false, &mut Verified::default(), &Progress::default()).await.unwrap()
+    }
+}
+
+fn workspace() -> Workspace {
+    let disk = Arc::new(FaultyDisk::new(1));
+    Workspace {
+        engines: Arc::new(MemoryEngineFactory::new(disk.clone())),
+        disk,
+        dir: "/restored".into(),
+        reserved_bytes: 0,
+    }
+}
+
+#[tokio::test]
+async fn thousand_random_targets_give_the_recorded_state() {
+    for seed in 0..10 {
+        let mut cluster = Cluster::new(TIMELINE, seed, 6).await;
+        assert_eq!(cluster.verify().await.problems, [""; 0]);
+        for _ in 0..50 {
+            let revision = 1 + cluster.below(cluster.revision() as u64) as i64;
+            assert_eq!(cluster.restore(RestoreTarget::revision(revision)).await.unwrap().revision.0, revision);
+            let unix_s = 1000 + cluster.below(cluster.unix_ms / 1000 - 999);
+            let expected = *cluster.times.range(..unix_s * 1000).next_back().unwrap().1;
+            assert_eq!(cluster.restore(RestoreTarget::time(unix_s)).await.unwrap().revision.0, expected, "{unix_s}");
+        }
+        for beyond in [RestoreTarget::revision(cluster.revision() + 1), RestoreTarget::time(cluster.unix_ms / 1000 + 1)]
+        {
+            let error = cluster.restore(beyond).await.unwrap_err().to_string();
+            assert!(error.contains(&format!("it ends at revision {},", cluster.revision())), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn any_damage_to_any_object_is_noticed_and_never_restored() {
+    let cluster = Cluster::new(TIMELINE, 1, 3).await;
+    // The same writes, so that only the timeline differs.
+    let foreign = Cluster::new("0000000000000001-0000000000000003", 1, 3).await;
+    let (whole, foreign) = (cluster.objects.objects.lock().clone(), foreign.objects.objects.lock().clone());
+    let last_segment = cluster.keys("/log/").pop().unwrap();
+    for (number, (key, (data, _))) in whole.iter().enumerate() {
+        let dir = key.split('/').nth(1).unwrap();
+        let (neighbour, (other, _)) = whole.iter().find(|(other, _)| *other != key && other.contains(dir)).unwrap();
+        let foreign = foreign.iter().filter(|(key, _)| key.contains(dir)).map(|(_, (data, _))| data);
+        let mut flipped = data.to_vec();
+        flipped[number * 7 % data.len()] ^= 1 << (number % 8);
+        let copy_name = key.replacen(&format!("{dir}/"), &format!("{dir}/0"), 1).replacen("/00", "/01", 1);
+        let damages: [(&str, Vec<_>); 7] = [
+            ("deleted", vec![(key, None)]),
+            ("truncated", vec![(key, Some(data.slice(..data.len() / 2)))]),
+            ("flipped", vec![(key, Some(flipped.into()))]),
+            ("swapped", vec![(key, Some(other.clone())), (neighbour, Some(data.clone()))]),
+            ("duplicated", vec![(neighbour, Some(data.clone()))]),
+            ("copied", vec![(&copy_name, Some(data.slice(usize::from(dir == "files")..)))]),
+            ("foreign", vec![(key, foreign.clone().find(|foreign| *foreign != data).cloned())]),
+        ];
+        for (damage, changes) in damages {
+            let mut objects = whole.clone();
+            for (key, data) in changes {
+                objects.remove(key);
+                objects.extend(data.map(|data| (key.clone(), (data, 0))));
+            }
+            *cluster.objects.objects.lock() = objects;
+            let verified = cluster.verify().await;
+            assert!(!verified.problems.is_empty(), "{key} {damage}");
+            let restored = cluster.restore(RestoreTarget::LATEST).await.unwrap();
+            let is_latest = restored.applied.index == cluster.link.index;
+            assert!(is_latest || verified.latest_problem.is_some(), "{key} {damage}");
+            // Only the cluster can know that the end of its log is gone.
+            assert!(
+                is_latest || !restored.is_complete || (key, damage) == (&last_segment, "deleted"),
+                "{key} {damage}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn segment_of_another_history_is_not_replayed() {
+    let mut cluster = Cluster::new(TIMELINE, 2, 2).await;
+    let (before, index) = (cluster.revision(), cluster.link.index);
+    cluster.link.chain = vec![7; 32].into();
+    cluster.write_segment().await;
+    let restored = cluster.restore(RestoreTarget::LATEST).await.unwrap();
+    assert_eq!((restored.revision.0, restored.is_complete), (before, false));
+    assert!(restored.problems[0].contains(&format!("does not continue entry {index}")), "{:?}", restored.problems);
+    assert!(cluster.verify().await.latest_problem.is_some());
+}
+
+#[tokio::test]
+async fn replay_that_differs_from_a_base_is_found() {
+    let mut cluster = Cluster::new(TIMELINE, 3, 2).await;
+    let mut batch = crate::storage::Batch::default();
+    batch.put(crate::storage::Column::Auth, "role/extra", "");
+    cluster.store.engine().write(batch).unwrap();
+    cluster.make_base().await;
+    assert!(cluster.verify().await.problems[0].contains("differs from the state restored from"));
+}
+
+#[tokio::test]
+async fn unchanged_files_are_not_uploaded_again_unless_they_are_lost() {
+    let mut cluster = Cluster::new(TIMELINE, 4, 1).await;
+    assert!(cluster.make_base().await.uploaded_bytes > 0);
+    assert_eq!(cluster.make_base().await.uploaded_bytes, 0);
+    cluster.objects.objects.lock().retain(|key, _| !key.contains("/files/"));
+    assert!(cluster.make_base().await.uploaded_bytes > 0);
+    assert!(cluster.restore(RestoreTarget::LATEST).await.unwrap().problems.is_empty());
+}
+
+#[tokio::test]
+async fn small_segments_are_deleted_only_if_the_merged_one_is_whole() {
+    let (cluster, week) = (Cluster::new(TIMELINE, 5, 8).await, Duration::from_millis(7 * DAY_MS));
+    let (small, catalog) = (cluster.keys("/log/"), cluster.archive.catalog().await.unwrap());
+    let merged = cluster.archive.merge_segments(&catalog, 0, &mut Verified::default(), &Progress::default()).await;
+    assert_eq!(merged.unwrap(), cluster.link.index);
+    let merged = cluster.keys("/log/").into_iter().find(|key| !small.contains(key)).unwrap();
+    let whole = cluster.objects.objects.lock().insert(merged.clone(), (Bytes::new(), 0)).unwrap();
+    assert!(cluster.prune(week).await.kept_because.contains("checksum mismatch"));
+    assert!(cluster.restore(RestoreTarget::LATEST).await.unwrap().is_complete, "from the small segments");
+
+    cluster.objects.objects.lock().insert(merged.clone(), whole);
+    assert_eq!(cluster.prune(week).await.objects, small.len() as u64);
+    assert_eq!((cluster.keys("/log/"), cluster.verify().await.problems), (vec![merged], Vec::new()));
+    for revision in 1..=cluster.revision() {
+        cluster.restore(RestoreTarget::revision(revision)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn old_bases_expire_only_if_the_newer_ones_are_whole() {
+    let mut cluster = Cluster::new(TIMELINE, 6, 3).await;
+    let whole = cluster.objects.objects.lock().clone();
+    let catalog = cluster.archive.catalog().await.unwrap();
+    let chunk = cluster.archive.path(&base::chunk_key(catalog.bases[2].chunks().next().unwrap()));
+    for damaged in [chunk, cluster.keys("/log/").pop().unwrap()] {
+        cluster.objects.objects.lock().get_mut(&damaged).unwrap().0 = Bytes::new();
+        let report = cluster.prune(Duration::ZERO).await;
+        assert!(report.objects == 0 && report.kept_because.starts_with("the newest state"), "{damaged}: {report:?}");
+        cluster.objects.objects.lock().clone_from(&whole);
+    }
+    let young = Retention { history: Duration::ZERO, weeks: 0, months: 0, ..Retention::default() };
+    assert_eq!(
+        cluster
+            .archive
+            .prune(&catalog, &young, true, &mut Verified::default(), &Progress::default())
+            .await
+            .unwrap()
+            .objects,
+        0
+    );
+
+    assert_eq!(cluster.prune(Duration::ZERO).await.bases, 2);
+    assert_eq!(["/bases/", "/files/", "/log/"].map(|dir| cluster.keys(dir).len()), [1, 1, 3]);
+    assert_eq!(cluster.verify().await.problems, [""; 0]);
+    let error = cluster.restore(RestoreTarget::revision(1)).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("it begins at revision {}", catalog.bases[2].info.revision)), "{error}");
+    cluster.make_base().await;
+    cluster.prune(Duration::ZERO).await;
+    assert_eq!((cluster.keys("/pruned/").len(), cluster.verify().await.problems), (1, Vec::new()));
+    assert_eq!(cluster.restore(RestoreTarget::LATEST).await.unwrap().revision.0, cluster.revision());
+}
+
+#[test]
+fn daily_bases_thin_out_to_weeks_and_months() {
+    // Days since 1970. The first is Wednesday, 2025-01-01.
+    let mut days: Vec<u64> = Vec::new();
+    for today in 20_089..=20_089 + 200 {
+        days.push(today);
+        let created: Vec<_> = days.iter().map(|day| (day * DAY_MS, day * DAY_MS)).collect();
+        let (_, expired) = Retention::default().select(&created, today * DAY_MS + 1);
+        days = days.into_iter().enumerate().filter(|(at, _)| !expired.contains(at)).map(|(_, day)| day).collect();
+    }
+    let dates: Vec<String> = days.iter().map(|day| holdfast_proto::utc_text(day * DAY_MS)[5..10].to_owned()).collect();
+    let points = ["02-01", "03-01", "04-01", "05-01", "06-01", "06-23", "06-30", "07-01", "07-07"];
+    assert_eq!(dates[..9], points);
+    assert_eq!((&*dates[9], dates.len()), ("07-13", 9 + 8), "a week of history before 07-20");
+}
+
+#[test]
+fn wrong_clocks_of_members_do_not_change_the_full_history() {
+    let times = |error_days: i64| {
+        (100..110).map(move |day| (day + error_days, day)).map(|(a, b)| (a as u64 * DAY_MS, b as u64 * DAY_MS))
+    };
+    for error_days in [-30, 0, 30] {
+        assert_eq!(Retention::default().select(&times(error_days).collect::<Vec<_>>(), 109 * DAY_MS).0, 2);
+    }
+}
+
+#[tokio::test]
+async fn foreign_segment_beyond_the_log_needs_no_new_base() {
+    let cluster = Cluster::new(TIMELINE, 7, 1).await;
+    let key = cluster.archive.path(&objects::key_of(objects::LOG, &[900, 901], &[0; 32]));
+    cluster.objects.objects.lock().insert(key, (Bytes::new(), 0));
+    let verified = cluster.verify().await;
+    assert_eq!((verified.problems.len(), verified.latest_problem), (2, None));
+}
+
+#[tokio::test]
+async fn time_before_a_write_from_the_future_is_rejected() {
+    let mut cluster = Cluster::new(TIMELINE, 8, 1).await;
+    let target = RestoreTarget::time(cluster.unix_ms / 1000 + 10);
+    cluster.unix_ms = crate::rt::wall_unix_ms() + DAY_MS;
+    cluster.write_segment().await;
+    cluster.write_segment().await;
+    assert!(matches!(cluster.restore(target).await, Err(ArchiveError::ClockAhead { .. })));
+}

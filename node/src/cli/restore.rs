@@ -1,0 +1,238 @@
+//! `holdfast restore`: creates the data directories of a new cluster from an archive, or lists the archive.
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, Write as _};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
+
+use super::signals::StopSignals;
+use super::snapshot::{initial_cluster, member_arguments, text, value};
+use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
+use holdfast_node::archive::{Archive, ArchiveError, ObjectStore, Progress, StoreLocation, check_url};
+use holdfast_node::config::all_peer_urls_by_name;
+use holdfast_node::node::io::Io;
+use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
+use holdfast_node::rt;
+use holdfast_node::types::ByteSize;
+
+/// Restored, but the archive has later writes that cannot be reached.
+const EXIT_INCOMPLETE: u8 = 10;
+/// More than any cluster writes between a restore point and its end.
+const BUMP_DEFAULT: &str = "1000000000";
+const PROBLEMS_SHOWN: usize = 10;
+/// Of progress on a terminal, and in a log.
+const BAR_INTERVAL: Duration = Duration::from_millis(200);
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+
+pub fn command() -> Command {
+    Command::new("restore")
+        .about("Create the data directories of a new cluster from an archive, at any revision or second")
+        .after_help(
+            "To bring back keys in a cluster that still runs, use `holdfastctl restore`.\n\nExit codes: 0 restored; 10 \
+             restored to an earlier point than the latest, because the archive is damaged; 1 nothing restored.",
+        )
+        .args_override_self(true)
+        .arg(value("from", "URL", "The --archive-url of the old cluster").required(true))
+        .arg(value("options-file", "FILE", "Credentials and settings of the store, as --archive-options-file"))
+        .arg(value("timeline", "ID", "The cluster, if the archive has several; --list shows them"))
+        .arg(Arg::new("list").long("list").action(ArgAction::SetTrue).help("Only show what can be restored"))
+        .arg(
+            Arg::new("to")
+                .long("to")
+                .value_name("TARGET")
+                .num_args(1..=3)
+                .required_unless_present("list")
+                .help("latest, revision N, or a time: 14:31 (today, local), 2025-06-30T14:31:05Z"),
+        )
+        .arg(value("data-dir", "DIR", "Directory to create; with --members, their parent [default: NAME.holdfast]"))
+        .arg(
+            value("members", "NAME=URL,...", "Create the directories of all members, from their peer URLs")
+                .conflicts_with_all(["name", "initial-cluster", "initial-advertise-peer-urls"]),
+        )
+        .args(member_arguments())
+        .arg(
+            value("bump-revision", "N", "Revisions to skip, so that watchers notice the restore; 0 keeps the history")
+                .value_parser(clap::value_parser!(u64))
+                .default_value(BUMP_DEFAULT),
+        )
+}
+
+pub fn run(matches: &ArgMatches) -> u8 {
+    let fail = |code, error: &dyn std::fmt::Display| {
+        print::error(&format!("holdfast: {error}"));
+        code
+    };
+    let (location, plan) = match location(matches).and_then(|location| Ok((location, plan(matches)?))) {
+        Ok(parsed) => parsed,
+        Err(wrong) => return fail(EXIT_USAGE, &wrong),
+    };
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return fail(EXIT_START_FAILED, &format!("runtime start failed: {error}")),
+    };
+    let io = Io::real();
+    let store = io.object_stores.open(&location);
+    let done = runtime.block_on(async {
+        let archives = archives(&store, &location.url, text(matches, "timeline")).await?;
+        let Some(plan) = plan else { return Ok(print::output(&list(&archives).await?)) };
+        let [archive] = archives.as_slice() else {
+            return Err(format!(
+                "several clusters in {}; choose one with --timeline\n{}",
+                location.url,
+                list(&archives).await?
+            ));
+        };
+        let (started, progress) = (rt::now(), Progress::default());
+        let restored = showing(&progress, restore_archive(&io, archive, &plan, &progress)).await?;
+        Ok(report(&plan, &restored.map_err(|error| error.to_string())?, &location, rt::elapsed_since(started)))
+    });
+    done.unwrap_or_else(|error: String| fail(EXIT_START_FAILED, &error))
+}
+
+fn location(matches: &ArgMatches) -> Result<StoreLocation, String> {
+    let url = check_url(&text(matches, "from").unwrap_or_default());
+    let url = url.map_err(|expected| format!("invalid --from: expected {expected}"))?;
+    Ok(StoreLocation { url, options_file: text(matches, "options-file").map(PathBuf::from) })
+}
+
+/// `None` with `--list`.
+fn plan(matches: &ArgMatches) -> Result<Option<ArchiveRestoreOptions>, String> {
+    let Some(words) = matches.get_many::<String>("to").filter(|_| !matches.get_flag("list")) else { return Ok(None) };
+    let target = RestoreTarget::parse(&words.map(String::as_str).collect::<Vec<_>>().join(" "));
+    let (target, data_dir) =
+        (target.map_err(|wrong| format!("--to: {wrong}"))?, text(matches, "data-dir").map(PathBuf::from));
+    let default_dir = |name: &str| PathBuf::from(format!("{name}.holdfast"));
+    let (initial_cluster, data_dirs): (BTreeMap<_, _>, _) = match text(matches, "members") {
+        Some(members) => {
+            let members = all_peer_urls_by_name(&members).map_err(|wrong| format!("--members: {wrong}"))?;
+            let dir = |name: &String| data_dir.as_ref().map_or_else(|| default_dir(name), |parent| parent.join(name));
+            let data_dirs = members.keys().map(|name| (name.clone(), dir(name))).collect();
+            (members, data_dirs)
+        }
+        None => {
+            let name = text(matches, "name").unwrap_or_default();
+            let dir = data_dir.unwrap_or_else(|| default_dir(&name));
+            (initial_cluster(matches)?, vec![(name, dir)])
+        }
+    };
+    let token = text(matches, "initial-cluster-token").unwrap_or_default();
+    let bump = matches.get_one::<u64>("bump-revision").copied().filter(|by| *by > 0);
+    Ok(Some(ArchiveRestoreOptions { target, data_dirs, initial_cluster, token, bump }))
+}
+
+/// At least one.
+async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String>) -> Result<Vec<Archive>, String> {
+    let all = Archive::timelines(store).await.map_err(|error| error.to_string())?;
+    let chosen: Vec<_> = all.iter().filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name)).collect();
+    match wanted {
+        _ if all.is_empty() => Err(format!("no archive in {url}; give the URL that the members had as --archive-url")),
+        Some(wanted) if chosen.is_empty() => Err(format!("no timeline {wanted} in {url}: it has {}", all.join(", "))),
+        _ => Ok(chosen.into_iter().map(|timeline| Archive::new(Arc::clone(store), timeline)).collect()),
+    }
+}
+
+async fn list(archives: &[Archive]) -> Result<String, String> {
+    let mut lines = Vec::new();
+    for archive in archives {
+        let listing = async { archive.listing(&archive.catalog().await?, 0).await };
+        let ArchiveListing { timeline, bases, ranges, inspection } =
+            listing.await.map_err(|error: ArchiveError| error.to_string())?;
+        let size = ByteSize(inspection.unwrap_or_default().bytes);
+        lines.push(format!("timeline {timeline}: {} bases, {size}", bases.len()));
+        if ranges.is_empty() {
+            lines.push("  NOTHING CAN BE RESTORED: there is no whole base".to_owned());
+        }
+        lines.extend(ranges.iter().map(|range| format!("  {range}")));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// Shows the progress on standard error. A signal cancels the work, which then removes its directories.
+async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
+    let mut signals = StopSignals::install().map_err(|error| format!("signal handling failed: {error}"))?;
+    let (mut work, has_terminal, mut is_canceled) = (std::pin::pin!(work), std::io::stderr().is_terminal(), false);
+    // A closed terminal is ignored.
+    let show = |text: &str| drop(write!(std::io::stderr(), "{text}"));
+    loop {
+        tokio::select! {
+            biased;
+            done = &mut work => {
+                show(if has_terminal { "\r\x1b[K" } else { "" });
+                return Ok(done);
+            }
+            _ = signals.next() => match std::mem::replace(&mut is_canceled, true) {
+                false => progress.cancel(),
+                true => return Err("canceled".to_owned()),
+            },
+            () = rt::sleep(if has_terminal { BAR_INTERVAL } else { LINE_INTERVAL }) => {
+                let (start, end) = if has_terminal { ("\r", "\x1b[K") } else { ("", "\n") };
+                show(&format!("{start}{}{end}", progress.now()));
+            }
+        }
+    }
+}
+
+fn report(plan: &ArchiveRestoreOptions, done: &ArchiveRestoreSummary, from: &StoreLocation, took: Duration) -> u8 {
+    for problem in done.problems.iter().take(PROBLEMS_SHOWN) {
+        print::error(&format!("holdfast: warning: archive damaged: {problem}"));
+    }
+    let (size, seconds) = (ByteSize(done.downloaded_bytes), took.as_secs_f64());
+    let mut lines = vec![format!("Restored {} ({size} in {seconds:.1} s).", done.point)];
+    if !done.is_complete {
+        lines.push("THIS IS THE LAST PROVABLE POINT: the archive has later writes, after a gap or damage.".to_owned());
+    }
+    if done.revision != done.restored_revision {
+        lines.push(format!("The new cluster begins at revision {}, without history.", done.revision));
+    }
+    if plan.data_dirs.len() < plan.initial_cluster.len() {
+        // A time can end at another entry than its revision does.
+        let same = if plan.target == RestoreTarget::LATEST {
+            RestoreTarget::revision(done.restored_revision.0)
+        } else {
+            plan.target
+        };
+        lines.push(format!("Restore the other members with --to '{same}'."));
+    }
+    lines.push("Start each member with its usual flags for clients and TLS, and these:".to_owned());
+    let options = from.options_file.as_ref().map(|file| format!(" --archive-options-file {}", quoted(file.display())));
+    for (name, dir) in &plan.data_dirs {
+        let urls = plan.initial_cluster[name].join(",");
+        let listen = listen_urls(&plan.initial_cluster[name]);
+        lines.push(format!(
+            "  holdfast serve --name {name} --data-dir {} --listen-peer-urls {listen} \
+             --initial-advertise-peer-urls {urls} --archive-url {}{}",
+            quoted(dir.display()),
+            quoted(&from.url),
+            options.as_deref().unwrap_or_default()
+        ));
+    }
+    match print::output(&lines.join("\n")) {
+        EXIT_OK if !done.is_complete => EXIT_INCOMPLETE,
+        code => code,
+    }
+}
+
+/// As one word of a shell.
+fn quoted(word: impl ToString) -> String {
+    let word = word.to_string();
+    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "/:._-=+,@".contains(letter));
+    if is_plain { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
+/// A member cannot listen on a host name.
+fn listen_urls(advertised: &[String]) -> String {
+    let listen =
+        |url: &String| match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once(':')?))) {
+            Some((scheme, (host, port)))
+                if host != "localhost" && host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_err() =>
+            {
+                format!("{scheme}://0.0.0.0:{port}")
+            }
+            _ => url.clone(),
+        };
+    advertised.iter().map(listen).collect::<Vec<_>>().join(",")
+}

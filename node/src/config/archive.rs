@@ -1,0 +1,73 @@
+//! Settings of the archive.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::ConfigError;
+use super::flags::{SETTINGS, is_about_archive};
+use super::resolve::FlagReader;
+use super::values::{self, InvalidValue};
+use crate::archive::{Retention, StoreLocation, check_url};
+use crate::ops::ArchiveSettings;
+
+/// Of weeks and of months.
+const POINTS_MAX: u64 = 1200;
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// `None` without `--archive-url`.
+pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Option<ArchiveSettings>, ConfigError> {
+    let given = reader.sources.get("archive-url").map(|given| &given.text).filter(|text| !text.trim().is_empty());
+    // Without the text, which may contain credentials.
+    let invalid = |expected| ConfigError::Conflict(format!("invalid --archive-url: expected {expected}"));
+    let Some(url) = given.map(|text| check_url(text)).transpose().map_err(invalid)? else {
+        let mut given = SETTINGS.iter().filter(|it| is_about_archive(it) && reader.sources.get(it.name).is_some());
+        return match given.find(|setting| setting.name != "archive-url") {
+            // An empty URL switches the archive off.
+            Some(setting) if reader.sources.get("archive-url").is_none() => {
+                Err(ConfigError::Conflict(format!("--{} needs --archive-url", setting.name)))
+            }
+            _ => Ok(None),
+        };
+    };
+    let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
+    let period = |name| reader.sources.get(name).map(|given| reader.parse(name, given, period)).transpose();
+    let location = StoreLocation { url, options_file: path("archive-options-file")? };
+    let default = ArchiveSettings::new(location, path("archive-scratch-dir")?.unwrap_or(data_dir.join("scratch")));
+    Ok(Some(ArchiveSettings {
+        base_interval: period("archive-base-interval")?.unwrap_or(default.base_interval),
+        drill_interval: period("drill-schedule")?,
+        log_bytes_max: reader.number("archive-max-log-bytes", default.log_bytes_max, 1, u64::MAX)?,
+        retention: Retention {
+            history: period("archive-retention")?.unwrap_or(default.retention.history),
+            weeks: reader.number("archive-keep-weekly", default.retention.weeks, 0, POINTS_MAX)?,
+            months: reader.number("archive-keep-monthly", default.retention.months, 0, POINTS_MAX)?,
+            ..default.retention
+        },
+        ..default
+    }))
+}
+
+/// A duration of at least a second, also in days.
+fn period(text: &str) -> Result<Duration, InvalidValue> {
+    let days = match text.trim() {
+        "daily" => Some(1),
+        "weekly" => Some(7),
+        other => other.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()),
+    };
+    let period = days.map(|days| DAY * u32::from(days)).or_else(|| values::duration(text).ok());
+    let period = period.filter(|period| (Duration::from_secs(1)..=DAY * u32::from(u16::MAX)).contains(period));
+    period.ok_or_else(|| InvalidValue("a length of time like 7d, 12h or 30m, daily, or weekly".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periods_need_a_unit() {
+        assert_eq!([period("7d"), period("weekly"), period("168h")], [Ok(7 * DAY), Ok(7 * DAY), Ok(7 * DAY)]);
+        for text in ["", "7", "0", "0d", "-1d", "10ms", "0 3 * * *"] {
+            assert!(period(text).is_err(), "{text:?}");
+        }
+    }
+}

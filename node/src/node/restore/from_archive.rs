@@ -1,0 +1,130 @@
+//! `restore`: creates the data directories of a new cluster from an archive.
+//!
+//! The state is restored once, inside the first directory, and copied to the others. Hard links would share damage.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_proto::v1::RestoreTarget;
+
+use super::marker::{BOOTSTRAP_LOG_ID, RestoreMarker};
+use super::{NewDataDir, RestoreError, check_member, membership, write_marker};
+use crate::archive::{Archive, ArchiveError, Progress, Restored, Workspace};
+use crate::backup::ImportError;
+use crate::env::{Disk, OpenMode};
+use crate::node::io::Io;
+use crate::storage::Store;
+use crate::types::{FeatureLevel, Revision};
+use crate::{rt, state};
+
+/// Holds the state until it is installed.
+const WORKSPACE: &str = "restored.tmp";
+const COPY_BYTES: u64 = 4 * 1024 * 1024;
+
+#[derive(Clone, Debug)]
+pub struct ArchiveRestoreOptions {
+    pub target: RestoreTarget,
+    /// Name and data directory of the members to create.
+    pub data_dirs: Vec<(String, PathBuf)>,
+    pub initial_cluster: BTreeMap<String, Vec<String>>,
+    pub token: String,
+    /// Number of revisions to skip; all earlier history is compacted.
+    pub bump: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveRestoreSummary {
+    /// Revision and time in the old cluster, for people.
+    pub point: String,
+    pub restored_revision: Revision,
+    /// After the bump.
+    pub revision: Revision,
+    pub downloaded_bytes: u64,
+    /// Damage that the restore has met.
+    pub problems: Vec<String>,
+    /// False if the archive has later writes that cannot be reached.
+    pub is_complete: bool,
+}
+
+/// After an error, no directory is left.
+pub async fn restore_archive(
+    io: &Io,
+    archive: &Archive,
+    plan: &ArchiveRestoreOptions,
+    progress: &Progress,
+) -> Result<ArchiveRestoreSummary, RestoreError> {
+    let mut dirs = Vec::new();
+    for (name, path) in &plan.data_dirs {
+        check_member(name, &plan.initial_cluster)?;
+        dirs.push(NewDataDir::create(&io.disk, path)?);
+    }
+    let Some((_, first)) = plan.data_dirs.first() else { return Err(RestoreError::NoMembers) };
+    let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
+    let workspace = Workspace { disk, engines, dir: first.join(WORKSPACE), reserved_bytes: 0 };
+    progress.begin("listing the archive", 0);
+    let restored = archive.restore(&archive.catalog().await?, plan.target, &workspace, progress).await?;
+    let (io, plan, timeline, progress) = (io.clone(), plan.clone(), archive.timeline().to_owned(), progress.clone());
+    let finishing = rt::spawn_blocking(move || {
+        let summary = begin_cluster(&io, &plan, &timeline, restored, &progress)?;
+        dirs.iter_mut().try_for_each(NewDataDir::complete).map(|()| summary)
+    });
+    finishing.await.map_err(ArchiveError::from)?
+}
+
+fn begin_cluster(
+    io: &Io,
+    plan: &ArchiveRestoreOptions,
+    timeline: &str,
+    restored: Restored,
+    progress: &Progress,
+) -> Result<ArchiveRestoreSummary, RestoreError> {
+    progress.begin("writing the state", 0);
+    let (point, Restored { engine, applied, revision, downloaded_bytes, problems, is_complete, .. }) =
+        (restored.point(), restored);
+    let bump = |by: u64| revision.0.checked_add_unsigned(by).ok_or(ImportError::BumpTooFar { newest: revision, by });
+    let bumped = plan.bump.map(bump).transpose()?.map(Revision);
+    // Members that were restored to different states get different ids, and reject each other.
+    let token = format!("{}@{timeline}/{}/{revision}+{}", plan.token, applied.index, plan.bump.unwrap_or(0));
+    let marker = |name: &str| RestoreMarker {
+        name: name.to_owned(),
+        token: token.clone(),
+        members: plan.initial_cluster.clone(),
+    };
+    state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &membership(&marker(""))), bumped)?;
+    engine.flush()?;
+    drop(engine);
+    let source = plan.data_dirs[0].1.join(WORKSPACE);
+    // The first one last, because installing moves the source.
+    for (name, dir) in plan.data_dirs.iter().rev() {
+        let state = dir.join(WORKSPACE);
+        if state != source {
+            progress.begin(&format!("copying the state for {name}"), 0);
+            copy_dir(&*io.disk, &source, &state, progress)?;
+        }
+        Store::open(io.engines.clone(), io.disk.clone(), dir, FeatureLevel::SUPPORTED)?.install(&state)?;
+        write_marker(&*io.disk, dir, &marker(name))?;
+    }
+    let (restored_revision, revision) = (revision, bumped.unwrap_or(revision));
+    Ok(ArchiveRestoreSummary { point, restored_revision, revision, downloaded_bytes, problems, is_complete })
+}
+
+fn copy_dir(disk: &dyn Disk, from: &Path, to: &Path, progress: &Progress) -> Result<(), RestoreError> {
+    let copy = || -> io::Result<()> {
+        disk.create_dir_all(to)?;
+        for name in disk.list(from)? {
+            let source = disk.open(&from.join(&name), OpenMode::Read)?;
+            let (copy, length) = (disk.open(&to.join(&name), OpenMode::CreateNew)?, source.len()?);
+            for offset in (0..length).step_by(COPY_BYTES as usize) {
+                let mut part = vec![0; (length - offset).min(COPY_BYTES) as usize];
+                source.read_exact_at(&mut part, offset)?;
+                copy.write_all_at(&part, offset)?;
+                progress.advance(part.len() as u64).map_err(io::Error::other)?;
+            }
+            copy.sync()?;
+        }
+        disk.sync_dir(to)
+    };
+    copy().map_err(|source| RestoreError::Io { path: to.to_owned(), source })
+}

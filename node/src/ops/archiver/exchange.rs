@@ -1,0 +1,99 @@
+//! Members exchange what they know of the archive. So a new leader continues it without a listing, and each member
+//! knows which entries it may purge.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_proto::archive::archiver_client::ArchiverClient;
+use holdfast_proto::archive::{ExchangeRequest, MemberState, Summary};
+use tonic::Code;
+
+use super::Archiver;
+use super::knowledge::{Failure, Roles};
+use crate::ops::SpaceLevel;
+use crate::raft::Purpose;
+use crate::rt;
+use crate::types::MemberId;
+
+/// Also the timeout of a call.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs as long as the node.
+pub(super) async fn run(archiver: Archiver) {
+    loop {
+        let others = archiver.ops().peers().others().into_iter().map(MemberId);
+        let calls = others.map(|member| rt::timeout(INTERVAL, Box::pin(archiver.exchange_with(member))));
+        futures::future::join(join_all(calls), rt::sleep(INTERVAL)).await;
+        archiver.update_gauges();
+    }
+}
+
+impl Archiver {
+    async fn exchange_with(&self, member: MemberId) {
+        let peers = self.ops().peers();
+        let Ok(channel) = peers.channel_to(member.0, Purpose::Forwarding) else { return };
+        let request = ExchangeRequest { envelope: Some(peers.envelope(member.0)), state: Some(self.own_state()) };
+        match ArchiverClient::new(channel).exchange(request).await {
+            Ok(state) => self.receive(member, state.into_inner()),
+            // An earlier version, which does not archive.
+            Err(status) if status.code() == Code::Unimplemented => self.receive(member, MemberState::default()),
+            Err(_unreachable) => {}
+        }
+    }
+
+    /// Takes the state of another member.
+    pub fn receive(&self, member: MemberId, state: MemberState) {
+        if self.is_same_archive(&state) && !self.inner.knowledge.lock().has_diverged {
+            self.learn(state.summary.clone().unwrap_or_default());
+        }
+        self.inner.knowledge.lock().record_member(member, state);
+    }
+
+    pub(super) fn is_same_archive(&self, state: &MemberState) -> bool {
+        state.url == self.settings().location.url && self.archive().is_ok_and(|own| own.timeline() == state.timeline)
+    }
+
+    /// Adds facts about the archive, and releases the entries that it has.
+    pub(super) fn learn(&self, summary: Summary) {
+        let mut knowledge = self.inner.knowledge.lock();
+        knowledge.merge(summary);
+        if let Some(link) = knowledge.link() {
+            self.inner.deps.purge_hold.release(link.index);
+        }
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        self.inner.knowledge.lock().summary.clone()
+    }
+
+    pub fn own_state(&self) -> MemberState {
+        let ops = self.ops();
+        let purged = ops.replica().log().purged().map(|purged| purged.index);
+        let is_degraded = ops.is_degraded() || ops.is_removed() || ops.space().level != SpaceLevel::Enough;
+        let timeline = self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default();
+        let knowledge = self.inner.knowledge.lock();
+        let archived = knowledge.link().map(|link| link.index);
+        MemberState {
+            url: self.settings().location.url.clone(),
+            timeline,
+            summary: Some(knowledge.summary.clone()),
+            lacks_entries: archived.is_some() && (archived < purged || archived == knowledge.unreadable_after),
+            log_error: Failure::text(knowledge.log_error.as_ref()),
+            maintenance_error: Failure::text(knowledge.maintenance_error.as_ref()),
+            is_degraded,
+            is_maintaining: knowledge.is_maintaining,
+            applied_index: ops.replica().applied().index,
+            has_diverged: knowledge.has_diverged,
+        }
+    }
+
+    pub(super) fn others(&self) -> Vec<(MemberId, MemberState)> {
+        self.inner.knowledge.lock().others().map(|(member, state)| (member, state.clone())).collect()
+    }
+
+    pub(super) fn roles(&self) -> Roles {
+        let mut others = self.others();
+        others.retain(|(_, state)| self.is_same_archive(state));
+        Roles { own_id: self.ops().member_id(), own: self.own_state(), others, leader: self.ops().replica().leader() }
+    }
+}

@@ -1,0 +1,118 @@
+//! The state of the archive for operators and metrics, without access to the store.
+
+use holdfast_proto::utc_text;
+use holdfast_proto::v1::BackupStatusResponse;
+
+use super::Archiver;
+use crate::types::FeatureLevel;
+use crate::{rt, state};
+
+/// As in the alerts.
+const LAG_MS_MAX: u64 = 10_000;
+const DRILL_AGE_MS_MAX: u64 = 8 * 24 * 3600 * 1000;
+/// Of the log's time, ahead of this member's clock.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
+
+impl Archiver {
+    /// The age of the oldest applied write that may not be archived. The position is up to a second old.
+    pub(super) fn lag_ms(&self) -> u64 {
+        let applied = self.ops().replica().applied().index;
+        let knowledge = self.inner.knowledge.lock();
+        if knowledge.link().is_some_and(|link| link.index >= applied) {
+            return 0;
+        }
+        let archived = knowledge.summary.position.as_ref().map_or(knowledge.started_unix_ms, |it| it.unix_ms);
+        rt::wall_unix_ms().saturating_sub(archived.max(knowledge.caught_up_unix_ms))
+    }
+
+    /// Without a header.
+    pub fn status(&self) -> BackupStatusResponse {
+        let (lag_ms, summary) = (self.lag_ms(), self.summary());
+        let archived = summary.position.map_or(0, |position| position.revision);
+        let mut status = BackupStatusResponse {
+            header: None,
+            url: self.settings().location.url.clone(),
+            timeline: self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default(),
+            is_restorable: self.inner.knowledge.lock().is_restorable(),
+            revision: archived.max(summary.base.as_ref().map_or(0, |base| base.revision)),
+            lag_ms,
+            base: summary.base,
+            inspection: summary.inspection,
+            last_drill: summary.drill,
+            drill_passed_unix_ms: summary.drill_passed_unix_ms,
+            warnings: Vec::new(),
+        };
+        status.warnings = self.warnings(&status, summary.damage.map(|damage| damage.detail));
+        status
+    }
+
+    fn warnings(&self, status: &BackupStatusResponse, damage: Option<String>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if status.lag_ms > LAG_MS_MAX {
+            let lag_s = status.lag_ms / 1000;
+            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/OPERATIONS.md#archive-lag"));
+        }
+        if !status.is_restorable {
+            warnings.push(match damage {
+                Some(detail) => {
+                    format!("the newest state cannot be restored until the next base is complete: {detail}")
+                }
+                None if status.base.is_none() => "no base is known; nothing can be restored without one".to_owned(),
+                None => "the newest state cannot be restored until the next base is complete".to_owned(),
+            });
+        }
+        let mut members = self.others();
+        members.insert(0, (self.ops().member_id(), self.own_state()));
+        for (id, state) in members {
+            let name = self.ops().peers().name_or_id(id.0);
+            let errors = [("uploading the log", state.log_error), ("maintenance", state.maintenance_error)];
+            let errors = errors.into_iter().filter(|(_, error)| !error.is_empty());
+            warnings.extend(errors.map(|(work, error)| format!("{name}: {work} failed: {error}")));
+        }
+        if let Some(drill) = &status.last_drill {
+            if !drill.has_passed {
+                warnings.push("the last restore drill failed; see docs/OPERATIONS.md#drill-failed".to_owned());
+            } else if rt::wall_unix_ms().saturating_sub(drill.started_unix_ms) > DRILL_AGE_MS_MAX {
+                warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
+            }
+        }
+        warnings.extend(self.setup_warnings());
+        warnings
+    }
+
+    /// About the settings and clocks of the members.
+    pub(super) fn setup_warnings(&self) -> Vec<String> {
+        let (ops, own_url) = (self.ops(), &self.settings().location.url);
+        let differing = self.others().into_iter().filter(|(_, state)| state.url != *own_url);
+        let mut warnings: Vec<String> = differing
+            .map(|(id, state)| match (ops.peers().name_or_id(id.0), state.url.as_str()) {
+                (name, "") => format!("{name} has no --archive-url; give all members the same"),
+                (name, url) => format!("{name} archives to {url}; give all members the same --archive-url"),
+            })
+            .collect();
+        let stamped = state::leader_unix_ms(&*ops.store().engine().view()).unwrap_or(0);
+        if stamped > rt::wall_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
+            let time = utc_text(stamped);
+            warnings.push(format!("a leader's clock showed {time}; until then, restore to revisions and not to times"));
+        }
+        if self.summary().base.is_some() && ops.feature_level().is_ok_and(|level| level < FeatureLevel::TIME_INDEX) {
+            warnings.push("restores of a prefix to a time need the archive until `upgrade finish` has run".to_owned());
+        }
+        warnings
+    }
+
+    pub(super) fn update_gauges(&self) {
+        let (status, metrics) = (self.status(), self.metrics());
+        let seconds = |unix_ms: u64| (unix_ms / 1000) as i64;
+        let inspection = status.inspection.unwrap_or_default();
+        metrics.lag_s.set(status.lag_ms as f64 / 1000.0);
+        metrics.revision.set(status.revision);
+        metrics.is_restorable.set(status.is_restorable.into());
+        metrics.bytes.set(i64::try_from(inspection.bytes).unwrap_or(i64::MAX));
+        metrics.gaps.set(inspection.gaps.into());
+        metrics.base_at.set(status.base.map_or(0, |base| seconds(base.created_unix_ms)));
+        metrics.gap_at.set(self.summary().damage.map_or(0, |damage| seconds(damage.unix_ms)));
+        metrics.drill_passed_at.set(seconds(status.drill_passed_unix_ms));
+        metrics.has_drill_failed.set(status.last_drill.is_some_and(|drill| !drill.has_passed).into());
+    }
+}
