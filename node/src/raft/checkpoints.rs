@@ -135,6 +135,15 @@ impl Checkpoints {
         self.inner.list.lock().newest.clone()
     }
 
+    /// Replaces the newest checkpoint if a transfer has found it damaged. It stays while no other can be made.
+    pub async fn renew_if_damaged(&self) {
+        let Some(name) = self.newest().and_then(|newest| newest.snapshot.damaged_file.get().cloned()) else { return };
+        let inner = Arc::clone(&self.inner);
+        if let Err(error) = rt::spawn_blocking(move || inner.renew_damaged(&name)).await.and_then(|renewed| renewed) {
+            tracing::debug!(%error, "checkpoint renewal failed");
+        }
+    }
+
     /// False if there is little space, or if openraft must not purge the log yet.
     pub fn may_make(&self) -> bool {
         self.inner.store.check_space_to_flush().is_ok() && !self.inner.is_log_needed()
@@ -194,15 +203,9 @@ impl Checkpoints {
             }
         };
         rt::spawn_blocking(check).await??;
-        let covers = |snapshot: &Snapshot| snapshot.meta.last_log_id.as_ref().is_some_and(|last| last.index >= index);
-        let reusable = self.inner.list.lock().reusable();
-        let snapshot = match reusable.filter(covers) {
-            Some(newest) => newest,
-            None => {
-                let inner = Arc::clone(&self.inner);
-                rt::spawn_blocking(move || inner.make()).await??
-            }
-        };
+        // Always a new one: the newest may have damaged files that the state no longer has.
+        let inner = Arc::clone(&self.inner);
+        let snapshot = rt::spawn_blocking(move || inner.make_again()).await??;
         let files = snapshot.snapshot.clone();
         let digests = rt::spawn_blocking(move || files.digest_all()).await??;
         Ok((snapshot, digests))
@@ -288,15 +291,33 @@ impl Inner {
         Ok(snapshot)
     }
 
+    /// Makes a checkpoint even if the newest has the state's position.
+    fn make_again(&self) -> io::Result<Snapshot> {
+        let changing = self.changing.lock();
+        self.list.lock().is_outdated = true;
+        drop(changing);
+        self.make()
+    }
+
     fn renew(&self) -> io::Result<()> {
         let changing = self.changing.lock();
-        let mut list = self.list.lock();
-        if list.newest.is_none() {
+        let has_one = self.list.lock().newest.is_some();
+        drop(changing);
+        if has_one { self.make_again().map(drop) } else { Ok(()) }
+    }
+
+    /// Records damage of the state if it shares the damaged file.
+    fn renew_damaged(&self, name: &str) -> io::Result<()> {
+        if self.store.damage().is_some() {
             return Ok(());
         }
-        list.is_outdated = true;
-        drop((list, changing));
-        self.make().map(drop)
+        let snapshot = self.make_again()?.snapshot;
+        let shared = snapshot.files.iter().find(|file| file.is_shared && file.name == name);
+        if let Some(Err(error)) = shared.map(|file| snapshot.verify(file)) {
+            self.store.record_damage(&format!("{name}: {error}"));
+            snapshot.damaged_file.get_or_init(|| name.to_owned());
+        }
+        Ok(())
     }
 
     /// Removes replaced checkpoints that are no longer sent.

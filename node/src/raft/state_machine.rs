@@ -119,6 +119,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        self.checkpoints.renew_if_damaged().await;
         Ok(self.checkpoints.newest())
     }
 }

@@ -17,7 +17,7 @@ mod send;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub use send::send;
 
 /// Chunk size for reading, sending and writing.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// The receiver's error, before the name of the file.
+const DIGEST_MISMATCH: &str = "snapshot file digest mismatch";
 
 /// The files of a complete snapshot, made or received by this member.
 #[derive(Clone, Debug)]
@@ -46,11 +48,20 @@ pub struct SnapshotFiles {
     pub digests: Arc<Mutex<Option<Vec<Bytes>>>>,
     /// Those of files that earlier checkpoints had too.
     pub known: FileDigests,
+    /// The name of a file that is unreadable, or has changed since its digest was computed.
+    pub damaged_file: Arc<OnceLock<String>>,
 }
 
 impl SnapshotFiles {
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, files: Vec<CheckpointFile>) -> Self {
-        Self { disk, dir, files, digests: Arc::new(Mutex::new(None)), known: FileDigests::default() }
+        Self {
+            disk,
+            dir,
+            files,
+            digests: Arc::new(Mutex::new(None)),
+            known: FileDigests::default(),
+            damaged_file: Arc::default(),
+        }
     }
 
     /// Whether the snapshot is being sent.
@@ -60,7 +71,27 @@ impl SnapshotFiles {
 
     /// SHA-256 of one of its files.
     fn digest(&self, file: &CheckpointFile) -> io::Result<Bytes> {
-        self.known.digest(self.disk.as_ref(), &self.dir, file)
+        let digest = self.known.digest(self.disk.as_ref(), &self.dir, file);
+        digest.inspect_err(|error| self.record_damage(&file.name, error))
+    }
+
+    /// Reads a file again, and compares it with its known digest.
+    pub fn verify(&self, file: &CheckpointFile) -> io::Result<()> {
+        let position = self.files.iter().position(|other| other.name == file.name);
+        let offered = self.digests.lock().as_ref().zip(position).map(|(digests, at)| digests[at].clone());
+        let known = offered.map_or_else(|| self.digest(file), Ok)?;
+        if digest_file(self.disk.as_ref(), &self.dir.join(&file.name))? != known {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "digest mismatch"));
+        }
+        Ok(())
+    }
+
+    /// Has the checkpoint replaced before it is sent again.
+    fn record_damage(&self, name: &str, error: &io::Error) {
+        if self.damaged_file.set(name.to_owned()).is_ok() {
+            let file = self.dir.join(name).display().to_string();
+            tracing::error!(file, %error, doc = "docs/OPERATIONS.md#state-corrupt", "checkpoint corrupt");
+        }
     }
 
     /// SHA-256 of each file, in order. Reads those that are not known on the first call.

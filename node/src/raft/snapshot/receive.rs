@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 
 use super::super::convert;
 use super::super::types::{OpenraftVote, SnapshotMeta, StoredMembership};
-use super::{CHUNK_BYTES, SnapshotFiles, chunk_buffer, digest_file};
+use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer, digest_file};
 use crate::env::{Disk, DiskFile, OpenMode, read_file_if_exists, sometimes};
 use crate::storage::CheckpointFile;
 use crate::types::ByteSize;
@@ -166,9 +166,15 @@ impl SnapshotReceiver {
             let (from, to) = (own_checkpoint.dir.join(&file.name), dir.join(&file.name));
             // A file that does not fit counts as missing, so the offer is rejected.
             let fits = || Ok::<_, io::Error>(self.disk.free_bytes(dir)? >= file.length.saturating_add(FREE_BYTES_MIN));
-            if !self.disk.exists(&to)? && fits()? && own_checkpoint.digest(own)? == file.sha256 {
-                sometimes!(SnapshotFileKept);
-                self.copy(&from, &to, file.length)?;
+            let is_equal = || own_checkpoint.digest(own).is_ok_and(|digest| digest == file.sha256);
+            if self.disk.exists(&to)? || !fits()? || !is_equal() {
+                continue;
+            }
+            sometimes!(SnapshotFileKept);
+            // This member's file may have been damaged since its digest was computed. Then the leader sends it.
+            let copied = self.copy(&from, &to, file.length).and_then(|()| self.verify(&to, file));
+            if copied.is_err() && self.disk.exists(&to)? {
+                self.disk.remove_file(&to)?;
             }
         }
         Ok(())
@@ -281,7 +287,7 @@ impl SnapshotReceiver {
         }
         if digest_file(self.disk.as_ref(), path)? != file.sha256 {
             self.disk.remove_file(path)?;
-            return Err(invalid(format!("snapshot file digest mismatch: {}; it is fetched again", file.name)));
+            return Err(invalid(format!("{DIGEST_MISMATCH}: {}; it is fetched again", file.name)));
         }
         self.disk.open(path, OpenMode::ReadWrite)?.sync()?;
         self.verified.lock().insert(path.to_owned());
@@ -540,5 +546,22 @@ mod tests {
         snapshot_receiver.write(&transfer, &chunk_of(&transfer, "2.sst", b"your")).unwrap();
         let files = snapshot_receiver.finish(&transfer).unwrap();
         assert_eq!(disk.list(&files.dir).unwrap(), ["1.sst", "2.sst"], "the offer is no part of the state");
+    }
+
+    #[test]
+    fn damaged_file_of_own_checkpoint_is_requested() {
+        let disk = FaultyDisk::new(1);
+        let snapshot_receiver = SnapshotReceiver::open(Arc::new(disk.clone()), PathBuf::from("/incoming")).unwrap();
+        let dir = PathBuf::from("/checkpoint");
+        disk.create_dir_all(&dir).unwrap();
+        let changing = disk.open(&dir.join("1.sst"), OpenMode::CreateNew).unwrap();
+        changing.write_all_at(b"same", 0).unwrap();
+        let own = ["1.sst", "gone.sst"].map(|name| CheckpointFile { name: name.into(), length: 4, is_shared: true });
+        let own_checkpoint = SnapshotFiles::new(Arc::new(disk.clone()), dir, own.to_vec());
+        own_checkpoint.digest(&own[0]).unwrap();
+        changing.write_all_at(b"x", 0).unwrap();
+        let offer = offer_of(10, &[("1.sst", b"same"), ("gone.sst", b"gone")]);
+        let transfer = snapshot_receiver.accept_offer(offer, Some(&own_checkpoint)).unwrap();
+        assert_eq!(snapshot_receiver.missing_parts(&transfer).unwrap().parts.len(), 2);
     }
 }

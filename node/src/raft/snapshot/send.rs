@@ -20,7 +20,7 @@ use tonic::Status;
 use super::super::convert;
 use super::super::receivers::Transfer;
 use super::super::types::{OpenraftVote, SnapshotMeta, TypeConfig};
-use super::{CHUNK_BYTES, SnapshotFiles, chunk_buffer};
+use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer};
 use crate::env::{Disk, OpenMode};
 use crate::rt;
 use crate::types::MemberId;
@@ -46,6 +46,9 @@ pub async fn send(
     peer_name: String,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
     let data = snapshot.snapshot;
+    if let Some(name) = data.damaged_file.get() {
+        return Err(Status::data_loss(format!("checkpoint corrupt: {name}")));
+    }
     let to_digest = data.clone();
     let digests = rt::spawn_blocking(move || to_digest.digest_all())
         .await
@@ -66,11 +69,27 @@ pub async fn send(
     let (peer_id, transfer_id) = (MemberId(envelope.to_member), &missing.transfer_id);
     tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
     let left = Arc::new(AtomicU64::new(bytes));
-    let sending = client.send_snapshot(chunks(envelope, data, missing, Arc::clone(&left)));
+    let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
-    let installed = await_with_progress(sending, &left, timeouts).await??.into_inner();
+    let installed = match await_with_progress(sending, &left, timeouts).await? {
+        Ok(installed) => installed.into_inner(),
+        Err(status) => {
+            let rejection = status.message().to_owned();
+            rt::spawn_blocking(move || verify_rejected_file(&data, &rejection)).await?;
+            return Err(status);
+        }
+    };
     let vote = convert::vote_from_wire(installed.vote).map_err(|error| Status::internal(error.to_string()))?;
     Ok(SnapshotResponse::new(vote))
+}
+
+/// Finds out whether a file that the receiver rejected is damaged here. The receiver's disk may be at fault too.
+fn verify_rejected_file(data: &SnapshotFiles, rejection: &str) {
+    for file in data.files.iter().filter(|file| rejection.contains(&format!("{DIGEST_MISMATCH}: {};", file.name))) {
+        if let Err(error) = data.verify(file) {
+            data.record_damage(&file.name, &error);
+        }
+    }
 }
 
 pub(super) fn offer_of(
@@ -138,7 +157,7 @@ pub(super) fn missing_bytes(data: &SnapshotFiles, missing: &peer::SnapshotMissin
     missing.parts.iter().map(|part| length_of(&part.name).saturating_sub(part.offset)).sum()
 }
 
-/// Streams the missing parts. A failed read ends the stream early, and the next offer resumes there. `left` counts
+/// Streams the missing parts. A failed read ends the stream early, and marks the checkpoint. `left` counts
 /// unsent bytes.
 pub(super) fn chunks(
     envelope: peer::Envelope,
@@ -159,13 +178,7 @@ pub(super) fn chunks(
                 let piece = match read.and_then(|piece| piece) {
                     Ok(piece) => piece,
                     Err(error) => {
-                        tracing::error!(
-                            file = file.name,
-                            offset,
-                            %error,
-                            doc = "docs/OPERATIONS.md#failed-writes",
-                            "snapshot read failed"
-                        );
+                        data.record_damage(&file.name, &error);
                         return;
                     }
                 };
@@ -206,6 +219,7 @@ mod tests {
     use super::*;
     use crate::env::FaultyDisk;
     use crate::rt::Rt;
+    use crate::storage::CheckpointFile;
 
     #[test]
     fn transfer_times_out_only_without_progress() {
@@ -225,6 +239,23 @@ mod tests {
             let stalled = await_with_progress(futures::future::pending::<()>(), &left, TIMEOUTS).await.unwrap_err();
             assert!(stalled.message().contains("7 bytes left"), "{stalled}");
         });
+    }
+
+    #[test]
+    fn rejected_file_marks_the_checkpoint_only_if_it_has_changed_here() {
+        let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
+        disk.create_dir_all(Path::new("/checkpoint")).unwrap();
+        let open = disk.open(Path::new("/checkpoint/CURRENT"), OpenMode::CreateNew).unwrap();
+        open.write_all_at(b"whole", 0).unwrap();
+        let file = CheckpointFile { name: "CURRENT".to_owned(), length: 5, is_shared: false };
+        let data = SnapshotFiles::new(disk, PathBuf::from("/checkpoint"), vec![file]);
+        data.digest_all().unwrap();
+        let rejection = format!("{DIGEST_MISMATCH}: CURRENT; it is fetched again");
+        verify_rejected_file(&data, &rejection);
+        assert_eq!(data.damaged_file.get(), None);
+        open.write_all_at(b"x", 0).unwrap();
+        verify_rejected_file(&data, &rejection);
+        assert_eq!(data.damaged_file.get().unwrap(), "CURRENT");
     }
 
     #[test]
