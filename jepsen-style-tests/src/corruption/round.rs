@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
 use super::damage::Scenario;
-use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get, until};
+use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, try_http_get, until};
 
 /// Values of [`ClusterShape::state_mib`], and how many a transaction has.
 const BALLAST_BYTES: usize = 16 * 1024;
@@ -270,8 +270,7 @@ impl Testbed {
             if let Some(error) = status.errors.first() {
                 return Err(Problem::NotYet(format!("{name}: {error}")));
             }
-            let (_, metrics) = http_get(&self.cluster.endpoint(index), "/metrics");
-            let verified = metric(&metrics, "holdfast_state_verified_timestamp_seconds").unwrap_or(0.0);
+            let verified = self.metric(index, "holdfast_state_verified_timestamp_seconds")?.unwrap_or(0.0);
             if verified < since_s as f64 {
                 return Err(Problem::NotYet(format!("{name} has not verified its state")));
             }
@@ -283,15 +282,20 @@ impl Testbed {
             return Err(Problem::NotYet(format!("hashes differ: {hashes:?}")));
         }
         for index in 0..self.cluster.len() {
-            let proxied =
-                || metric(&http_get(&self.cluster.endpoint(index), "/metrics").1, "holdfast_grpc_proxied_total");
-            let before = proxied();
+            let proxied = || self.metric(index, "holdfast_grpc_proxied_total");
+            let before = proxied()?;
             self.check_all(index, random).await?;
-            if proxied() != before {
+            if proxied()? != before {
                 return Err(Problem::NotYet(format!("{} passes reads to another member", self.cluster.name(index))));
             }
         }
         Ok(())
+    }
+
+    /// The member may end at any time.
+    fn metric(&self, index: usize, name: &str) -> Result<Option<f64>, Problem> {
+        let response = try_http_get(&self.cluster.endpoint(index), "/metrics", Duration::from_secs(10));
+        Ok(metric(&response.map_err(|error| Problem::NotYet(error.to_string()))?.1, name))
     }
 
     /// Linearizable reads of a few keys. Errors are fine here: there may be no leader yet.

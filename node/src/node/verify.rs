@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::identity::NodeIdentity;
 use crate::backup::{DigestCheck, SnapshotReader};
 use crate::env::{Disk, RealDisk, ScratchDisk};
-use crate::storage::{CheckpointManifest, MANIFEST, RocksEngineFactory, Store};
+use crate::storage::{CheckpointManifest, EngineFactory as _, MANIFEST, RocksEngineFactory, Store};
 use crate::types::LogId;
 use crate::wal::{LOCK_NAME, Wal, WalIdentity, WalOpenError, WalOptions};
 

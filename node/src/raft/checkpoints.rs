@@ -277,6 +277,7 @@ impl Inner {
         digests.retain(&files);
         let dir = store.checkpoint_dir(&name).map_err(io::Error::other)?;
         let files = SnapshotFiles { known: digests.clone(), ..SnapshotFiles::new(Arc::clone(&self.disk), dir, files) };
+        *files.unverified_in.lock() = Some(Arc::clone(store));
         let meta = SnapshotMeta { last_log_id: applied.map(convert::raft_log_id), last_membership };
         let snapshot = Snapshot { meta, snapshot: files };
         let mut list = self.list.lock();
@@ -372,7 +373,7 @@ mod tests {
 
     use super::*;
     use crate::apply::CorruptEntries;
-    use crate::env::FaultyDisk;
+    use crate::env::{FaultyDisk, OpenMode};
     use crate::storage::{Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, Usage};
     use crate::types::{ClusterId, FeatureLevel, MemberId};
     use crate::wal::{WalIdentity, WalOptions};
@@ -443,6 +444,10 @@ mod tests {
         fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
             Ok(Arc::new(BusyEngine(self.0.open(dir)?)))
         }
+
+        fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
+            self.0.verify_files(dir)
+        }
     }
 
     /// With entry 10 applied.
@@ -480,6 +485,19 @@ mod tests {
         assert_eq!(applied(checkpoints.store.open_checkpoint(name).unwrap().as_ref()), 11);
         // The log may be purged up to here.
         assert_eq!(checkpoints.log.covered(), made.meta.last_log_id.map(|id| convert::log_id(&id)));
+    }
+
+    #[test]
+    fn checkpoint_that_was_damaged_before_its_digests_is_replaced() {
+        let checkpoints = checkpoints(|memory| Arc::new(memory));
+        let damaged = checkpoints.make().unwrap().snapshot;
+        let file = checkpoints.disk.open(&damaged.dir.join(&damaged.files[0].name), OpenMode::ReadWrite).unwrap();
+        file.write_all_at(b"junk", damaged.files[0].length / 2).unwrap();
+        damaged.verify_checksums();
+        checkpoints.renew_damaged(damaged.damaged_file.get().unwrap()).unwrap();
+        let renewed = checkpoints.list.lock().newest.clone().unwrap().snapshot;
+        renewed.verify_checksums();
+        assert!(renewed.check_whole().is_ok() && damaged.check_whole().is_err());
     }
 
     #[test]

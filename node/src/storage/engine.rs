@@ -168,4 +168,7 @@ pub trait Engine: Debug + Send + Sync + 'static {
 pub trait EngineFactory: Debug + Send + Sync + 'static {
     /// Creates the state if `dir` is empty. A checkpoint is a valid state.
     fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError>;
+
+    /// Verifies the checksums of a state's files, without changing any. No engine may be open there.
+    fn verify_files(&self, dir: &Path) -> Result<(), EngineError>;
 }

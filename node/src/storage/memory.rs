@@ -59,6 +59,10 @@ impl EngineFactory for MemoryEngineFactory {
             durable: Mutex::new(Durable { flushed, failed: None }),
         }))
     }
+
+    fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
+        read_image(&*self.disk, &dir.join(IMAGE), &mut |_, _, _| ())
+    }
 }
 
 struct MemoryEngine {

@@ -133,11 +133,8 @@ impl EngineFactory for RocksEngineFactory {
         unlogged.disable_wal(true);
         Ok(Arc::new(RocksEngine { db, dir: dir.to_owned(), unlogged }))
     }
-}
 
-impl RocksEngineFactory {
-    /// Verifies the checksums of a state's files, without changing any. No engine may be open there.
-    pub fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
+    fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
         let options = self.database_options();
         check_columns(&options, dir)?;
         let names = DB::list_cf(&options, dir).map_err(|error| engine_error(error, dir))?;

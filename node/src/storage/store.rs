@@ -293,6 +293,12 @@ impl Store {
         Ok(self.factory.open(&self.existing_checkpoint(name)?)?)
     }
 
+    /// Verifies the checksums of the checkpoint in `dir`. After a failure it verifies the state too, which records
+    /// damage if they share the file.
+    pub fn verify_checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        self.factory.verify_files(dir).inspect_err(|_| drop(self.engine().verify()))
+    }
+
     fn unfinished_checkpoint(&self) -> PathBuf {
         temporary(&self.dir.join(SNAPSHOTS).join(NEW_CHECKPOINT))
     }

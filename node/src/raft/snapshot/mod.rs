@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 
 use super::file_digests::FileDigests;
 use crate::env::{Disk, OpenMode};
-use crate::storage::CheckpointFile;
+use crate::storage::{CheckpointFile, Store};
 
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
@@ -48,7 +48,9 @@ pub struct SnapshotFiles {
     pub digests: Arc<Mutex<Option<Vec<Bytes>>>>,
     /// Those of files that earlier checkpoints had too.
     pub known: FileDigests,
-    /// The name of a file that is unreadable, or has changed since its digest was computed.
+    /// The store of this member's own checkpoint, until its checksums have been verified.
+    pub unverified_in: Arc<Mutex<Option<Arc<Store>>>>,
+    /// The name of a file that was found damaged; empty if it is not known which.
     pub damaged_file: Arc<OnceLock<String>>,
 }
 
@@ -60,6 +62,7 @@ impl SnapshotFiles {
             files,
             digests: Arc::new(Mutex::new(None)),
             known: FileDigests::default(),
+            unverified_in: Arc::default(),
             damaged_file: Arc::default(),
         }
     }
@@ -84,6 +87,22 @@ impl SnapshotFiles {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "digest mismatch"));
         }
         Ok(())
+    }
+
+    /// Verifies the engine's checksums, once. Digests do not show damage that is older than they are.
+    pub fn verify_checksums(&self) {
+        let mut unverified_in = self.unverified_in.lock();
+        if let Some(Err(error)) = unverified_in.take().map(|store| store.verify_checkpoint(&self.dir)) {
+            self.record_damage("", &io::Error::other(error));
+        }
+    }
+
+    /// Fails if damage has been found.
+    pub fn check_whole(&self) -> io::Result<()> {
+        match self.damaged_file.get() {
+            Some(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "checkpoint corrupt")),
+            None => Ok(()),
+        }
     }
 
     /// Has the checkpoint replaced before it is sent again.

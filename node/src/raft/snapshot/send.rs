@@ -46,9 +46,7 @@ pub async fn send(
     peer_name: String,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
     let data = snapshot.snapshot;
-    if let Some(name) = data.damaged_file.get() {
-        return Err(Status::data_loss(format!("checkpoint corrupt: {name}")));
-    }
+    data.check_whole()?;
     let to_digest = data.clone();
     let digests = rt::spawn_blocking(move || to_digest.digest_all())
         .await
@@ -65,6 +63,10 @@ pub async fn send(
         let vote = convert::vote_from_wire(Some(higher)).map_err(|error| Status::internal(error.to_string()))?;
         return Ok(SnapshotResponse::new(vote));
     }
+    // Only now, because it reads all files, and openraft offers each checkpoint to members that are down, too.
+    let to_verify = data.clone();
+    rt::spawn_blocking(move || to_verify.verify_checksums()).await?;
+    data.check_whole()?;
     let bytes = missing_bytes(&data, &missing);
     let (peer_id, transfer_id) = (MemberId(envelope.to_member), &missing.transfer_id);
     tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");

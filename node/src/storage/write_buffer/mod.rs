@@ -56,6 +56,10 @@ impl EngineFactory for BufferedEngineFactory {
         let buffer = Arc::new(WriteBuffer::new(self.below.open(dir)?, self.memtable_bytes_max)?);
         Ok(Arc::new(BufferedEngine { flusher: MemtableFlusher::start(&buffer), buffer }))
     }
+
+    fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
+        self.below.verify_files(dir)
+    }
 }
 
 #[derive(Debug)]
