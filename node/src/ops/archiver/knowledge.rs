@@ -29,7 +29,7 @@ pub(super) struct Knowledge {
     pub progress_at: rt::Instant,
     /// When this member last had nothing to add.
     pub caught_up_unix_ms: u64,
-    pub started_unix_ms: u64,
+    started_unix_ms: u64,
     pub log_error: Option<Failure>,
     pub maintenance_error: Option<Failure>,
     /// The log has the entry after this index, but cannot read it.
@@ -80,6 +80,17 @@ impl Knowledge {
 
     pub fn link(&self) -> Option<&Link> {
         link_of(&self.summary)
+    }
+
+    /// The age of the oldest entry up to `applied` that may not be archived; 0 only if there is none.
+    pub fn lag_ms(&self, applied: u64) -> u64 {
+        if self.link().is_some_and(|link| link.index >= applied) {
+            return 0;
+        }
+        let archived = self.summary.position.as_ref().map_or(self.started_unix_ms, |it| it.unix_ms);
+        let by_wall_clock = rt::wall_unix_ms().saturating_sub(archived.max(self.caught_up_unix_ms));
+        // The position has the time of another member, whose clock may be ahead.
+        by_wall_clock.max(rt::elapsed_since(self.progress_at).as_millis() as u64).max(1)
     }
 
     /// Keeps the newer value of each field.
@@ -232,6 +243,17 @@ mod tests {
             knowledge.merge(Summary { upkeep_unix_ms, ..Summary::default() });
         }
         assert_eq!(knowledge.summary.upkeep_unix_ms, now);
+    }
+
+    #[test]
+    fn clock_that_is_ahead_does_not_hide_the_lag() {
+        let mut knowledge = Knowledge::new();
+        let position = knowledge.summary.position.get_or_insert_default();
+        position.link = Some(Link { index: 7, ..Link::default() });
+        position.unix_ms = rt::wall_unix_ms() + 3_600_000;
+        knowledge.progress_at = rt::now() - Duration::from_secs(20);
+        assert_eq!(knowledge.lag_ms(7), 0);
+        assert!(knowledge.lag_ms(8) >= 20_000);
     }
 
     #[test]

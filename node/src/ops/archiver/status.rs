@@ -17,12 +17,7 @@ impl Archiver {
     /// The age of the oldest applied write that may not be archived. The position is up to a second old.
     pub(super) fn lag_ms(&self) -> u64 {
         let applied = self.ops().replica().applied().index;
-        let knowledge = self.inner.knowledge.lock();
-        if knowledge.link().is_some_and(|link| link.index >= applied) {
-            return 0;
-        }
-        let archived = knowledge.summary.position.as_ref().map_or(knowledge.started_unix_ms, |it| it.unix_ms);
-        rt::wall_unix_ms().saturating_sub(archived.max(knowledge.caught_up_unix_ms))
+        self.inner.knowledge.lock().lag_ms(applied)
     }
 
     /// Without a header.
