@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::RestoreTarget;
 
+use super::is_future;
 use crate::mvcc::ReadError;
-use crate::rt;
 use crate::state::ApplyError;
 use crate::storage::{CheckpointError, EngineError};
 use crate::types::{ByteSize, Revision, UnsupportedLevel};
@@ -52,8 +52,7 @@ impl ArchiveError {
 
     /// Fails if the first write at or after a target's time is dated in the future.
     pub fn check_clock(revision: Revision, next_write_unix_ms: u64) -> Result<(), Self> {
-        const FUTURE_MS_MAX: u64 = 60_000;
-        if next_write_unix_ms <= rt::wall_unix_ms() + FUTURE_MS_MAX {
+        if !is_future(next_write_unix_ms) {
             return Ok(());
         }
         Err(Self::ClockAhead { revision, time: utc_text(next_write_unix_ms) })

@@ -51,3 +51,10 @@ pub use store::{
     ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation, check_url,
 };
 pub use verify::Verified;
+
+/// Times that are further ahead of this machine's clock come from a wrong one.
+const FUTURE_MS_MAX: u64 = 60_000;
+
+pub fn is_future(unix_ms: u64) -> bool {
+    unix_ms > crate::rt::wall_unix_ms() + FUTURE_MS_MAX
+}

@@ -15,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 use super::error::ArchiveError;
 use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
 use crate::codec::checksum::{append_checksum, strip_checksum};
+use crate::codec::hex;
 use crate::rt;
 use crate::types::ClusterId;
 
@@ -66,10 +67,6 @@ impl Encoded {
 
 pub(super) fn sha256(content: &[u8]) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(content))
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The numbers in the name of an object in `dir`. `None` if it has not exactly `N` of them and a digest.

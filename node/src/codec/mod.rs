@@ -12,3 +12,8 @@ pub mod checksum;
 pub mod memcomparable;
 pub mod message;
 pub mod record;
+
+/// Two lower-case digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

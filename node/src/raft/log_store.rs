@@ -480,6 +480,10 @@ mod tests {
         disk.flip_bit(&segment, 4096 + u64::from(SLOTS) * 64 + index * 52 + 48, 3);
     }
 
+    fn started(log: Arc<Wal>, corrupt_entries: CorruptEntries, fallback: SnapshotFallback) -> LogStore {
+        LogStore::start(log, corrupt_entries, fallback, PurgeHold::default(), halt(), metrics()).unwrap()
+    }
+
     fn halt() -> Halt {
         Halt::new(|_| {})
     }
@@ -562,15 +566,7 @@ mod tests {
     fn reads_and_appends_do_not_wait_for_reads_of_clients() {
         let log = written(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store = LogStore::start(
-                log,
-                CorruptEntries::default(),
-                nothing_applied(),
-                PurgeHold::default(),
-                halt(),
-                metrics(),
-            )
-            .unwrap();
+            let mut store = started(log, CorruptEntries::default(), nothing_applied());
             let is_ended = Arc::new(AtomicBool::new(false));
             let scans: Vec<_> = (0..600).map(|_| rt::spawn(scan_until(Arc::clone(&is_ended)))).collect();
             let work = async {
@@ -598,15 +594,7 @@ mod tests {
     fn purge_during_replication_does_not_halt_the_node() {
         let log = written(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store = LogStore::start(
-                log,
-                CorruptEntries::default(),
-                nothing_applied(),
-                PurgeHold::default(),
-                halt(),
-                metrics(),
-            )
-            .unwrap();
+            let mut store = started(log, CorruptEntries::default(), nothing_applied());
             store.purge(convert::raft_log_id(LogId { term: 2, index: 3 })).await.unwrap();
             assert_eq!(summary(&store.limited_get_log_entries(2, 6).await.unwrap()), []);
             assert_eq!(summary(&store.limited_get_log_entries(4, 6).await.unwrap()), [(4, false), (5, false)]);
@@ -621,15 +609,7 @@ mod tests {
         corrupt(&disk, 3);
         let corrupt_entries = CorruptEntries::new(vec![LogId { term: 2, index: 3 }]);
         Rt::run(async move {
-            let mut store = LogStore::start(
-                open(&disk),
-                corrupt_entries.clone(),
-                nothing_applied(),
-                PurgeHold::default(),
-                halt(),
-                metrics(),
-            )
-            .unwrap();
+            let mut store = started(open(&disk), corrupt_entries.clone(), nothing_applied());
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 2, index: 4 }))).await.unwrap();
             assert!(!corrupt_entries.is_empty(), "the corrupt entry is still in the log");
             store.truncate_after(Some(convert::raft_log_id(LogId { term: 1, index: 1 }))).await.unwrap();
@@ -689,15 +669,7 @@ mod tests {
     fn flusher_frees_log_memory() {
         let log = open(&FaultyDisk::new(1));
         Rt::run(async move {
-            let mut store = LogStore::start(
-                log,
-                CorruptEntries::default(),
-                nothing_applied(),
-                PurgeHold::default(),
-                halt(),
-                metrics(),
-            )
-            .unwrap();
+            let mut store = started(log, CorruptEntries::default(), nothing_applied());
             for index in 0..50 {
                 let entry = convert::entry_from_raw(entry(1, index, 80)).unwrap();
                 store.append([entry], IOFlushed::noop()).await.unwrap();
@@ -729,15 +701,7 @@ mod tests {
         let log = full_log();
         Rt::run(async move {
             let fallback = fallback_at(LogId { term: 1, index: 20 });
-            let mut store = LogStore::start(
-                Arc::clone(&log),
-                CorruptEntries::default(),
-                fallback.clone(),
-                PurgeHold::default(),
-                halt(),
-                metrics(),
-            )
-            .unwrap();
+            let mut store = started(Arc::clone(&log), CorruptEntries::default(), fallback.clone());
             store.append([next_entry()], IOFlushed::noop()).await.unwrap();
             let vote = OpenraftVote::new(2, 2);
             let mut saving = std::pin::pin!(store.save_vote(&vote));

@@ -27,6 +27,7 @@ use holdfast_proto::peer::{MemberInfo, Membership, VoterSet};
 
 use crate::archive::ArchiveError;
 use crate::backup::{DigestCheck, ImportError, ImportSummary, SnapshotError, SnapshotReader, import};
+use crate::codec::hex;
 use crate::env::{Disk, LOST_AND_FOUND, OpenMode};
 use crate::node::io::Io;
 use crate::state::{self, ApplyError, CommittedPayload, StateMachine};
@@ -201,7 +202,7 @@ fn write_marker(disk: &dyn Disk, dir: &Path, marker: &RestoreMarker) -> Result<(
 }
 
 fn new_marker(plan: &RestoreOptions, snapshot: &SnapshotReader) -> RestoreMarker {
-    let digest: String = snapshot.digest().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex(&snapshot.digest()[..]);
     let bump = plan.bump.map_or(String::new(), |by| format!("+{by}"));
     RestoreMarker {
         name: plan.name.clone(),

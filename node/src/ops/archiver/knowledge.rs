@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use holdfast_proto::archive::{Link, MemberState, Summary};
 
+use crate::archive::is_future;
 use crate::rt;
 use crate::types::MemberId;
 
@@ -13,13 +14,6 @@ use crate::types::MemberId;
 pub(super) const FIRST_DELAY: Duration = Duration::from_millis(1500);
 /// A member that has not answered for this long gets no role.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(2500);
-
-/// Times that are further ahead of this member's clock come from a wrong one.
-const FUTURE_MS_MAX: u64 = 60_000;
-
-pub(super) fn is_future(unix_ms: u64) -> bool {
-    unix_ms > rt::wall_unix_ms() + FUTURE_MS_MAX
-}
 
 pub(super) struct Knowledge {
     pub summary: Summary,
@@ -82,9 +76,14 @@ impl Knowledge {
         link_of(&self.summary)
     }
 
+    /// Whether the position has reached this entry.
+    pub fn is_archived(&self, index: u64) -> bool {
+        self.link().is_some_and(|link| link.index >= index)
+    }
+
     /// The age of the oldest entry up to `applied` that may not be archived; 0 only if there is none.
     pub fn lag_ms(&self, applied: u64) -> u64 {
-        if self.link().is_some_and(|link| link.index >= applied) {
+        if self.is_archived(applied) {
             return 0;
         }
         let archived = self.summary.position.as_ref().map_or(self.started_unix_ms, |it| it.unix_ms);

@@ -112,7 +112,7 @@ impl Archiver {
     fn check_backlog(&self) -> Option<bool> {
         let applied = self.ops().replica().applied().index;
         let mut knowledge = self.inner.knowledge.lock();
-        if knowledge.link().is_some_and(|link| link.index >= applied) {
+        if knowledge.is_archived(applied) {
             (knowledge.progress_at, knowledge.caught_up_unix_ms) = (rt::now(), rt::wall_unix_ms());
             // Another member has done what failed here.
             knowledge.has_resumed |= knowledge.log_error.take().is_some();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use holdfast_proto::archive::{Damage, Summary};
 use holdfast_proto::v1::{ArchivedBase, PruneReport};
 
-use super::knowledge::{FIRST_DELAY, Failure, Knowledge, is_future, link_of};
+use super::knowledge::{FIRST_DELAY, Failure, Knowledge, link_of};
 use super::{ArchiveSettings, Archiver};
-use crate::archive::{Archive, ArchiveError, BaseSource, Catalog, Progress, Verified};
+use crate::archive::{Archive, ArchiveError, BaseSource, Catalog, Progress, Verified, is_future};
 use crate::env::sometimes;
 use crate::rt;
 

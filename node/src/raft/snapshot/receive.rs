@@ -12,7 +12,6 @@
 //! wrong.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,6 +25,7 @@ use sha2::{Digest, Sha256};
 use super::super::convert;
 use super::super::types::{OpenraftVote, SnapshotMeta, StoredMembership};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer, digest_file};
+use crate::codec::hex;
 use crate::env::{Disk, DiskFile, OpenMode, read_file_if_exists, sometimes};
 use crate::storage::CheckpointFile;
 use crate::types::ByteSize;
@@ -377,11 +377,7 @@ fn transfer_id(meta: &SnapshotMeta, files: &[OfferedFile]) -> String {
         hasher.update(file.length.to_le_bytes());
         hasher.update(&file.sha256);
     }
-    hasher.finalize()[..16].iter().fold(String::new(), |mut hex, byte| {
-        // Writing to a String cannot fail.
-        let _written = write!(hex, "{byte:02x}");
-        hex
-    })
+    hex(&hasher.finalize()[..16])
 }
 
 #[cfg(test)]
