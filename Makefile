@@ -101,10 +101,10 @@ jepsen: deps ## test real processes under random faults for MINUTES=5, and check
 	$(bins)/jepsen run --minutes $(or $(MINUTES),5) \
 	    $(if $(filter command line environment,$(origin SEED)),--seed $(SEED)) $(JEPSEN)
 
-# Results are added to target/corruption.json.
+# Results are added to target/corruption.jsonl.
 corruption: deps ## damage files of real members for MINUTES=5, check that they recover, into docs/TESTING.md
 	cargo build --profile $(PROFILE) --workspace --bins
-	$(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.json \
+	$(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl \
 	    --write docs/TESTING.md $(JEPSEN)
 
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed

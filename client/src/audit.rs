@@ -16,6 +16,15 @@ use crate::{Client, Error, rt};
 /// Longest wait for the next range. The whole audit has no time limit.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(900);
 
+/// How much of the members' time an audit takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditPace {
+    /// As fast as possible. Reads of clients become slower meanwhile.
+    Full,
+    /// 2 % of a thread, like the regular audit.
+    Background,
+}
+
 impl Client {
     /// Compares the data of all members now. Calls `on_range` with each range of keys, in order. An empty prefix means
     /// all keys; only then a member that differs from the majority is repaired at once.
@@ -25,9 +34,10 @@ impl Client {
     pub async fn audit(
         &self,
         prefix: impl Into<Vec<u8>>,
+        pace: AuditPace,
         mut on_range: impl FnMut(AuditedRange),
     ) -> Result<AuditResult, Error> {
-        let request = &RunAuditRequest { prefix: bytes(prefix) };
+        let request = &RunAuditRequest { prefix: bytes(prefix), paced: pace == AuditPace::Background };
         let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
         let mut updates = self.core.open_stream(&Target::Leader, send).await?;
         loop {

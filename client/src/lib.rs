@@ -166,6 +166,7 @@ mod txn;
 mod upgrade;
 mod watch;
 
+pub use audit::AuditPace;
 pub use auth::{Access, Login, PermittedKeys};
 pub use client::Client;
 pub use cluster::JoinAs;

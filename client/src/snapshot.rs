@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::SnapshotRequest;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::{SNAPSHOT_ID_KEY, SNAPSHOT_OFFSET_KEY};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::Code;
@@ -16,10 +17,6 @@ use crate::{Client, Error, rt};
 const DIGEST_BYTES: usize = 32;
 /// Longest wait for the next chunk of a snapshot. The whole transfer has no time limit.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Metadata keys. A server that supports them returns the offset.
-const ID: &str = "holdfast-snapshot-id";
-const OFFSET: &str = "holdfast-snapshot-offset";
-
 /// A snapshot that arrived complete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedSnapshot {
@@ -108,12 +105,12 @@ impl Client {
             MaintenanceClient::new(connection.channel).max_decoding_message_size(self.core.options.response_bytes_max);
         let mut request = tonic::Request::new(SnapshotRequest {});
         if download.id != 0 {
-            request.metadata_mut().insert(ID, download.id.into());
-            request.metadata_mut().insert(OFFSET, download.bytes().into());
+            request.metadata_mut().insert(SNAPSHOT_ID_KEY, download.id.into());
+            request.metadata_mut().insert(SNAPSHOT_OFFSET_KEY, download.bytes().into());
         }
         let response = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(request)).await;
         let response = response.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?;
-        download.is_resumable = response.metadata().contains_key(OFFSET);
+        download.is_resumable = response.metadata().contains_key(SNAPSHOT_OFFSET_KEY);
         if download.bytes() > 0 && !download.is_resumable {
             return Err(Error::Rejected {
                 code: Code::NotFound,

@@ -175,7 +175,9 @@ fn removed(best: &TopologyResponse, seen: &[TopologyResponse]) -> Vec<String> {
         .filter_map(|one| one.header.as_ref())
         .map(|of| of.member_id);
     let is_new = |id: &u64| best.header.as_ref().is_none_or(|header| header.member_id != *id);
-    let removed: BTreeSet<u64> = ids.filter(is_new).collect();
+    // A member that has just joined does not list itself yet.
+    let is_listed = |id: &u64| best.members.iter().any(|member| member.id == *id);
+    let removed: BTreeSet<u64> = ids.filter(|id| is_new(id) && !is_listed(id)).collect();
     let warn = |id| format!("removed member still running: {id:x}; stop it");
     removed.into_iter().map(warn).collect()
 }

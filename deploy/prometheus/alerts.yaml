@@ -48,6 +48,14 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} has a damaged state, and no other member has sent a whole one"
+      # Not increase(): a repair at startup is counted before the first scrape.
+      - alert: HoldfastDamageRepaired
+        expr: >-
+          (holdfast_repaired_states_total + holdfast_repaired_entries_total > 0)
+          unless (holdfast_repaired_states_total + holdfast_repaired_entries_total
+          == holdfast_repaired_states_total offset 1h + holdfast_repaired_entries_total offset 1h)
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data: check its disk; see OPERATIONS.md#state-corrupt"
       - alert: HoldfastStateNotVerified
         expr: time() - holdfast_state_verified_timestamp_seconds > 2 * 86400
         for: 1h
@@ -62,7 +70,7 @@ groups:
         expr: time() - max(holdfast_audit_completed_timestamp_seconds) > 3 * 86400
         for: 1h
         annotations:
-          summary: "the data of the members was not compared for three days: see the leader's log"
+          summary: "the data of the members was not compared on all of them for three days: run holdfastctl audit"
       - alert: HoldfastQuorumCriticalZone
         expr: holdfast_quorum_critical_zones > 0 and holdfast_voters > 1
         for: 10m

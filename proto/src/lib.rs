@@ -20,9 +20,16 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+mod progress_line;
 mod restore_target;
 
+pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;
+
+/// Metadata of `Maintenance.Snapshot`: a number that the client chooses for a snapshot that it may resume.
+pub const SNAPSHOT_ID_KEY: &str = "holdfast-snapshot-id";
+/// The bytes that the client has already. Also in the response, to show that the server supports it.
+pub const SNAPSHOT_OFFSET_KEY: &str = "holdfast-snapshot-offset";
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");

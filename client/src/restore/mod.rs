@@ -34,6 +34,9 @@ pub struct PrefixRestore {
     pub drops_lost_leases: bool,
     /// Report the differences, and write nothing.
     pub is_dry_run: bool,
+    /// The [`RestoreSummary::compared_revision`] of a dry run: only its differences are written, and keys that have
+    /// changed since are conflicts. `None`: the newest revision.
+    pub compared_revision: Option<i64>,
 }
 
 /// A key whose value or lease differs from that at the target.
@@ -107,6 +110,10 @@ impl Client {
         let mut then =
             Pages::of_target(self, restore, &mut |progress| on_event(RestoreEvent::Progress(progress))).await?;
         let mut now = Pages::of_history(self, &restore.prefix, 0).await?;
+        let mut shown = match restore.compared_revision {
+            Some(revision) => Some(Pages::of_history(self, &restore.prefix, revision).await?),
+            None => None,
+        };
         on_event(RestoreEvent::Comparing { revision: now.revision });
         let mut summary = RestoreSummary {
             revision: then.revision,
@@ -131,10 +138,21 @@ impl Client {
                 (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
                     summary.equal_keys += 1;
                 }
+                _ if has_changed_since(shown.as_mut(), &difference).await? => writer.add_changed(&difference),
                 _ => summary.equal_keys += u64::from(!writer.add(difference).await?),
             }
         }
         summary.transactions = writer.finish().await?;
         Ok(summary)
     }
+}
+
+/// Whether the key is now in another version than in `shown`, or has appeared or gone. Call it in key order.
+async fn has_changed_since(shown: Option<&mut Pages>, difference: &KeyDifference) -> Result<bool, Error> {
+    let Some(shown) = shown else { return Ok(false) };
+    while shown.peek().await?.is_some_and(|kv| kv.key[..] < *difference.key()) {
+        shown.pop();
+    }
+    let before = shown.peek().await?.filter(|kv| kv.key[..] == *difference.key()).map(|kv| kv.mod_revision);
+    Ok(before != difference.now.as_ref().map(|kv| kv.mod_revision))
 }

@@ -57,6 +57,12 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
         Ok(true)
     }
 
+    /// Reports a key that must not be written, because it has changed since the dry run.
+    pub fn add_changed(&mut self, difference: &KeyDifference) {
+        let is_kept = difference.then.is_none() && !self.restore.deletes_newer;
+        (self.report)(difference, if is_kept { KeyOutcome::KeptNewer } else { KeyOutcome::Conflict });
+    }
+
     /// Returns the number of transactions.
     pub async fn finish(mut self) -> Result<u64, Error> {
         self.flush().await.map(|()| self.transactions)

@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::{Parser, Subcommand, ValueEnum, value_parser};
 use serde::Serialize;
 
-use crate::bench::kubernetes;
 use crate::bench::target::BenchKind;
+use crate::bench::{kubernetes, overhead};
 
 const CLIENTS: [u32; 4] = [1, 64, 256, 1000];
 const VALUE_BYTES: [u32; 2] = [256, 4096];
@@ -28,6 +28,8 @@ pub struct Cli {
 pub enum BenchCommand {
     /// The load of a Kubernetes control plane: at a fixed rate, then the highest rate that each server sustains
     Kubernetes(kubernetes::KubernetesArgs),
+    /// What the archive or the audit costs clients: many short runs with it and without, in turns
+    Overhead(overhead::OverheadArgs),
     /// Answers every request and stores nothing; exits when its standard input closes.
     #[command(hide = true)]
     NullServer { listen: SocketAddr },

@@ -16,6 +16,7 @@
 //!   document   the section of docs/BENCHMARKS.md
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
+//!   overhead   another benchmark: Holdfast with and without its archive, or a running audit
 //! ```
 //!
 //! What makes the numbers comparable:
@@ -41,6 +42,7 @@ mod latency;
 mod load;
 mod machine;
 mod null_server;
+mod overhead;
 mod proc_stat;
 mod process;
 mod report;
@@ -64,6 +66,7 @@ pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let setup = match &cli.command {
         Some(BenchCommand::Kubernetes(args)) => &args.setup,
+        Some(BenchCommand::Overhead(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
     let threads = setup.threads.unwrap_or_else(machine::cores);
@@ -75,6 +78,7 @@ pub fn main() -> ExitCode {
     let done = match cli.command {
         Some(BenchCommand::NullServer { listen }) => runtime.block_on(null_server::serve(listen)).map(|()| 0),
         Some(BenchCommand::Kubernetes(args)) => runtime.block_on(until_signalled(kubernetes::measure(args))),
+        Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         None => runtime.block_on(until_signalled(measure(cli.args))),
     };
     match done {

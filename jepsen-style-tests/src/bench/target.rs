@@ -48,6 +48,9 @@ pub struct BenchTarget {
     pub label: String,
     #[serde(skip)]
     program: PathBuf,
+    /// In addition to those that all contenders get.
+    #[serde(skip)]
+    pub flags: Vec<String>,
 }
 
 pub struct BenchNode {
@@ -71,7 +74,7 @@ impl BenchTarget {
                 },
                 BenchKind::Null => {
                     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-                    found.push(Self { kind, label: "null server".to_owned(), program });
+                    found.push(Self { kind, label: "null server".to_owned(), program, flags: Vec::new() });
                 }
             }
         }
@@ -107,7 +110,8 @@ impl BenchTarget {
             .args(["--listen-peer-urls", &own.peer_url, "--initial-advertise-peer-urls", &own.peer_url])
             .args(["--initial-cluster", &peers.join(",")])
             .args(["--initial-cluster-token", "bench", "--initial-cluster-state", "new"])
-            .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()]);
+            .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
+            .args(&self.flags);
         command
     }
 }
@@ -120,7 +124,7 @@ fn kinds(only: Option<BenchKind>, ceiling: Ceiling) -> Vec<BenchKind> {
     kinds
 }
 
-fn holdfast(setup: &BenchSetup) -> Result<BenchTarget, BenchError> {
+pub fn holdfast(setup: &BenchSetup) -> Result<BenchTarget, BenchError> {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("holdfast"));
     let program = setup.holdfast.clone().or_else(beside).filter(|program| program.is_file());
     let hint = "build it (cargo build --release --workspace --bins), or name it with --holdfast";
@@ -129,7 +133,12 @@ fn holdfast(setup: &BenchSetup) -> Result<BenchTarget, BenchError> {
     let named = |line: &&str| line.to_ascii_lowercase().contains("holdfast");
     let line = text.lines().find(named).unwrap_or("");
     let version = line.split(|c: char| c.is_whitespace() || c == ',').find(|word| is_version(word)).unwrap_or("");
-    Ok(BenchTarget { kind: BenchKind::Holdfast, label: format!("Holdfast {version}").trim_end().to_owned(), program })
+    Ok(BenchTarget {
+        kind: BenchKind::Holdfast,
+        label: format!("Holdfast {version}").trim_end().to_owned(),
+        program,
+        flags: Vec::new(),
+    })
 }
 
 fn is_version(word: &str) -> bool {
@@ -148,7 +157,12 @@ fn etcd(setup: &BenchSetup) -> Result<Option<BenchTarget>, BenchError> {
         Some(program) => Some((etcd_version(program).ok_or_else(no_etcd)?, program.clone())),
         None => etcds().into_iter().max_by_key(|(version, _)| numbers(version)),
     };
-    Ok(found.map(|(version, program)| BenchTarget { kind: BenchKind::Etcd, label: format!("etcd {version}"), program }))
+    Ok(found.map(|(version, program)| BenchTarget {
+        kind: BenchKind::Etcd,
+        label: format!("etcd {version}"),
+        program,
+        flags: Vec::new(),
+    }))
 }
 
 pub(crate) fn etcds() -> Vec<(String, PathBuf)> {
@@ -190,7 +204,7 @@ pub(crate) fn numbers(version: &str) -> Vec<u32> {
 #[cfg(test)]
 impl BenchTarget {
     pub fn for_test(kind: BenchKind) -> Self {
-        Self { kind, label: kind.to_string(), program: PathBuf::new() }
+        Self { kind, label: kind.to_string(), program: PathBuf::new(), flags: Vec::new() }
     }
 }
 

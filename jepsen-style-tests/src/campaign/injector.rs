@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_node::rt::{self, TestRng};
 
-use crate::nemesis::{ActiveFaults, ClusterView, Fault, FaultClass, FaultPlan, Partition, PlannedFault};
+use crate::nemesis::{ActiveFaults, ClusterView, Fault, FaultClass, FaultPlan, Partition, PlannedFault, Stop};
 use crate::report::{FaultCounts, Timeline};
 use crate::testbed::{FaultResult, NodeIndex, Testbed};
 
@@ -178,6 +178,13 @@ impl FaultInjector {
         self.active_faults.end_all();
         if rt::timeout(FAULT_TIMEOUT, self.testbed.heal()).await.is_err() {
             self.log(format!("not healed after {FAULT_TIMEOUT:?}"));
+        }
+    }
+
+    /// Starts nodes again, as a supervisor does.
+    pub async fn restart(&mut self, nodes: &[NodeIndex]) {
+        for node in nodes {
+            self.begin(&Fault::Restart { node: *node, stop: Stop::Killed }).await;
         }
     }
 

@@ -145,8 +145,9 @@ impl Run {
         }
     }
 
-    /// A node may only stop by itself because of a disk fault.
-    fn check_stopped_nodes(&mut self, injector: &FaultInjector) {
+    /// A node may only stop by itself because of a disk fault. Returns those that have, since the last call.
+    fn check_stopped_nodes(&mut self, injector: &FaultInjector) -> Vec<NodeIndex> {
+        let mut expected = Vec::new();
         self.expected_stops.extend(injector.expected_stops());
         let members = self.testbed.members();
         for (node, reason) in self.testbed.halted_nodes() {
@@ -157,10 +158,12 @@ impl Run {
             let what = format!("n{} halted: {reason}", node + 1);
             if self.expected_stops.contains(&node) {
                 self.log(what);
+                expected.push(node);
             } else {
                 self.add_violation(Violation::of("stopped", what));
             }
         }
+        expected
     }
 
     async fn check_liveness(&mut self, plan: &FaultPlan, injector: &mut FaultInjector) {
@@ -172,7 +175,15 @@ impl Run {
         let core = injector.keep_healthy_core(plan.core_seed).await;
         let names: Vec<String> = core.iter().map(|node| format!("n{}", node + 1)).collect();
         self.log(format!("the core is {}", names.join(" ")));
-        match liveness::wait_equal(&self.testbed, core).await {
+        let mut agreed = liveness::wait_equal(&self.testbed, core.clone()).await;
+        // A background write that failed before the healing stops a node only at its next write.
+        let halted: Vec<_> =
+            self.check_stopped_nodes(injector).into_iter().filter(|node| core.contains(node)).collect();
+        if agreed.is_err() && !halted.is_empty() {
+            injector.restart(&halted).await;
+            agreed = liveness::wait_equal(&self.testbed, core).await;
+        }
+        match agreed {
             Ok(took) => self.notes.push(format!("core alive after {:.1} s", took.as_secs_f64())),
             Err(what) => self.add_violation(Violation::of("liveness", what)),
         }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::damage::Scenario;
+use super::scenario::Scenario;
 
 /// Damages files of running and stopped members, and checks that the cluster repairs itself
 #[derive(clap::Args, Clone)]
@@ -28,13 +28,13 @@ pub struct CorruptionArgs {
     /// The holdfast binary [default: the one beside this program]
     #[arg(long, value_name = "FILE")]
     pub holdfast: Option<PathBuf>,
-    /// Save the results after each round, and add to those already in the file
-    #[arg(long, value_name = "FILE.json")]
+    /// Append each round's result to this file, which runs with other seeds may share
+    #[arg(long, value_name = "FILE.jsonl")]
     pub record: Option<PathBuf>,
     /// Replace the corruption section of this document
     #[arg(long, value_name = "FILE.md")]
     pub write: Option<PathBuf>,
-    /// Keep the data and logs of clusters that did not recover
+    /// Keep the data and logs of clusters whose round ended wrongly
     #[arg(long)]
     pub keep: bool,
 }

@@ -1,14 +1,15 @@
 //! Damage to the files of members, determined by a seed.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
-use serde::{Deserialize, Serialize};
+
+use super::scenario::Scenario;
 
 const BLOCK_BYTES: usize = 4096;
 /// Smaller table files have too few blocks for three ranges.
@@ -16,104 +17,31 @@ const TABLE_BYTES_MIN: u64 = 16 * 1024;
 const TABLE_DAMAGE_PERCENT: u64 = 10;
 const CHUNK_BYTES: [usize; 3] = [4096, 64 * 1024, 1024 * 1024];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Scenario {
-    /// One bit, on one member
-    Bit,
-    /// One 4 KiB block, on one member
-    Block,
-    /// One 4 KiB block of a running member
-    RunningBlock,
-    /// Another block on each of two members
-    TwoBlocks,
-    /// Another block on each of three members
-    ThreeBlocks,
-    /// One 4 KiB block of one member, while a member lacks the entries of the last two terms
-    LaggingBlock,
-    /// One 4 KiB block of the leader's checkpoint, which a member needs
-    CheckpointBlock,
-    /// A file that is gone, on one member
-    MissingFile,
-    /// A file cut to half its length, on one member
-    ShortFile,
-    /// Copies of the last four log entries, each of which is whole on one member
-    EntryCopies,
-    /// Copies of the last four log entries, one of them on all members
-    LostEntry,
-    /// Every third chunk of the log files, others on each member
-    LogChunks,
-    /// Blocks of the state's table files, in another third on each member; the log is purged
-    StateRanges,
-    /// Every third 4 KiB chunk of all files, others on each member
-    AllChunks,
+/// See docs/FORMATS.md, "Raft log".
+const FRAME_HEADER_BYTES: usize = 48;
+/// From the start of an entry with one put to its value, and from there to its end.
+const ENVELOPE_BYTES_MAX: usize = 256;
+
+/// What the members had before the damage.
+#[derive(Default)]
+pub struct Before {
+    /// The values of the last log entries.
+    pub last_values: Vec<String>,
+    /// The files of one member that change in place, as they were some writes ago.
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
+}
+
+/// For [`Before::files`].
+pub fn read_mutable_files(dir: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    let is_table = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "sst" || ending == "blob");
+    // A running member may remove a file meanwhile.
+    let read = |path: PathBuf| fs::read(&path).ok().map(|content| (path, content));
+    Ok(files_of(dir)?.into_iter().filter(|path| !is_table(path)).filter_map(read).collect())
 }
 
 impl Scenario {
-    pub const ALL: [Self; 14] = [
-        Self::Bit,
-        Self::Block,
-        Self::RunningBlock,
-        Self::TwoBlocks,
-        Self::ThreeBlocks,
-        Self::LaggingBlock,
-        Self::CheckpointBlock,
-        Self::MissingFile,
-        Self::ShortFile,
-        Self::EntryCopies,
-        Self::LostEntry,
-        Self::LogChunks,
-        Self::StateRanges,
-        Self::AllChunks,
-    ];
-
-    pub fn title(self) -> &'static str {
-        match self {
-            Self::Bit => "one bit, one member",
-            Self::Block => "one 4 KiB block, one member",
-            Self::RunningBlock => "one 4 KiB block, a running member",
-            Self::TwoBlocks => "another block on each of two members",
-            Self::ThreeBlocks => "another block on each of three members",
-            Self::LaggingBlock => "one 4 KiB block, while a member lags by two terms",
-            Self::CheckpointBlock => "one 4 KiB block of the checkpoint that a member needs",
-            Self::MissingFile => "a file is gone, one member",
-            Self::ShortFile => "a file is cut in half, one member",
-            Self::EntryCopies => "copies of the last four log entries, each whole on one member",
-            Self::LostEntry => "the same, but all copies of one entry: the cluster must wait",
-            Self::LogChunks => "each third chunk of the log files, others on each member",
-            Self::StateRanges => "another key range of the state on each member, log purged",
-            Self::AllChunks => "each third 4 KiB chunk of all files, others on each member",
-        }
-    }
-
-    /// Whether the members run meanwhile.
-    pub fn hits_running_members(self) -> bool {
-        matches!(self, Self::RunningBlock | Self::CheckpointBlock)
-    }
-
-    /// Whether one member misses the last writes.
-    pub fn needs_lagging_member(self) -> bool {
-        matches!(self, Self::LaggingBlock | Self::CheckpointBlock)
-    }
-
-    /// Whether the logs of all members must be equal, byte for byte, as those of a new cluster are. Only then does each
-    /// entry survive on one of them.
-    pub fn needs_new_cluster(self) -> bool {
-        self == Self::LogChunks
-    }
-
-    /// Whether the log must not have the damaged data.
-    pub fn needs_purged_log(self) -> bool {
-        matches!(self, Self::StateRanges | Self::CheckpointBlock)
-    }
-
-    /// Whether single log entries are damaged, which all members must have, and none in its state.
-    pub fn hits_last_entries(self) -> bool {
-        matches!(self, Self::EntryCopies | Self::LostEntry)
-    }
-
-    /// Damages the data directories. The last log entries have these values. Returns what was done.
-    pub fn inflict(self, data_dirs: &[PathBuf], last: &[String], random: &mut StdRng) -> io::Result<Vec<String>> {
+    /// Damages the data directories. Returns what was done.
+    pub fn inflict(self, data_dirs: &[PathBuf], before: &Before, random: &mut StdRng) -> io::Result<Vec<String>> {
         let first = random.random_range(0..data_dirs.len());
         let member = |offset: usize| data_dirs[(first + offset) % data_dirs.len()].as_path();
         match self {
@@ -122,7 +50,16 @@ impl Scenario {
             Self::CheckpointBlock => Ok(vec![damage_block(&member(0).join("snapshots"), random)?]),
             Self::TwoBlocks => (0..2).map(|offset| damage_block(member(offset), random)).collect(),
             Self::ThreeBlocks => (0..3).map(|offset| damage_block(member(offset), random)).collect(),
-            Self::MissingFile => {
+            Self::MisdirectedWrite => Ok(vec![misdirect_block(member(0), random)?]),
+            Self::LostWrite => Ok(vec![revert_block(&before.files, random)?]),
+            Self::LongFile => {
+                let file = pick(&files_of(member(0))?, random);
+                let mut junk = vec![0; random.random_range(1..=BLOCK_BYTES)];
+                random.fill_bytes(&mut junk);
+                File::options().write(true).open(&file)?.write_all_at(&junk, fs::metadata(&file)?.len())?;
+                Ok(vec![format!("{} grown by {} bytes", show(&file), junk.len())])
+            }
+            Self::MissingFile | Self::RunningMissingFile => {
                 let file = pick(&files_of(member(0))?, random);
                 fs::remove_file(&file)?;
                 Ok(vec![format!("{} removed", show(&file))])
@@ -133,15 +70,11 @@ impl Scenario {
                 File::options().write(true).open(&file)?.set_len(length / 2)?;
                 Ok(vec![format!("{} cut from {length} bytes to half", show(&file))])
             }
-            Self::EntryCopies | Self::LostEntry => {
-                let pattern = draw_pattern(data_dirs.len(), last.len(), self == Self::LostEntry, random);
-                for (dir, entries) in data_dirs.iter().zip(&pattern) {
-                    for (value, _) in last.iter().zip(entries).filter(|(_, is_corrupt)| **is_corrupt) {
-                        corrupt_value(dir, value)?;
-                    }
-                }
-                let mark = |is_corrupt: &bool| if *is_corrupt { 'x' } else { '-' };
-                Ok(pattern.iter().map(|entries| entries.iter().map(mark).collect()).collect())
+            Self::EntryCopies | Self::EntryHeaders | Self::LostEntry | Self::LostEntryHeader => {
+                self.damage_entries(data_dirs, &before.last_values, random)
+            }
+            Self::DiskFailure | Self::DiskFull | Self::PowerLoss => {
+                Err(io::Error::other("a fault of disks, not files"))
             }
             Self::LogChunks => {
                 let chunk = CHUNK_BYTES[random.random_range(0..CHUNK_BYTES.len())];
@@ -164,6 +97,18 @@ impl Scenario {
             }
         }
     }
+
+    fn damage_entries(self, data_dirs: &[PathBuf], last: &[String], random: &mut StdRng) -> io::Result<Vec<String>> {
+        let pattern = draw_pattern(data_dirs.len(), last.len(), !self.is_survivable(), random);
+        let hits_header = matches!(self, Self::EntryHeaders | Self::LostEntryHeader);
+        for (dir, entries) in data_dirs.iter().zip(&pattern) {
+            for (value, _) in last.iter().zip(entries).filter(|(_, is_corrupt)| **is_corrupt) {
+                corrupt_entry(dir, value, hits_header.then(|| random.random_range(0..FRAME_HEADER_BYTES)))?;
+            }
+        }
+        let mark = |is_corrupt: &bool| if *is_corrupt { 'x' } else { '-' };
+        Ok(pattern.iter().map(|entries| entries.iter().map(mark).collect()).collect())
+    }
 }
 
 /// Which of its entries are corrupt, for each member: any pattern in which one entry is corrupt on all members, or none
@@ -179,15 +124,28 @@ fn draw_pattern(members: usize, entries: usize, is_one_lost: bool, random: &mut 
     }
 }
 
-/// Flips a bit of the value in the member's log.
-fn corrupt_value(dir: &Path, value: &str) -> io::Result<()> {
+/// Flips a bit of the log entry that has the value: in this byte of its header, or else in the value.
+fn corrupt_entry(dir: &Path, value: &str, header_byte: Option<usize>) -> io::Result<()> {
     for path in files_of(dir)?.into_iter().filter(|path| path.extension().is_some_and(|ending| ending == "seg")) {
         let content = fs::read(&path)?;
-        if let Some(at) = content.windows(value.len()).position(|found| found == value.as_bytes()) {
-            return File::options().write(true).open(&path)?.write_all_at(&[content[at] ^ 1], at as u64);
-        }
+        let Some(start) = content.windows(value.len()).position(|found| found == value.as_bytes()) else { continue };
+        let at = match header_byte {
+            Some(byte) => find_header(&content, start..start + value.len())? + byte,
+            None => start,
+        };
+        return File::options().write(true).open(&path)?.write_all_at(&[content[at] ^ 1], at as u64);
     }
     Err(io::Error::other(format!("{} has no log entry with {value}", dir.display())))
+}
+
+/// A header begins with the length of its payload, which ends shortly after the value.
+fn find_header(segment: &[u8], value: std::ops::Range<usize>) -> io::Result<usize> {
+    let is_header = |at: &usize| {
+        let length = segment[*at..].first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
+        (value.end..value.end + ENVELOPE_BYTES_MAX).contains(&(at + FRAME_HEADER_BYTES + length))
+    };
+    let mut candidates = value.start.saturating_sub(ENVELOPE_BYTES_MAX)..value.start.saturating_sub(FRAME_HEADER_BYTES);
+    candidates.rfind(is_header).ok_or_else(|| io::Error::other("no header before the value"))
 }
 
 /// Member and file.
@@ -281,6 +239,43 @@ fn damage_block(dir: &Path, random: &mut StdRng) -> io::Result<String> {
     Ok(format!("{}: {} at byte {start}", show(&path), if is_random { "junk" } else { "zeros" }))
 }
 
+/// Copies one written block over another, if possible within a file, where it looks most plausible.
+fn misdirect_block(dir: &Path, random: &mut StdRng) -> io::Result<String> {
+    let (path, file, start) = pick_block(dir, random)?;
+    let others: Vec<u64> = written_blocks(&file)?.into_iter().map(|block| block * BLOCK_BYTES as u64).collect();
+    let others: Vec<u64> = others.into_iter().filter(|other| *other != start).collect();
+    let (source_path, source, from) = match others.len() {
+        0 => pick_block(dir, random)?,
+        count => (path.clone(), file.try_clone()?, others[random.random_range(0..count)]),
+    };
+    let length = (file.metadata()?.len() - start).min(BLOCK_BYTES as u64);
+    let mut block = vec![0; usize::try_from(length).unwrap_or(BLOCK_BYTES)];
+    // The source may be shorter.
+    let _read = source.read_at(&mut block, from)?;
+    file.write_all_at(&block, start)?;
+    Ok(format!("{}: at byte {start} the block of {} at {from}", show(&path), show(&source_path)))
+}
+
+/// Undoes the writes to one block that has changed.
+fn revert_block(earlier: &BTreeMap<PathBuf, Vec<u8>>, random: &mut StdRng) -> io::Result<String> {
+    let mut changed = Vec::new();
+    for (path, old) in earlier {
+        let Ok(new) = fs::read(path) else { continue };
+        let blocks = old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES)).enumerate();
+        let blocks: Vec<_> = blocks.filter(|(_, (old, new))| old != new).map(|(at, (old, _))| (at, old)).collect();
+        if !blocks.is_empty() {
+            changed.push((path, blocks));
+        }
+    }
+    if changed.is_empty() {
+        return Err(io::Error::other("no block has changed"));
+    }
+    let (path, blocks) = &changed[random.random_range(0..changed.len())];
+    let (at, old) = blocks[random.random_range(0..blocks.len())];
+    File::options().write(true).open(path)?.write_all_at(old, (at * BLOCK_BYTES) as u64)?;
+    Ok(format!("{}: earlier content at byte {}", show(path), at * BLOCK_BYTES))
+}
+
 /// Zeros a part of each large table file, within one third of its data blocks. After a defragmentation each column is
 /// one file, so that equal thirds have about equal keys on all members.
 pub fn damage_tables(dir: &Path, third: usize, random: &mut StdRng) -> io::Result<String> {
@@ -319,17 +314,24 @@ fn lose_chunks(path: &Path, bytes: usize, index: usize, members: usize) -> io::R
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum as _;
     use rand::SeedableRng as _;
 
     use super::*;
+    use crate::corruption::scenario::Setup;
+
+    /// All different, and without zeros.
+    fn blocks(count: u8) -> Vec<u8> {
+        (1..=count).flat_map(|block| [block; BLOCK_BYTES]).collect()
+    }
 
     fn data_dirs(root: &Path) -> Vec<PathBuf> {
         let dirs: Vec<PathBuf> = (1..4).map(|member| root.join(format!("n{member}"))).collect();
         for dir in &dirs {
             fs::create_dir_all(dir.join("wal")).unwrap();
-            fs::write(dir.join("wal/0.seg"), [vec![7; 3 * BLOCK_BYTES - 8], b"v0v1v2v3".to_vec()].concat()).unwrap();
+            fs::write(dir.join("wal/0.seg"), [&blocks(3)[8..], b"v0v1v2v3"].concat()).unwrap();
             fs::create_dir_all(dir.join("state")).unwrap();
-            fs::write(dir.join("state/1.sst"), [7; TABLE_BYTES_MIN as usize]).unwrap();
+            fs::write(dir.join("state/1.sst"), blocks(4)).unwrap();
             fs::create_dir_all(dir.join("snapshots")).unwrap();
             fs::write(dir.join("snapshots/1.sst"), [7; BLOCK_BYTES]).unwrap();
             fs::write(dir.join("IDENTITY"), b"small").unwrap();
@@ -347,13 +349,23 @@ mod tests {
         (0..4).map(|entry| format!("v{entry}")).collect()
     }
 
+    fn before(dirs: &[PathBuf]) -> Before {
+        Before { last_values: last(), files: BTreeMap::from([(dirs[0].join("IDENTITY"), b"older".to_vec())]) }
+    }
+
+    #[test]
+    fn header_is_found_before_its_value() {
+        let frame = |value: u8| [&110_u32.to_le_bytes()[..], &[0xff; 44], &[0x0a; 10], &[value; 100]].concat();
+        assert_eq!(find_header(&[frame(b'a'), frame(b'b')].concat(), 216..316).unwrap(), 158);
+    }
+
     #[test]
     fn entry_is_lost_only_if_the_scenario_allows_it() {
         for (scenario, is_one_lost) in [(Scenario::EntryCopies, false), (Scenario::LostEntry, true)] {
             for seed in 0..20 {
                 let folder = tempfile::tempdir().unwrap();
                 let dirs = data_dirs(folder.path());
-                scenario.inflict(&dirs, &last(), &mut StdRng::seed_from_u64(seed)).unwrap();
+                scenario.inflict(&dirs, &before(&dirs), &mut StdRng::seed_from_u64(seed)).unwrap();
                 let logs: Vec<String> = dirs
                     .iter()
                     .map(|dir| String::from_utf8_lossy(&fs::read(dir.join("wal/0.seg")).unwrap()).into_owned())
@@ -366,12 +378,13 @@ mod tests {
 
     #[test]
     fn each_scenario_changes_its_number_of_members() {
-        for scenario in Scenario::ALL.into_iter().filter(|scenario| !scenario.hits_last_entries()) {
+        let hits_files = |scenario: &&Scenario| !scenario.hits_last_entries() && scenario.setup() != Setup::OwnDisks;
+        for &scenario in Scenario::value_variants().iter().filter(hits_files) {
             let folder = tempfile::tempdir().unwrap();
             let dirs = data_dirs(folder.path());
-            let before = contents(&dirs);
-            scenario.inflict(&dirs, &last(), &mut StdRng::seed_from_u64(3)).unwrap();
-            let changed = contents(&dirs).iter().zip(&before).filter(|(after, before)| after != before).count();
+            let earlier = contents(&dirs);
+            scenario.inflict(&dirs, &before(&dirs), &mut StdRng::seed_from_u64(3)).unwrap();
+            let changed = contents(&dirs).iter().zip(&earlier).filter(|(after, before)| after != before).count();
             let expected = match scenario {
                 Scenario::TwoBlocks => 2,
                 Scenario::ThreeBlocks | Scenario::LogChunks | Scenario::StateRanges | Scenario::AllChunks => 3,

@@ -1,29 +1,34 @@
 //! Damages the files of real members, and checks whether the cluster repairs itself.
 //!
 //! ```text
-//!   args      command line
-//!   damage    what is damaged, from a seed
-//!   round     members stop, files are damaged, members start: what happens?
-//!   record    the results, in a file to which later runs add
+//!   args        command line
+//!   scenario    the kinds of damage
+//!   damage      what is damaged, from a seed
+//!   disk_fault  disks that fail, fill up or lose power
+//!   round       members stop, files are damaged, members start: what happens?
+//!   record      the results, in a file to which later runs add
 //! ```
 //!
 //! Every round begins with a healthy cluster, whose content is known. It ends well if, within a minute, all members run
-//! without complaint, have verified their whole state, and return every key and old revision as written. A wrong value
-//! or a lost key fails the run at once.
+//! without complaint, have verified their whole state, and return every key and old revision as written. Only where an
+//! item is lost on all members, the cluster must wait and log why. Any other end of a round fails the run.
 
 mod args;
 mod damage;
+mod disk_fault;
 mod record;
 mod round;
+mod scenario;
 
 use std::process::ExitCode;
 use std::time::Instant;
 
 pub use args::CorruptionArgs;
-use damage::Scenario;
+use clap::ValueEnum as _;
 pub use damage::damage_tables;
 use record::CorruptionRecord;
 use round::{ClusterShape, Outcome, Testbed};
+use scenario::Scenario;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -39,8 +44,8 @@ pub enum CorruptionError {
     Record { path: std::path::PathBuf, source: serde_json::Error },
     #[error(transparent)]
     Document(#[from] crate::bench::BenchError),
-    #[error("{0} rounds returned wrong data or lost some")]
-    Unsafe(usize),
+    #[error("{0} rounds ended wrongly; repeat one with --seed, --damage, --rounds 1 and --keep")]
+    Failed(usize),
     #[error("interrupted; run again with the same --record to continue")]
     Interrupted,
 }
@@ -74,7 +79,8 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
     // First, so that an unusable document fails now.
     let document = args.write.as_deref().map(|path| document::open(path, "corruption")).transpose()?;
     let mut record = CorruptionRecord::open(args.record.as_deref())?;
-    let scenarios = if args.scenarios.is_empty() { Scenario::ALL.to_vec() } else { args.scenarios.clone() };
+    let scenarios =
+        if args.scenarios.is_empty() { Scenario::value_variants().to_vec() } else { args.scenarios.clone() };
     let shape = ClusterShape { members: args.members.into(), state_mib: args.state_mib };
     let begun = Instant::now();
     let mut testbed: Option<Testbed> = None;
@@ -89,25 +95,31 @@ async fn run(args: &CorruptionArgs) -> Result<(), CorruptionError> {
         // A cluster that did not recover is replaced.
         let mut bed = match testbed.take().filter(|bed| bed.suits(scenario)) {
             Some(bed) => bed,
-            None => Testbed::start(args.holdfast.as_deref(), shape, scenario).await,
+            None => match Testbed::start(args.holdfast.as_deref(), shape, scenario).await {
+                Ok(bed) => bed,
+                Err(why) => {
+                    println!("seed {seed}, {}: SKIPPED: no loop device can be mounted: {why}", scenario.title());
+                    continue;
+                }
+            },
         };
         let round = bed.round(scenario, seed).await;
         println!("seed {seed}, {}: {round}", scenario.title());
         if matches!(round.outcome, Outcome::Recovered { .. }) {
             testbed = Some(bed);
-        } else if args.keep {
+        } else if args.keep && !round.outcome.is_right_for(scenario) {
             bed.keep();
         }
-        record.push(scenario, round);
-        record.save(args.record.as_deref())?;
+        record.push(round)?;
     }
+    record.reload()?;
     let text = record.render();
     println!("\n{text}");
     if let Some(document) = document {
         document.write(&text)?;
     }
-    match record.unsafe_rounds() {
+    match record.failed_rounds() {
         0 => Ok(()),
-        wrong => Err(CorruptionError::Unsafe(wrong)),
+        failed => Err(CorruptionError::Failed(failed)),
     }
 }

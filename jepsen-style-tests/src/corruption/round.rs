@@ -11,14 +11,19 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 
-use super::damage::Scenario;
-use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, try_http_get, until};
+use super::damage::{Before, read_mutable_files};
+use super::disk_fault;
+use super::scenario::{Scenario, Setup};
+use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, try_http_get, until};
 
 /// Values of [`ClusterShape::state_mib`], and how many a transaction has.
 const BALLAST_BYTES: usize = 16 * 1024;
 const BALLAST_PUTS: u64 = 64;
+const DISK_MB: u64 = 1024;
 const FIRST_WRITES: u64 = 3000;
 const WRITES: u64 = 200;
+/// About 3 MiB of entries.
+const LONG_LOG_WRITES: u64 = 18_000;
 /// Keys are overwritten after this many writes.
 const KEYS: u64 = 1500;
 /// So few that a log entry, which has the writes of a moment, is smaller than a lost chunk.
@@ -35,6 +40,8 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Round {
+    pub shape: ClusterShape,
+    pub scenario: Scenario,
     pub seed: u64,
     pub damage: Vec<String>,
     pub outcome: Outcome,
@@ -44,10 +51,12 @@ pub struct Round {
 pub enum Outcome {
     /// All members are whole again, without help.
     Recovered { ms: u64 },
-    /// The cluster works, and at least one member does not, or complains.
+    /// The cluster works, and at least one member does not, and logs why.
     MemberOut { reason: String },
-    /// No writes are possible.
+    /// No writes are possible, and a member logs why.
     ClusterWaits { reason: String },
+    /// One of these two, and no member logs an error.
+    Unexplained { reason: String },
     /// A read returned something else than what was written.
     Wrong { detail: String },
     /// An acknowledged write is gone.
@@ -55,8 +64,12 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    pub fn is_unsafe(&self) -> bool {
-        matches!(self, Self::Wrong { .. } | Self::Lost { .. })
+    pub fn is_right_for(&self, scenario: Scenario) -> bool {
+        match self {
+            Self::Recovered { .. } => true,
+            Self::ClusterWaits { .. } | Self::MemberOut { .. } => !scenario.is_survivable(),
+            Self::Unexplained { .. } | Self::Wrong { .. } | Self::Lost { .. } => false,
+        }
     }
 }
 
@@ -67,6 +80,7 @@ impl fmt::Display for Round {
             Outcome::Recovered { ms } => write!(f, "recovered after {:.1} s ({damage})", *ms as f64 / 1000.0),
             Outcome::MemberOut { reason } => write!(f, "MEMBER OUT ({damage}): {reason}"),
             Outcome::ClusterWaits { reason } => write!(f, "CLUSTER WAITS ({damage}): {reason}"),
+            Outcome::Unexplained { reason } => write!(f, "UNEXPLAINED ({damage}): {reason}"),
             Outcome::Wrong { detail } => write!(f, "WRONG DATA ({damage}): {detail}"),
             Outcome::Lost { detail } => write!(f, "LOST DATA ({damage}): {detail}"),
         }
@@ -85,17 +99,29 @@ impl Problem {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterShape {
     pub members: usize,
     /// Random values beside the known keys. Only the members' hashes compare them.
     pub state_mib: u64,
 }
 
+impl fmt::Display for ClusterShape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.state_mib {
+            0 => write!(f, "{} members", self.members),
+            mib => write!(f, "{} members, {mib} MiB of state", self.members),
+        }
+    }
+}
+
 /// A cluster whose content is known.
 pub struct Testbed {
     cluster: ProcessCluster,
-    is_log_purged: bool,
+    /// With [`Setup::OwnDisks`]. Dropped after the cluster, whose processes have files on them.
+    disks: Vec<SmallDisk>,
+    shape: ClusterShape,
+    setup: Setup,
     writes: u64,
     /// The value and revision of each key.
     newest: BTreeMap<String, (String, i64)>,
@@ -104,18 +130,26 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    pub async fn start(program: Option<&Path>, shape: ClusterShape, scenario: Scenario) -> Self {
-        let mut spec = ProcessClusterSpec::holdfast(shape.members);
+    /// `Err` describes why this machine cannot mount the disks that the scenario needs.
+    pub async fn start(program: Option<&Path>, shape: ClusterShape, scenario: Scenario) -> Result<Self, String> {
+        let mut spec = ProcessClusterSpec::holdfast(shape.members).flag("--quota-backend-bytes", 1_u64 << 40);
         spec.program = program.map(Path::to_owned);
-        let is_log_purged = scenario.needs_purged_log();
-        if is_log_purged || shape.state_mib > 0 {
+        let setup = scenario.setup();
+        // With own disks too, so that faults also hit checkpoints and purges.
+        if setup != Setup::WholeLog || shape.state_mib > 0 {
             spec = spec.flag("--snapshot-count", 100).flag("--snapshot-catchup-entries", 10);
         }
-        let cluster = ProcessCluster::start(&spec.flag("--quota-backend-bytes", 1_u64 << 40)).await;
-        let mut bed = Self { cluster, is_log_purged, writes: 0, newest: BTreeMap::new(), history: Vec::new() };
+        let own_disks = if setup == Setup::OwnDisks { shape.members } else { 0 };
+        let mount = |_| SmallDisk::mount(DISK_MB + 3 * shape.state_mib);
+        let disks = (0..own_disks).map(mount).collect::<Result<Vec<_>, _>>()?;
+        let mut cluster = ProcessCluster::prepare(&spec);
+        disks.iter().enumerate().for_each(|(index, disk)| cluster.set_data_dir(index, disk.root().join("data")));
+        (0..cluster.len()).for_each(|index| cluster.spawn(index));
+        cluster.wait_formed().await;
+        let mut bed = Self { cluster, disks, shape, setup, writes: 0, newest: BTreeMap::new(), history: Vec::new() };
         bed.write_ballast(shape.state_mib).await;
         bed.write(FIRST_WRITES).await;
-        bed
+        Ok(bed)
     }
 
     async fn write_ballast(&self, mib: u64) {
@@ -152,7 +186,9 @@ impl Testbed {
     }
 
     pub fn suits(&self, scenario: Scenario) -> bool {
-        !scenario.needs_new_cluster() && self.is_log_purged == scenario.needs_purged_log()
+        // A large state always has a purged log.
+        let is_equivalent = self.shape.state_mib > 0 && ![self.setup, scenario.setup()].contains(&Setup::OwnDisks);
+        !scenario.needs_new_cluster() && (self.setup == scenario.setup() || is_equivalent)
     }
 
     /// Keeps data and logs.
@@ -183,49 +219,100 @@ impl Testbed {
     }
 
     pub async fn round(&mut self, scenario: Scenario, seed: u64) -> Round {
-        self.write(WRITES).await;
+        let mut random = StdRng::seed_from_u64(seed);
+        let (damage, outcome) = match self.setup {
+            Setup::OwnDisks => self.hit_disks(scenario, seed, &mut random).await,
+            Setup::WholeLog | Setup::PurgedLog => self.hit_files(scenario, &mut random).await,
+        };
+        Round { shape: self.shape, scenario, seed, damage, outcome }
+    }
+
+    async fn hit_disks(&mut self, scenario: Scenario, seed: u64, random: &mut StdRng) -> (Vec<String>, Outcome) {
+        let prefix = format!("load/{seed}/");
+        let (damage, writes) = disk_fault::inflict(scenario, &mut self.cluster, &mut self.disks, &prefix, random).await;
+        let mut outcome = self.classify(None, random).await;
+        if matches!(outcome, Outcome::Recovered { .. })
+            && let Err(detail) = writes.try_check(&self.cluster.client(), &prefix).await
+        {
+            outcome = Outcome::Lost { detail };
+        }
+        (damage, outcome)
+    }
+
+    async fn hit_files(&mut self, scenario: Scenario, random: &mut StdRng) -> (Vec<String>, Outcome) {
+        let mut before = Before::default();
+        if scenario == Scenario::LostWrite {
+            let dir = self.cluster.data_dir(random.random_range(0..self.cluster.len()));
+            before.files = read_mutable_files(dir).expect("files of members can be read");
+        }
+        // The end of the log may be in any chunk.
+        let is_long = scenario == Scenario::LogChunks && random.random_bool(0.5);
+        self.write(if is_long { random.random_range(WRITES..LONG_LOG_WRITES) } else { WRITES }).await;
         if scenario.hits_last_entries() {
             for _ in 0..LAST_ENTRIES {
                 self.write(1).await;
             }
-            self.cluster.wait_equal_hashes().await;
         }
+        self.cluster.wait_equal_hashes().await;
         if scenario == Scenario::StateRanges {
             self.cluster.defragment_all().await;
         }
         let behind = if scenario.needs_lagging_member() { Some(self.leave_member_behind().await) } else { None };
         let last = self.history[self.history.len() - LAST_ENTRIES..].iter().map(|(_, _, value)| value.clone());
-        let last: Vec<String> = last.collect();
-        let mut random = StdRng::seed_from_u64(seed);
+        before.last_values = last.collect();
         let is_hit =
             |index: &usize| scenario != Scenario::CheckpointBlock || behind.is_some_and(|(_, leader)| leader == *index);
         let dirs: Vec<PathBuf> =
             (0..self.cluster.len()).filter(is_hit).map(|index| self.cluster.data_dir(index).to_owned()).collect();
         if !scenario.hits_running_members() {
             // An orderly stop saves the state, and then the last entries are not needed.
-            let is_graceful = random.random_bool(0.5) && !scenario.hits_last_entries();
-            for index in 0..self.cluster.len() {
-                if is_graceful && self.cluster.is_running(index) {
-                    self.cluster.terminate(index).await;
-                } else {
-                    self.cluster.kill9(index);
-                }
-            }
+            self.stop_all(random.random_bool(0.5) && !scenario.hits_last_entries()).await;
         }
-        let damage = scenario.inflict(&dirs, &last, &mut random).expect("files of members can be changed");
-        let (begun, begun_at) = (Instant::now(), SystemTime::now());
+        let damage = scenario.inflict(&dirs, &before, random).expect("files of members can be changed");
         if !scenario.hits_running_members() {
-            (0..self.cluster.len()).for_each(|index| self.cluster.spawn(index));
-        } else if let Some((lagging, _)) = behind {
-            self.cluster.spawn(lagging);
+            return (damage, self.start_and_classify(random).await);
         }
-        // Running members verify their state only once a day. The next round's start finds what is left.
-        let verified_since = (!scenario.hits_running_members()).then_some(begun_at);
-        let outcome = self.classify(begun, verified_since, &mut random).await;
-        Round { seed, damage, outcome }
+        behind.into_iter().for_each(|(lagging, _)| self.cluster.spawn(lagging));
+        let running_ms = match self.classify(None, random).await {
+            Outcome::Recovered { ms } => ms,
+            other => return (damage, other),
+        };
+        // Running members verify their files only once a day, so the damage may still be there.
+        self.write(WRITES).await;
+        self.stop_all(random.random_bool(0.5)).await;
+        match self.start_and_classify(random).await {
+            Outcome::Recovered { ms } => (damage, Outcome::Recovered { ms: ms.max(running_ms) }),
+            other => (damage, other),
+        }
     }
 
-    async fn classify(&mut self, begun: Instant, verified_since: Option<SystemTime>, random: &mut StdRng) -> Outcome {
+    async fn stop_all(&mut self, is_graceful: bool) {
+        for index in 0..self.cluster.len() {
+            if is_graceful && self.cluster.is_running(index) {
+                self.cluster.terminate(index).await;
+            } else {
+                self.cluster.kill9(index);
+            }
+        }
+    }
+
+    async fn start_and_classify(&mut self, random: &mut StdRng) -> Outcome {
+        let started = SystemTime::now();
+        (0..self.cluster.len()).for_each(|index| self.cluster.spawn(index));
+        self.classify(Some(started), random).await
+    }
+
+    /// After the time for a recovery has passed.
+    async fn classify_stuck(&self, reason: String) -> Outcome {
+        let probe = self.cluster.client().put("probe", "").await;
+        let logs: Vec<String> = (0..self.cluster.len()).map(|index| self.cluster.logs(index)).collect();
+        let Some(logged) = logs.iter().find_map(|log| last_error(log)) else { return Outcome::Unexplained { reason } };
+        let reason = format!("{reason}; logged: {logged}");
+        if probe.is_ok() { Outcome::MemberOut { reason } } else { Outcome::ClusterWaits { reason } }
+    }
+
+    async fn classify(&mut self, verified_since: Option<SystemTime>, random: &mut StdRng) -> Outcome {
+        let begun = Instant::now();
         let mut ended = vec![None; self.cluster.len()];
         loop {
             let reason = match self.check(verified_since, random).await {
@@ -234,11 +321,7 @@ impl Testbed {
                 Err(Problem::NotYet(reason)) => reason,
             };
             if begun.elapsed() > RECOVERY_TIME_MAX {
-                let probe = self.cluster.client().put("probe", "").await;
-                return match probe {
-                    Ok(_) => Outcome::MemberOut { reason },
-                    Err(error) => Outcome::ClusterWaits { reason: format!("{reason}; a write: {error}") },
-                };
+                return self.classify_stuck(reason).await;
             }
             for (index, ended) in ended.iter_mut().enumerate() {
                 let since = match self.cluster.is_running(index) {
@@ -264,7 +347,8 @@ impl Testbed {
         for index in 0..self.cluster.len() {
             let name = self.cluster.name(index).to_owned();
             if !self.cluster.is_running(index) {
-                return Err(Problem::NotYet(format!("{name} has ended: {}", last_error(&self.cluster.logs(index)))));
+                let log = self.cluster.logs(index);
+                return Err(Problem::NotYet(format!("{name} has ended: {}", last_error(&log).unwrap_or("no error"))));
             }
             let status = self.cluster.status(index).await.map_err(Problem::not_yet)?;
             if let Some(error) = status.errors.first() {
@@ -343,8 +427,7 @@ fn metric(text: &str, name: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
-/// The last line of a log that reports an error.
-fn last_error(log: &str) -> &str {
-    let is_error = |line: &&str| line.contains("ERROR") || line.contains("\"error\"") || line.contains("error:");
-    log.lines().rev().find(is_error).or_else(|| log.lines().last()).unwrap_or("no log")
+/// The last line of a log that reports an error, or links to the documentation of a problem.
+fn last_error(log: &str) -> Option<&str> {
+    log.lines().rfind(|line| ["ERROR", "\"error\"", "error:", "OPERATIONS.md"].iter().any(|mark| line.contains(mark)))
 }

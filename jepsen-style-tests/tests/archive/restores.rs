@@ -93,6 +93,7 @@ pub async fn prefix_with_conflicts() {
         deletes_newer: false,
         drops_lost_leases: false,
         is_dry_run: false,
+        compared_revision: None,
     };
     let mut conflicts = Vec::new();
     let restoring = client.restore_prefix(&restore, |event| match event {
@@ -107,6 +108,16 @@ pub async fn prefix_with_conflicts() {
     assert_eq!(conflicts, [(b"app/0150".to_vec(), KeyOutcome::Conflict)]);
     let keys = content(&client, "app/").await;
     assert_eq!((keys.len(), &*keys[150].1), (200, "newest"));
+
+    // A key that has changed since the dry run is not overwritten.
+    let command = format!("restore --prefix app/ --to revision {revision}");
+    let shown_at = client.put("app/0001", "shown").await.unwrap().header.unwrap().revision;
+    expect(&ctl(&cluster, &format!("{command} --dry-run")), 0, &[&format!("--as-shown-at {shown_at}")]);
+    client.put("app/0150", "not shown").await.unwrap();
+    expect(&ctl(&cluster, &format!("{command} --as-shown-at {shown_at}")), 10, &["~ app/0001", "! app/0150"]);
+    assert_eq!(content(&client, "app/0150").await[0].1, "not shown");
+    client.delete("app/0002").await.unwrap();
+    expect(&ctl(&cluster, &format!("{command} --as-shown-at {shown_at}")), 10, &["! app/0002", "0 keys restored"]);
 
     client.compact(revision + 1).await.unwrap();
     expect(

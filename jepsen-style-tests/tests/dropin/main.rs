@@ -224,6 +224,11 @@ async fn metrics_have_etcds_names_and_sane_values() {
     metrics::sane_values().await;
 }
 
+#[test]
+fn alerts_fire_when_they_should() {
+    metrics::alerts();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn probes_answer_as_etcds() {
     metrics::probes().await;

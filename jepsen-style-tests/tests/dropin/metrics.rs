@@ -68,6 +68,13 @@ pub async fn sane_values() {
     }
 }
 
+pub fn alerts() {
+    let Some(promtool) = find(Program::Promtool) else { return println!("SKIPPED: promtool is not installed") };
+    let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus/alerts-test.yaml");
+    let ran = run(&promtool, &words(&["test", "rules", cases]), "", Duration::from_secs(60));
+    assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
+}
+
 /// As in etcd 3.7.4.
 pub async fn probes() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;

@@ -13,8 +13,8 @@ use holdfast_node::storage::{Batch, Column, Engine, EngineFactory, RocksEngineFa
 use holdfast_node::types::value_checksum;
 
 const LIMIT: Duration = Duration::from_secs(30);
-const EQUAL: i32 = 0;
-const DIFFERENT: i32 = 10;
+pub const EQUAL: i32 = 0;
+pub const DIFFERENT: i32 = 10;
 /// A member that is down is not compared.
 const INCOMPLETE: i32 = 11;
 
@@ -24,14 +24,14 @@ fn audit(cluster: &ProcessCluster, flags: &[&str]) -> CommandOutput {
     tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", LIMIT))
 }
 
-fn open_state(data_dir: &Path) -> Arc<dyn Engine> {
+pub fn open_state(data_dir: &Path) -> Arc<dyn Engine> {
     let state = Store::current_dir(&RealDisk, data_dir).expect("a state");
     RocksEngineFactory::default().open(&state).expect("the member has stopped")
 }
 
 /// Replaces a value in the state of a stopped member by one of the same length, with the right checksums.
 /// `storage/column.rs` has the formats.
-fn replace_value(data_dir: &Path, old: &str, new: &str) {
+pub fn replace_value(data_dir: &Path, old: &str, new: &str) {
     assert_eq!(old.len(), new.len());
     let engine = open_state(data_dir);
     let mut found = None;
@@ -62,7 +62,7 @@ fn replace_value(data_dir: &Path, old: &str, new: &str) {
     engine.write(batch).and_then(|()| engine.flush()).expect("a write");
 }
 
-async fn expect_code(cluster: &ProcessCluster, flags: &[&str], code: i32) -> CommandOutput {
+pub async fn expect_code(cluster: &ProcessCluster, flags: &[&str], code: i32) -> CommandOutput {
     until(WAIT_TIMEOUT, &format!("audit {flags:?} with exit code {code}"), || async {
         let ran = audit(cluster, flags);
         if ran.code == Some(code) { Ok(ran) } else { Err(ran.combined_output()) }

@@ -59,9 +59,9 @@ pub fn log_gone(cluster: ProcessCluster) {
 }
 
 /// The copies of the vote, and where their content begins.
-const VOTES: [(&str, usize); 2] = [("meta.a", 0), ("meta.b", 1 << 20)];
+pub const VOTES: [(&str, usize); 2] = [("meta.a", 0), ("meta.b", 1 << 20)];
 
-fn flip_vote(data_dir: &Path, (copy, offset): (&str, usize)) {
+pub fn flip_vote(data_dir: &Path, (copy, offset): (&str, usize)) {
     flip(&wal_of(data_dir).join(copy), offset + 30);
 }
 
@@ -94,7 +94,11 @@ pub async fn both_votes_in_a_cluster() {
     })
     .await;
     cluster.wait_equal_hashes().await;
-    assert_eq!(cluster.members().await.len(), 3);
+    until(WAIT_TIMEOUT, "removal of the old id", || async {
+        let members = cluster.members().await;
+        if members.len() == 3 { Ok(()) } else { Err(format!("{members:?}")) }
+    })
+    .await;
     expect_values(&cluster, 0).await;
 }
 
@@ -142,6 +146,8 @@ pub fn verified_offline(cluster: ProcessCluster) {
     }
     flip_vote(cluster.data_dir(0), VOTES[1]);
     assert_eq!(verify().code, Some(11), "both copies of the vote");
+    std::fs::remove_dir_all(wal(&cluster, 0)).expect("the log can be removed");
+    assert!(verify().out().contains("LOST     wal                 wal missing"), "{}", verify().out());
 }
 
 /// A bit flips in an acknowledged entry. The member gets the entry from another one, and can lead again.
@@ -245,14 +251,14 @@ pub fn expect_repair_counted(cluster: &ProcessCluster, index: usize) {
     }
 }
 
-async fn write_values(cluster: &ProcessCluster) {
+pub async fn write_values(cluster: &ProcessCluster) {
     let client = cluster.client();
     for number in 0..20 {
         client.put(format!("key/{number:02}"), format!("value-{number:02}")).await.expect("a write");
     }
 }
 
-async fn expect_values(cluster: &ProcessCluster, index: usize) {
+pub async fn expect_values(cluster: &ProcessCluster, index: usize) {
     cluster.wait_serving_locally(index, WAIT_TIMEOUT).await;
     let client = cluster.client_of(index, LIMIT);
     let found = client.get("key/").prefix().serializable().await.expect("a read");

@@ -20,6 +20,7 @@ mod low_disk_space;
 mod no_quorum;
 mod permissions;
 mod quota;
+mod self_repair;
 mod stale_disk;
 mod state_merge;
 mod survivor;

@@ -18,7 +18,7 @@ pub enum Check {
     SerializableRead,
     /// A leader with a quorum confirms a read.
     LinearizableRead,
-    /// No CORRUPT alarm is active.
+    /// No CORRUPT alarm is active, and this member has found no damage in its log or state.
     DataCorruption,
     /// This member is a voter.
     NonLearner,
@@ -57,9 +57,10 @@ impl Check {
         match self {
             Check::SerializableRead => ops.revision().map(|_revision| ()).map_err(|error| error.to_string()),
             Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| error.to_string()),
-            Check::DataCorruption => match is_alarm_active(ops, AlarmType::Corrupt)? {
-                true => Err("alarm activated: CORRUPT".to_owned()),
-                false => Ok(()),
+            Check::DataCorruption => match ops.damage() {
+                Some(damage) => Err(format!("{damage}; the member repairs itself")),
+                None if is_alarm_active(ops, AlarmType::Corrupt)? => Err("alarm activated: CORRUPT".to_owned()),
+                None => Ok(()),
             },
             Check::NonLearner => {
                 let is_learner = ops.members().get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_learner);

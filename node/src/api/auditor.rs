@@ -14,6 +14,11 @@ impl AuditorService {
     pub fn new(ops: Ops) -> Self {
         Self { ops }
     }
+
+    /// The flag is read after the hash, so it is not older than the state that was hashed.
+    fn respond(&self, answer: peer::HashChunkResponse) -> Response<peer::HashChunkResponse> {
+        Response::new(peer::HashChunkResponse { is_unconfirmed: self.ops.store().is_unconfirmed(), ..answer })
+    }
 }
 
 #[tonic::async_trait]
@@ -28,7 +33,7 @@ impl Auditor for AuditorService {
             Ok(request) => self.ops.hash_chunk(request).await,
             Err(answer) => answer,
         };
-        Ok(Response::new(answer_to_wire(answer)))
+        Ok(self.respond(answer_to_wire(answer)))
     }
 
     async fn hash_metadata(
@@ -37,14 +42,14 @@ impl Auditor for AuditorService {
     ) -> Result<Response<peer::HashChunkResponse>, Status> {
         let request = request.into_inner();
         self.ops.peers().check(request.envelope.as_ref())?;
-        Ok(Response::new(answer_to_wire(self.ops.metadata_hash(request.index).await)))
+        Ok(self.respond(answer_to_wire(self.ops.metadata_hash(request.index).await)))
     }
 
     async fn report(&self, request: Request<peer::AuditReport>) -> Result<Response<peer::Blank>, Status> {
         let report = request.into_inner();
         self.ops.peers().check(report.envelope.as_ref())?;
         let result = report.result.ok_or_else(|| Status::invalid_argument("audit report without a result"))?;
-        self.ops.accept_audit_report(result, report.verified_members);
+        self.ops.accept_audit_report(result, report.verified_members).await;
         Ok(Response::new(peer::Blank {}))
     }
 }

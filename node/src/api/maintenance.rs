@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
-use super::snapshot_resume::{KeptSnapshots, OFFSET, Resume};
+use super::snapshot_resume::{KeptSnapshots, Resume};
 use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream, transport};
 use crate::backup::STORAGE_VERSION;
 use crate::metrics::RpcKind::{ServerStream, Unary};
@@ -294,7 +294,7 @@ impl Maintenance for MaintenanceService {
         let blobs: Self::SnapshotStream = Box::pin(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         let mut response = transport::uncompressed(blobs);
         if let Some(resume) = resume {
-            response.metadata_mut().insert(OFFSET, resume.offset.into());
+            response.metadata_mut().insert(holdfast_proto::SNAPSHOT_OFFSET_KEY, resume.offset.into());
         }
         Ok(response)
     }

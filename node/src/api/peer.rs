@@ -72,6 +72,16 @@ impl Peer for PeerService {
         Ok(Response::new(peer::ProposeResponse { outcomes: batch.outcomes, raft_term: batch.term, index: batch.index }))
     }
 
+    async fn find_outcomes(
+        &self,
+        request: Request<peer::FindOutcomesRequest>,
+    ) -> Result<Response<peer::ProposeResponse>, Status> {
+        let request = request.into_inner();
+        self.ops.peers().check(request.envelope.as_ref())?;
+        let found = self.ops.recent_outcomes(&request.part.unwrap_or_default());
+        found.map(Response::new).ok_or_else(|| Status::not_found("holdfast: outcomes not known"))
+    }
+
     async fn read_index(
         &self,
         request: Request<peer::ReadIndexRequest>,
@@ -120,8 +130,12 @@ impl Peer for PeerService {
         let (metadata, _, request) = request.into_parts();
         self.check_envelope(&metadata, request.envelope.as_ref())?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("holdfast: empty membership change"))?;
-        if request.is_replacement
-            && let Change::Remove(member) = change
+        let replaced = match &change {
+            Change::Replace(replacement) => Some(replacement.old_id),
+            Change::Remove(member) if request.is_replacement => Some(*member),
+            _ => None,
+        };
+        if let Some(member) = replaced
             && self.ops.is_running(MemberId(member)).await
         {
             let (peer_id, peer_name) = (MemberId(member), self.ops.peers().name_of(MemberId(member)));

@@ -6,15 +6,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::{SNAPSHOT_ID_KEY, SNAPSHOT_OFFSET_KEY};
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::rt;
 
-const ID: &str = "holdfast-snapshot-id";
-/// Also in the response, to show that the server supports it.
-pub const OFFSET: &str = "holdfast-snapshot-offset";
 /// Each has an open engine, and keeps files that the state has replaced.
 const KEPT_MAX: usize = 2;
 /// After the last stream has ended.
@@ -30,10 +28,12 @@ pub struct Resume {
 impl Resume {
     pub fn from_metadata(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
         let number = |key| metadata.get(key).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
-        match (number(ID), number(OFFSET)) {
+        match (number(SNAPSHOT_ID_KEY), number(SNAPSHOT_OFFSET_KEY)) {
             (None, None) => Ok(None),
             (Some(Some(id)), Some(Some(offset))) => Ok(Some(Self { id, offset })),
-            _ => Err(Status::invalid_argument(format!("holdfast: {ID} and {OFFSET} must both be decimal numbers"))),
+            _ => Err(Status::invalid_argument(format!(
+                "holdfast: {SNAPSHOT_ID_KEY} and {SNAPSHOT_OFFSET_KEY} must both be decimal numbers"
+            ))),
         }
     }
 }

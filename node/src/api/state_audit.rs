@@ -61,14 +61,18 @@ fn updates(
     async_stream::try_stream! {
         let ops = context.ops();
         let _permit = ops.audit_permit()?;
-        // The audit covers all writes acknowledged before it.
-        context.read_barrier(&call).await?;
-        let mut pass = AuditPass::new(ops.clone(), &keys_with_prefix(&request.prefix), Pace::Full);
+        // The audit covers all writes acknowledged before it. A damaged member may not apply them, and audits its own.
+        if ops.damage().is_none() {
+            context.read_barrier(&call).await?;
+        }
+        let pace = if request.paced { Pace::Background } else { Pace::Full };
+        let mut pass = AuditPass::new(ops.clone(), &keys_with_prefix(&request.prefix), pace);
         while let Some(range) = pass.next().await? {
             yield AuditUpdate { update: Some(Update::Range(range)) };
         }
         let result = pass.finish();
-        if request.prefix.is_empty() {
+        // Only a pass at full speed decides about repairs, because the ranges of a paced one may be hours old.
+        if request.prefix.is_empty() && (!request.paced || result.differences.is_empty()) {
             ops.conclude_audit(result.clone()).await;
         } else if !result.differences.is_empty() {
             ops.request_full_audit();

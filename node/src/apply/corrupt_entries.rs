@@ -1,12 +1,12 @@
 //! The corrupt entries of this member's log.
 //!
-//! Nothing from the first of them on is applied, and the member cannot lead. An entry leaves the list when it is
-//! restored from another member's log, when a snapshot covers it, or when it is truncated as uncommitted.
+//! Nothing from the first of them on is applied or acknowledged, and the member cannot lead. An entry leaves the list
+//! when it is restored from another member's log, when a snapshot covers it, or when it is truncated as uncommitted.
 
 use std::sync::Arc;
 
 use crate::rt;
-use crate::rt::watch::WatchSender as _;
+use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::types::LogId;
 
 /// Cheap to clone; clones share the list.
@@ -51,6 +51,19 @@ impl CorruptEntries {
         self.list.subscribe()
     }
 
+    /// Resolves when no entry up to `index` is corrupt. An acknowledgement waits for this, because it commits all
+    /// entries before it too, and a corrupt copy must not count (CTRL, FAST'18).
+    pub async fn wait_whole_through(&self, index: u64) {
+        if self.is_empty() {
+            return;
+        }
+        let mut changes = self.changes();
+        while self.first().is_some_and(|first| first.index <= index) {
+            // Fails only without a sender, which `self` has.
+            let _changed = changes.changed().await;
+        }
+    }
+
     /// Adds an entry that a read found corrupt.
     pub fn add(&self, log_id: LogId) {
         self.list.send_if_modified(|list| {
@@ -92,7 +105,6 @@ mod tests {
 
     use super::*;
     use crate::rt::Rt;
-    use crate::rt::watch::WatchReceiver as _;
 
     fn at(index: u64) -> LogId {
         LogId { term: 1, index }
@@ -114,6 +126,18 @@ mod tests {
             changes.changed().await.unwrap();
             assert!(changes.borrow_and_update().is_empty());
         });
+    }
+
+    #[tokio::test]
+    async fn acknowledgement_waits_for_all_entries_before_it() {
+        let corrupt_entries = CorruptEntries::new(vec![at(3), at(5), at(9)]);
+        corrupt_entries.wait_whole_through(2).await;
+        let mut waiting = std::pin::pin!(corrupt_entries.wait_whole_through(8));
+        for index in [3, 5] {
+            assert!(futures::poll!(&mut waiting).is_pending());
+            corrupt_entries.remove(at(index));
+        }
+        assert!(futures::poll!(&mut waiting).is_ready());
     }
 
     #[test]

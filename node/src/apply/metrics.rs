@@ -53,13 +53,10 @@ impl ApplyMetrics {
                 LeaseChange::Revoked { .. } => metrics.leases_revoked.inc(),
             }
         }
+        metrics.txns.inc_by(effects.txns);
         for outcome in effects.outcomes.iter().flatten() {
-            match &outcome.result {
-                Some(log::outcome::Result::Txn(_)) => metrics.txns.inc(),
-                Some(log::outcome::Result::LeaseExpire(expired)) => {
-                    metrics.leases_expired.inc_by(expired.lease_ids.len() as u64);
-                }
-                _ => {}
+            if let Some(log::outcome::Result::LeaseExpire(expired)) = &outcome.result {
+                metrics.leases_expired.inc_by(expired.lease_ids.len() as u64);
             }
         }
     }

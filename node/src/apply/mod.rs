@@ -12,6 +12,7 @@ pub mod entry;
 mod markers;
 mod metrics;
 mod pending_parts;
+mod recent_outcomes;
 mod replay;
 mod worker;
 
@@ -35,7 +36,7 @@ use crate::watch::WatchHub;
 pub use corrupt_entries::CorruptEntries;
 pub use markers::{MarkerPause, Markers};
 pub use metrics::ApplyMetrics;
-pub use pending_parts::{PartOutcome, PendingParts};
+pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
 pub use worker::{ApplyWorker, CommitIndex};
 
 /// The state, and everything that is updated with it.

@@ -15,6 +15,7 @@ use holdfast_proto::log::{Outcome, Part};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::recent_outcomes::RecentOutcomes;
 use crate::rt;
 use crate::types::{LogId, MemberId};
 
@@ -44,6 +45,7 @@ struct Pending {
     /// The term of the newest applied entry.
     applied_term: u64,
     waiters: BTreeMap<u64, Waiter>,
+    of_leader: RecentOutcomes,
 }
 
 #[derive(Debug)]
@@ -93,9 +95,6 @@ impl PendingParts {
     /// Hands out the outcomes of an applied entry.
     pub(super) fn resolve(&self, log_id: LogId, parts: &[Part], outcomes: Vec<Outcome>) {
         let mut pending = self.pending.lock();
-        if pending.waiters.is_empty() {
-            return;
-        }
         let mut outcomes = outcomes.into_iter();
         for (position, part) in parts.iter().enumerate() {
             let waiter = if self.is_own(part) { pending.waiters.remove(&part.sequence) } else { None };
@@ -105,8 +104,15 @@ impl PendingParts {
             if let Some(waiter) = waiter {
                 // The receiver may be gone.
                 let _gone = waiter.answer.send(PartOutcome::Applied { log_id, outcomes: of_part });
+            } else if position == 0 && !of_part.is_empty() && !self.is_own(part) {
+                pending.of_leader.push(*part, log_id, of_part);
             }
         }
+    }
+
+    /// The entry and the outcomes of a leader's part that this member has applied lately.
+    pub fn recent(&self, part: &Part) -> Option<(LogId, Vec<Outcome>)> {
+        self.pending.lock().of_leader.find(part)
     }
 
     /// Ends the wait for parts of earlier terms. Call it after [`PendingParts::resolve`] for all entries up to

@@ -11,7 +11,9 @@ use crate::wal::Wal;
 impl Applier {
     /// Whether the log has every entry, so that the state can be rebuilt from it alone.
     pub fn can_replay(&self, log: &Wal) -> bool {
-        log.purged().is_none() && log.first().is_some_and(|first| first.index == 0) && self.corrupt_entries.is_empty()
+        // The log also knows of corrupt entries that are applied already.
+        let is_whole = self.corrupt_entries.is_empty() && log.corrupt_entries().is_empty();
+        is_whole && log.purged().is_none() && log.first().is_some_and(|first| first.index == 0)
     }
 
     /// Applies the entries that `engine` lacks, up to the last one that this member has applied. Publishes nothing.

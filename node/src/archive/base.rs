@@ -123,8 +123,16 @@ impl Archive {
             None => None,
         };
         let stored = self.stored_sizes().await?;
-        let reusable =
-            previous.as_ref().filter(|_| !source.is_previous_damaged).map(|base| base.stored_chunks(&stored));
+        // Each base would inherit a damaged chunk from the one before.
+        let reusable = match previous.as_ref().filter(|_| !source.is_previous_damaged) {
+            Some(base) => match self.damage_in_base(base, progress).await {
+                Ok(None) => Some(base.stored_chunks(&stored)),
+                // If the whole store is away, the upload fails next.
+                Ok(Some(_)) | Err(ArchiveError::Store { .. }) => None,
+                Err(error) => return Err(error),
+            },
+            None => None,
+        };
         let upload = Upload {
             archive: self.clone(),
             disk: Arc::clone(&source.disk),

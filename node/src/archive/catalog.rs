@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_proto::archive::{Drill, Pruned};
+use holdfast_proto::archive::{Drill, LogEnd, Pruned};
 use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, RestorableRange};
 
 use super::error::split_damage;
-use super::objects::{BASES, DRILLS, FILES, LOG, PROBES, PRUNED, numbers_in};
+use super::objects::{BASES, DRILLS, ENDS, FILES, LOG, PROBES, PRUNED, numbers_in};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 use crate::rt;
+
+/// The newest records of the log's end that are tried, until one is whole.
+const ENDS_READ_MAX: usize = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
@@ -23,6 +26,10 @@ pub struct Catalog {
     pub bases: Vec<Base>,
     /// By their first entry.
     pub segments: Vec<SegmentEntry>,
+    /// The log was archived at least up to this entry.
+    pub recorded_end: u64,
+    /// The records of that, oldest first.
+    pub(super) ends: Vec<ObjectInfo>,
     /// Manifests and other records that cannot be read, and objects with unknown names.
     pub(super) unreadable: Vec<(ObjectInfo, String)>,
     /// The chunks of bases, by key.
@@ -65,6 +72,8 @@ impl Catalog {
                 catalog.prune_records.push(object);
             } else if numbers_in::<2>(key, DRILLS).is_some() {
                 catalog.drills.push(object);
+            } else if numbers_in::<1>(key, ENDS).is_some() {
+                catalog.ends.push(object);
             } else if numbers_in::<1>(key, PROBES).is_some() {
                 catalog.probes.push(object);
             } else {
@@ -98,7 +107,7 @@ impl Catalog {
     pub(super) fn last_index(&self) -> u64 {
         let manifests = self.manifests.iter().filter_map(|object| numbers_in(&object.key, BASES));
         let segments = self.segments.iter().map(|segment| segment.last);
-        manifests.map(|[index, _created]| index).chain(segments).max().unwrap_or(0)
+        manifests.map(|[index, _created]| index).chain(segments).fold(self.recorded_end, u64::max)
     }
 
     /// When each base was made, by the clock of its member and by that of the store.
@@ -161,6 +170,16 @@ impl Archive {
                 Err(problem) => catalog.unreadable.push((object.clone(), problem)),
             }
         }
+        for object in catalog.ends.iter().rev().take(ENDS_READ_MAX) {
+            match split_damage(self.get_message(&object.key, |end: &LogEnd| &end.timeline).await)? {
+                Ok(end) if numbers_in(&object.key, ENDS) == Some([end.index]) => {
+                    catalog.recorded_end = end.index;
+                    break;
+                }
+                Ok(_) => catalog.unreadable.push((object.clone(), format!("{}: name does not match", object.key))),
+                Err(problem) => catalog.unreadable.push((object.clone(), problem)),
+            }
+        }
         for object in &catalog.manifests {
             if catalog.pruned.bases.contains(&object.key) {
                 continue;
@@ -206,6 +225,11 @@ impl Archive {
         let bases = catalog.bases.iter().map(|base| base.info.clone()).collect();
         let inspection = Some(catalog.inspection(archived));
         Ok(ArchiveListing { timeline: self.timeline().to_owned(), bases, ranges, inspection })
+    }
+
+    /// Call it after the segment with this entry is stored.
+    pub async fn put_log_end(&self, index: u64) -> Result<(), ArchiveError> {
+        self.put_message(ENDS, &[index], LogEnd { timeline: self.timeline().to_owned(), index }).await.map(drop)
     }
 
     /// The key shows whether the drill has passed, so that a listing finds the last success.

@@ -14,6 +14,8 @@ use crate::rt;
 pub struct MemoryObjectStore {
     /// Content and time of each object.
     pub objects: Mutex<BTreeMap<String, (Bytes, u64)>>,
+    /// Keys whose reads fail.
+    pub unreadable: Mutex<BTreeSet<String>>,
 }
 
 impl ObjectStore for MemoryObjectStore {
@@ -27,6 +29,9 @@ impl ObjectStore for MemoryObjectStore {
     }
 
     fn get<'a>(&'a self, key: &'a str) -> StoreCall<'a, Bytes> {
+        if self.unreadable.lock().contains(key) {
+            return ready(Err(StoreError::Failed("access denied".to_owned()))).boxed();
+        }
         ready(self.objects.lock().get(key).map(|(data, _)| data.clone()).ok_or(StoreError::NotFound)).boxed()
     }
 

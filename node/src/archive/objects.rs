@@ -20,6 +20,7 @@ use crate::rt;
 use crate::types::ClusterId;
 
 pub(super) const LOG: &str = "log";
+pub(super) const ENDS: &str = "ends";
 pub(super) const BASES: &str = "bases";
 pub(super) const FILES: &str = "files";
 pub(super) const PRUNED: &str = "pruned";
@@ -32,6 +33,8 @@ const MAGIC: &[u8; 8] = b"HFARCH01";
 
 /// For an object of several megabytes on a slow link.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Several chunks of a base share the link.
+pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
 /// For hundreds of thousands of objects.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delays before further attempts of a call.
@@ -44,6 +47,8 @@ pub struct Archive {
     store: Arc<dyn ObjectStore>,
     timeline: Arc<str>,
     retry_delays: &'static [Duration],
+    /// See [`Archive::passing_unreadable`].
+    is_unreadable_damage: bool,
 }
 
 /// Content in the form in which it is stored.
@@ -99,7 +104,7 @@ pub(super) fn decode(key: &str, stored: &[u8]) -> Result<Bytes, ArchiveError> {
 
 impl Archive {
     pub fn new(store: Arc<dyn ObjectStore>, timeline: &str) -> Self {
-        Self { store, timeline: timeline.into(), retry_delays: RETRY_DELAYS }
+        Self { store, timeline: timeline.into(), retry_delays: RETRY_DELAYS, is_unreadable_damage: false }
     }
 
     /// The random `history_id` distinguishes clusters that were created with the same settings.
@@ -128,6 +133,13 @@ impl Archive {
         Self { retry_delays: &[], ..self.clone() }
     }
 
+    /// For restores: an object that cannot be read while the store answers other calls counts as damaged. Not for
+    /// retention, which would delete it.
+    #[must_use]
+    pub fn passing_unreadable(&self) -> Self {
+        Self { is_unreadable_damage: true, ..self.clone() }
+    }
+
     pub(super) fn store(&self) -> &dyn ObjectStore {
         self.store.as_ref()
     }
@@ -139,7 +151,7 @@ impl Archive {
     /// Never overwrites. An object that exists must be whole: an earlier attempt may have written it.
     pub(super) async fn put(&self, key: &str, stored: Bytes) -> Result<(), ArchiveError> {
         let path = self.path(key);
-        match self.attempts(OBJECT_TIMEOUT, || self.store.put(&path, stored.clone(), PutMode::Create)).await {
+        match self.attempts(timeout_of(key), || self.store.put(&path, stored.clone(), PutMode::Create)).await {
             Err(StoreError::Exists) => self.get(key, |_| Ok(())).await,
             put => put.map_err(|error| store_error("put", key, &error)),
         }
@@ -152,9 +164,18 @@ impl Archive {
         take: impl FnOnce(Bytes) -> Result<T, ArchiveError> + Send + 'static,
     ) -> Result<T, ArchiveError> {
         let (path, key) = (self.path(key), key.to_owned());
-        match self.attempts(OBJECT_TIMEOUT, || self.store.get(&path)).await {
+        let get = || self.attempts(timeout_of(&key), || self.store.get(&path));
+        let mut got = get().await;
+        // Once more after the store has answered, because an outage may just have ended.
+        let is_store_up =
+            matches!(got, Err(StoreError::Failed(_))) && self.is_unreadable_damage && self.list(PRUNED).await.is_ok();
+        if is_store_up {
+            got = get().await;
+        }
+        match got {
             Ok(stored) => rt::spawn_blocking(move || take(decode(&key, &stored)?)).await?,
             Err(StoreError::NotFound) => Err(ArchiveError::damaged(&key, "missing")),
+            Err(error) if is_store_up => Err(ArchiveError::damaged(&key, format!("unreadable: {error}"))),
             Err(error) => Err(store_error("get", &key, &error)),
         }
     }
@@ -215,6 +236,10 @@ impl Archive {
             }
         }
     }
+}
+
+fn timeout_of(key: &str) -> Duration {
+    if key.starts_with(FILES) { CHUNK_TIMEOUT } else { OBJECT_TIMEOUT }
 }
 
 pub(super) async fn within<T>(timeout: Duration, call: StoreCall<'_, T>) -> Result<T, StoreError> {

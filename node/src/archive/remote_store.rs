@@ -110,6 +110,9 @@ fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
     macro_rules! build {
         ($builder:ty) => {{
             let mut builder = <$builder>::from_env().with_url(format!("{scheme}://{bucket}")).with_retry(retry);
+            // The library's default of 30 s for a whole request is shorter than the callers' timeouts.
+            let timeout = "timeout".parse().map_err(|error| describe(&error))?;
+            builder = builder.with_config(timeout, format!("{}s", super::objects::CHUNK_TIMEOUT.as_secs()));
             for (number, name, value) in options {
                 // Without the name, which may be a part of a secret.
                 let key = name.parse().map_err(|_| format!("invalid options file: unknown name in line {number}"))?;

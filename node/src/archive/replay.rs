@@ -57,10 +57,17 @@ impl Stop {
 /// Returns whether it stopped before the end of the entries.
 pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> Result<bool, ArchiveError> {
     for group in entries.chunks(GROUP_ENTRIES_MAX) {
-        let mut group = group.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>()?;
-        let excluded = group.iter().position(|entry| stop.excludes(entry));
-        let excluded = excluded.and_then(|position| group.drain(position..).next());
-        let effects = effects_of(engine, &group)?;
+        let prepared = group.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>();
+        let prepared = prepared.map_err(ArchiveError::from).and_then(|mut group| {
+            let excluded = group.iter().position(|entry| stop.excludes(entry));
+            let excluded = excluded.and_then(|position| group.drain(position..).next());
+            Ok((effects_of(engine, &group)?, group, excluded))
+        });
+        let (effects, group, excluded) = match prepared {
+            // The target is reached, so it does not matter that a later entry cannot be applied.
+            Err(_) if stop == Stop::Revision(mvcc::revision(&*engine.view())?) => return Ok(true),
+            prepared => prepared?,
+        };
         if stop.is_passed(&effects) {
             return replay_partly(engine, group, stop).map(|()| true);
         }

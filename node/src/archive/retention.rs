@@ -14,7 +14,7 @@ use holdfast_proto::v1::PruneReport;
 use super::base::chunk_key;
 use super::error::split_damage;
 use super::log_reader::fetch;
-use super::objects::{LOG, PRUNED};
+use super::objects::{ENDS, LOG, PRUNED, numbers_in};
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, Verified};
 use crate::rt;
@@ -115,9 +115,18 @@ impl<'a> Plan<'a> {
         let last_passed = catalog.last_passed_drill().map(|(_, object)| object);
         unused.extend(catalog.drills.iter().rev().skip(DRILLS_KEPT).filter(|drill| Some(*drill) != last_passed));
         unused.extend(&catalog.probes);
+        let is_superseded = |end: &&ObjectInfo| numbers_in(&end.key, ENDS) < Some([catalog.recorded_end]);
+        unused.extend(catalog.ends.iter().filter(is_superseded));
         unused.retain(|object| self.is_old(object));
         unused
     }
+}
+
+/// Adds the objects to the report, and returns their size.
+fn count(objects: &[&ObjectInfo], report: &mut PruneReport) -> u64 {
+    let bytes = objects.iter().map(|object| object.bytes).sum();
+    (report.objects, report.bytes) = (report.objects + objects.len() as u64, report.bytes + bytes);
+    bytes
 }
 
 impl Archive {
@@ -137,11 +146,11 @@ impl Archive {
         let kept = catalog.bases.iter().collect();
         let mut plan = Plan { catalog, written_before_unix_ms, pruned: catalog.pruned.clone(), kept };
         let mut report = PruneReport { dry_run: is_dry_run, ..PruneReport::default() };
-        let older_problem = match verified.latest_problem {
+        let older_problem = match verified.retention_problem() {
             None => self.expire(&mut plan, retention.select(&catalog.base_times(), now), verified, progress).await?,
             Some(_) => None,
         };
-        if let Some(problem) = &verified.latest_problem {
+        if let Some(problem) = verified.retention_problem() {
             return Ok(PruneReport {
                 kept_because: format!("the newest state cannot be restored: {problem}"),
                 ..report
@@ -150,19 +159,13 @@ impl Archive {
         report.kept_because =
             older_problem.map(|it| format!("the base that replaces them is damaged: {it}")).unwrap_or_default();
         report.bases = (catalog.bases.len() - plan.kept.len()) as u64;
-        let mut unused = plan.unused_objects();
-        progress.begin("verifying merged segments", 0);
-        for (larger, smaller) in plan.merged_segments() {
-            match split_damage(self.get_segment(larger).await)? {
-                Ok(larger) => unused.extend(self.contained_in(&larger, smaller, progress).await?),
-                Err(problem) => report.kept_because = format!("a merged segment is damaged: {problem}"),
-            }
-        }
-        (report.objects, report.bytes) = (unused.len() as u64, unused.iter().map(|object| object.bytes).sum());
+        self.prune_merged(&plan, &mut report, progress).await?;
+        let unused = plan.unused_objects();
+        let bytes = count(&unused, &mut report);
         if is_dry_run {
             return Ok(report);
         }
-        progress.begin("deleting", report.bytes);
+        progress.begin("deleting", bytes);
         let (segments, others): (Vec<_>, Vec<_>) = unused.into_iter().cloned().partition(|it| it.key.starts_with(LOG));
         // A full store takes the record only after the first deletions.
         let is_recorded = plan.pruned == catalog.pruned || self.replace_prune_records(&plan).await.is_ok();
@@ -171,6 +174,29 @@ impl Archive {
             self.replace_prune_records(&plan).await?;
         }
         self.delete_all(others, progress).await.map(|()| report)
+    }
+
+    /// One merged segment at a time, so that a store that rejects deletions costs few downloads.
+    async fn prune_merged(
+        &self,
+        plan: &Plan<'_>,
+        report: &mut PruneReport,
+        progress: &Progress,
+    ) -> Result<(), ArchiveError> {
+        progress.begin("verifying merged segments", 0);
+        for (larger, smaller) in plan.merged_segments() {
+            match split_damage(self.get_segment(larger).await)? {
+                Ok(larger) => {
+                    let contained = self.contained_in(&larger, smaller, progress).await?;
+                    count(&contained, report);
+                    if !report.dry_run {
+                        self.delete_all(contained.into_iter().cloned().collect(), progress).await?;
+                    }
+                }
+                Err(problem) => report.kept_because = format!("a merged segment is damaged: {problem}"),
+            }
+        }
+        Ok(())
     }
 
     async fn delete_all(&self, objects: Vec<ObjectInfo>, progress: &Progress) -> Result<(), ArchiveError> {

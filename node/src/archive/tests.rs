@@ -135,6 +135,7 @@ impl Cluster {
         let segment = Segment::new(self.link.clone(), entries, Some(Revision(self.revision())));
         self.archive.put_segment(&segment).await.unwrap();
         self.link = segment.last();
+        self.archive.put_log_end(self.link.index).await.unwrap();
     }
 
     async fn make_base(&mut self) -> ArchivedBase {
@@ -213,7 +214,6 @@ async fn any_damage_to_any_object_is_noticed_and_never_restored() {
     // The same writes, so that only the timeline differs.
     let foreign = Cluster::new("0000000000000001-0000000000000003", 1, 3).await;
     let (whole, foreign) = (cluster.objects.objects.lock().clone(), foreign.objects.objects.lock().clone());
-    let last_segment = cluster.keys("/log/").pop().unwrap();
     for (number, (key, (data, _))) in whole.iter().enumerate() {
         let dir = key.split('/').nth(1).unwrap();
         let (neighbour, (other, _)) = whole.iter().find(|(other, _)| *other != key && other.contains(dir)).unwrap();
@@ -238,15 +238,13 @@ async fn any_damage_to_any_object_is_noticed_and_never_restored() {
             }
             *cluster.objects.objects.lock() = objects;
             let verified = cluster.verify().await;
-            assert!(!verified.problems.is_empty(), "{key} {damage}");
+            // These records only help to notice other losses.
+            let is_redundant = dir == "ends" && damage == "deleted";
+            assert!(!verified.problems.is_empty() || is_redundant, "{key} {damage}");
             let restored = cluster.restore(RestoreTarget::LATEST).await.unwrap();
             let is_latest = restored.applied.index == cluster.link.index;
             assert!(is_latest || verified.latest_problem.is_some(), "{key} {damage}");
-            // Only the cluster can know that the end of its log is gone.
-            assert!(
-                is_latest || !restored.is_complete || (key, damage) == (&last_segment, "deleted"),
-                "{key} {damage}"
-            );
+            assert!(is_latest || !restored.is_complete, "{key} {damage}");
         }
     }
 }
@@ -278,6 +276,13 @@ async fn unchanged_files_are_not_uploaded_again_unless_they_are_lost() {
     let mut cluster = Cluster::new(TIMELINE, 4, 1).await;
     assert!(cluster.make_base().await.uploaded_bytes > 0);
     assert_eq!(cluster.make_base().await.uploaded_bytes, 0);
+    for (_, (data, _)) in cluster.objects.objects.lock().iter_mut().filter(|(key, _)| key.contains("/files/")) {
+        *data = vec![0; data.len()].into();
+    }
+    assert!(cluster.make_base().await.uploaded_bytes > 0, "damage that keeps the size");
+    cluster.objects.unreadable.lock().extend(cluster.keys("/files/"));
+    cluster.archive = cluster.archive.without_retries();
+    assert!(cluster.make_base().await.uploaded_bytes > 0, "chunks that cannot be read");
     cluster.objects.objects.lock().retain(|key, _| !key.contains("/files/"));
     assert!(cluster.make_base().await.uploaded_bytes > 0);
     assert!(cluster.restore(RestoreTarget::LATEST).await.unwrap().problems.is_empty());
@@ -296,6 +301,7 @@ async fn small_segments_are_deleted_only_if_the_merged_one_is_whole() {
 
     cluster.objects.objects.lock().insert(merged.clone(), whole);
     assert_eq!(cluster.prune(week).await.objects, small.len() as u64);
+    assert_eq!(cluster.keys("/ends/").len(), 1);
     assert_eq!((cluster.keys("/log/"), cluster.verify().await.problems), (vec![merged], Vec::new()));
     for revision in 1..=cluster.revision() {
         cluster.restore(RestoreTarget::revision(revision)).await.unwrap();
@@ -334,6 +340,54 @@ async fn old_bases_expire_only_if_the_newer_ones_are_whole() {
     cluster.prune(Duration::ZERO).await;
     assert_eq!((cluster.keys("/pruned/").len(), cluster.verify().await.problems), (1, Vec::new()));
     assert_eq!(cluster.restore(RestoreTarget::LATEST).await.unwrap().revision.0, cluster.revision());
+}
+
+/// A full store has a gap at its end, and takes no new base until old ones have expired.
+#[tokio::test]
+async fn gap_after_the_newest_base_does_not_stop_retention() {
+    let cluster = Cluster::new(TIMELINE, 9, 3).await;
+    let catalog = cluster.archive.catalog().await.unwrap();
+    let mut verified = Verified::of_listing(&catalog, cluster.link.index + 5, None);
+    assert!(verified.latest_problem.is_some());
+    let retention = Retention { history: Duration::ZERO, weeks: 0, months: 0, object_age_min: Duration::ZERO };
+    let report = cluster.archive.prune(&catalog, &retention, false, &mut verified, &Progress::default()).await;
+    assert_eq!(report.unwrap().bases, 2);
+    assert_eq!(cluster.restore(RestoreTarget::LATEST).await.unwrap().revision.0, cluster.revision());
+}
+
+#[tokio::test]
+async fn weekly_point_is_restored_after_its_log_has_expired() {
+    let cluster = Cluster::new(TIMELINE, 10, 3).await;
+    let catalog = cluster.archive.catalog().await.unwrap();
+    let retention = Retention { history: Duration::ZERO, weeks: 2, months: 0, object_age_min: Duration::ZERO };
+    let (mut verified, progress) = (Verified::default(), Progress::default());
+    cluster.archive.prune(&catalog, &retention, false, &mut verified, &progress).await.unwrap();
+    let point = catalog.bases[0].info.revision;
+    assert_eq!(cluster.restore(RestoreTarget::revision(point)).await.unwrap().revision.0, point);
+    assert!(cluster.restore(RestoreTarget::revision(point + 1)).await.is_err());
+    assert_eq!(cluster.verify().await.problems, [""; 0]);
+}
+
+#[tokio::test]
+async fn restore_passes_an_object_that_the_store_cannot_read() {
+    let mut cluster = Cluster::new(TIMELINE, 11, 2).await;
+    cluster.objects.unreadable.lock().insert(cluster.keys("/bases/").pop().unwrap());
+    cluster.archive = cluster.archive.without_retries();
+    assert!(matches!(cluster.archive.catalog().await, Err(ArchiveError::Store { .. })), "retention must not go on");
+    cluster.archive = cluster.archive.passing_unreadable();
+    let restored = cluster.restore(RestoreTarget::LATEST).await.unwrap();
+    assert!(restored.is_complete && restored.problems[0].contains("unreadable"), "{:?}", restored.problems);
+}
+
+#[tokio::test]
+async fn revision_before_an_entry_that_cannot_be_applied_is_restored() {
+    let cluster = Cluster::new(TIMELINE, 12, 1).await;
+    let log_id = LogId { term: cluster.link.term, index: cluster.link.index + 1 };
+    let unknown = RawEntry { log_id, kind: u8::MAX, payload: Bytes::new() };
+    cluster.archive.put_segment(&Segment::new(cluster.link.clone(), vec![unknown], None)).await.unwrap();
+    let error = cluster.restore(RestoreTarget::LATEST).await.unwrap_err().to_string();
+    assert!(error.ends_with(&format!("use --to 'revision {}'", cluster.revision())), "{error}");
+    cluster.restore(RestoreTarget::revision(cluster.revision())).await.unwrap();
 }
 
 #[test]

@@ -24,6 +24,8 @@ pub struct Verified {
     pub problems: Vec<String>,
     /// A problem that keeps the newest base from being restored to the end of the log.
     pub latest_problem: Option<String>,
+    /// That problem is a gap in the log. Older bases do not help with it, so they may expire.
+    is_gap_only: bool,
 }
 
 impl Verified {
@@ -37,8 +39,14 @@ impl Verified {
         }
     }
 
+    /// Why nothing may expire.
+    pub(super) fn retention_problem(&self) -> Option<&str> {
+        self.latest_problem.as_deref().filter(|_| !self.is_gap_only)
+    }
+
     pub(super) fn add(&mut self, problem: String, affects_latest: bool) {
         if affects_latest {
+            self.is_gap_only = false;
             self.latest_problem.get_or_insert_with(|| problem.clone());
         }
         self.problems.push(problem);
@@ -75,6 +83,7 @@ impl Verified {
                 verified.add(problem, number + 1 == catalog.bases.len());
             }
         }
+        let is_gap_only = verified.latest_problem.is_none();
         for gap in catalog.gaps(archived) {
             // A segment beyond what the cluster has archived is not its own, and no base would close that gap.
             let end = if gap.is_open { "the last entry" } else { "the next base, at entry" };
@@ -83,7 +92,7 @@ impl Verified {
                 gap.is_open && (archived == 0 || gap.first <= archived),
             );
         }
-        verified
+        Self { is_gap_only, ..verified }
     }
 }
 
@@ -97,7 +106,8 @@ impl Archive {
     ) -> Result<(), ArchiveError> {
         let newest: BTreeSet<String> = catalog.bases.last().into_iter().flat_map(Base::chunks).map(chunk_key).collect();
         // The listing has shown which are missing.
-        let files = catalog.files.values().map(|object| (object.key.clone(), object.bytes)).collect();
+        let files =
+            catalog.files.values().chain(&catalog.ends).map(|object| (object.key.clone(), object.bytes)).collect();
         for (key, problem) in self.damaged_objects(files, progress).await? {
             verified.add(problem, newest.contains(&key));
         }

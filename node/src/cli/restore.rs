@@ -1,18 +1,18 @@
 //! `holdfast restore`: creates the data directories of a new cluster from an archive, or lists the archive.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
 use super::signals::StopSignals;
 use super::snapshot::{initial_cluster, member_arguments, text, value};
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
-use holdfast_node::archive::{Archive, ArchiveError, ObjectStore, Progress, StoreLocation, check_url};
+use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::io::Io;
 use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
@@ -24,9 +24,6 @@ const EXIT_INCOMPLETE: u8 = 10;
 /// More than any cluster writes between a restore point and its end.
 const BUMP_DEFAULT: &str = "1000000000";
 const PROBLEMS_SHOWN: usize = 10;
-/// Of progress on a terminal, and in a log.
-const BAR_INTERVAL: Duration = Duration::from_millis(200);
-const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub fn command() -> Command {
     Command::new("restore")
@@ -78,12 +75,15 @@ pub fn run(matches: &ArgMatches) -> u8 {
     let store = io.object_stores.open(&location);
     let done = runtime.block_on(async {
         let archives = archives(&store, &location.url, text(matches, "timeline")).await?;
-        let Some(plan) = plan else { return Ok(print::output(&list(&archives).await?)) };
+        let Some(plan) = plan else {
+            let (listing, code) = list(&archives).await?;
+            return Ok(print::output(&listing).max(code));
+        };
         let [archive] = archives.as_slice() else {
             return Err(format!(
                 "several clusters in {}; choose one with --timeline\n{}",
                 location.url,
-                list(&archives).await?
+                list(&archives).await?.0
             ));
         };
         let (started, progress) = (rt::now(), Progress::default());
@@ -131,47 +131,51 @@ async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String
     match wanted {
         _ if all.is_empty() => Err(format!("no archive in {url}; give the URL that the members had as --archive-url")),
         Some(wanted) if chosen.is_empty() => Err(format!("no timeline {wanted} in {url}: it has {}", all.join(", "))),
-        _ => Ok(chosen.into_iter().map(|timeline| Archive::new(Arc::clone(store), timeline)).collect()),
+        _ => Ok(chosen
+            .into_iter()
+            .map(|timeline| Archive::new(Arc::clone(store), timeline).passing_unreadable())
+            .collect()),
     }
 }
 
-async fn list(archives: &[Archive]) -> Result<String, String> {
-    let mut lines = Vec::new();
+/// With the exit code.
+async fn list(archives: &[Archive]) -> Result<(String, u8), String> {
+    let (mut lines, mut is_restorable, mut is_damaged) = (Vec::new(), false, false);
     for archive in archives {
-        let listing = async { archive.listing(&archive.catalog().await?, 0).await };
+        let catalog = archive.catalog().await.map_err(|error| error.to_string())?;
         let ArchiveListing { timeline, bases, ranges, inspection } =
-            listing.await.map_err(|error: ArchiveError| error.to_string())?;
+            archive.listing(&catalog, catalog.recorded_end).await.map_err(|error| error.to_string())?;
+        let problems = Verified::of_listing(&catalog, catalog.recorded_end, None).problems;
+        (is_restorable, is_damaged) = (is_restorable || !ranges.is_empty(), is_damaged || !problems.is_empty());
         let size = ByteSize(inspection.unwrap_or_default().bytes);
         lines.push(format!("timeline {timeline}: {} bases, {size}", bases.len()));
         if ranges.is_empty() {
             lines.push("  NOTHING CAN BE RESTORED: there is no whole base".to_owned());
         }
         lines.extend(ranges.iter().map(|range| format!("  {range}")));
+        lines.extend(problems.iter().take(PROBLEMS_SHOWN).map(|problem| format!("  DAMAGED: {problem}")));
     }
-    Ok(lines.join("\n"))
+    let code = match (is_restorable, is_damaged) {
+        (false, _) => EXIT_START_FAILED,
+        (true, true) => EXIT_INCOMPLETE,
+        (true, false) => EXIT_OK,
+    };
+    Ok((lines.join("\n"), code))
 }
 
 /// Shows the progress on standard error. A signal cancels the work, which then removes its directories.
 async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Result<T, String> {
     let mut signals = StopSignals::install().map_err(|error| format!("signal handling failed: {error}"))?;
-    let (mut work, has_terminal, mut is_canceled) = (std::pin::pin!(work), std::io::stderr().is_terminal(), false);
-    // A closed terminal is ignored.
-    let show = |text: &str| drop(write!(std::io::stderr(), "{text}"));
+    let (mut work, mut line, mut is_canceled) = (std::pin::pin!(work), ProgressLine::new(), false);
     loop {
         tokio::select! {
             biased;
-            done = &mut work => {
-                show(if has_terminal { "\r\x1b[K" } else { "" });
-                return Ok(done);
-            }
+            done = &mut work => return Ok(done),
             _ = signals.next() => match std::mem::replace(&mut is_canceled, true) {
                 false => progress.cancel(),
                 true => return Err("canceled".to_owned()),
             },
-            () = rt::sleep(if has_terminal { BAR_INTERVAL } else { LINE_INTERVAL }) => {
-                let (start, end) = if has_terminal { ("\r", "\x1b[K") } else { ("", "\n") };
-                show(&format!("{start}{}{end}", progress.now()));
-            }
+            () = rt::sleep(ProgressLine::INTERVAL) => line.show(&progress.now()),
         }
     }
 }

@@ -1,18 +1,23 @@
 //! `holdfast verify`: checks data on disk while no member uses it.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use holdfast_proto::ProgressLine;
+use holdfast_proto::v1::BackupProgress;
+use tokio::sync::mpsc;
 
 use super::{EXIT_OK, EXIT_START_FAILED, print};
-use holdfast_node::node::{Finding, Integrity, verify};
+use holdfast_node::metrics::process_read_bytes;
+use holdfast_node::node::{Finding, Integrity, bytes_to_verify, verify};
+use holdfast_node::rt;
 
 /// Damaged, and the member repairs it. The same codes as those of `holdfastctl topology`.
 const EXIT_REPAIRABLE: u8 = 10;
 const EXIT_LOST: u8 = 11;
 
 pub fn command() -> Command {
-    let path = |name: &'static str| Arg::new(name).value_parser(value_parser!(std::path::PathBuf));
+    let path = |name: &'static str| Arg::new(name).value_parser(value_parser!(PathBuf));
     Command::new("verify")
         .about("Check a data directory, a checkpoint or a snapshot file, without changing it")
         .after_help(
@@ -24,16 +29,22 @@ pub fn command() -> Command {
 }
 
 pub fn run(matches: &ArgMatches) -> u8 {
-    let path = |name| matches.get_one::<std::path::PathBuf>(name).map(std::path::PathBuf::as_path);
-    let mut worst = Integrity::Whole;
-    let mut printed = EXIT_OK;
-    let verified = verify(path("path").unwrap_or(Path::new("")), path("wal-dir"), |finding| {
+    let path = |name| matches.get_one::<PathBuf>(name).cloned();
+    let (mut worst, mut printed, mut is_member) = (Integrity::Whole, EXIT_OK, false);
+    let verifying = verify_with_progress(path("path").unwrap_or_default(), path("wal-dir"), |finding| {
+        is_member |= finding.part == "IDENTITY";
         worst = worst.max(finding.integrity);
         printed = printed.max(print::output(&line(&finding)));
     });
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let verified =
+        runtime.map_err(|error| format!("runtime start failed: {error}")).and_then(|it| it.block_on(verifying));
     if let Err(error) = verified {
         print::error(&format!("holdfast: {error}"));
         return EXIT_START_FAILED;
+    }
+    if worst == Integrity::Lost && is_member {
+        print::error("holdfast: start the member: it replaces itself if it can (docs/OPERATIONS.md#automatic-rejoin)");
     }
     let code = match worst {
         Integrity::Whole => EXIT_OK,
@@ -41,6 +52,36 @@ pub fn run(matches: &ArgMatches) -> u8 {
         Integrity::Lost => EXIT_LOST,
     };
     if printed == EXIT_OK { code } else { printed }
+}
+
+/// The engine reports no progress, so this shows how much the process has read.
+async fn verify_with_progress(
+    path: PathBuf,
+    wal_dir: Option<PathBuf>,
+    mut report: impl FnMut(Finding),
+) -> Result<(), String> {
+    let (started, total_bytes, mut line) = (rt::now(), bytes_to_verify(&path, wal_dir.as_deref()), ProgressLine::new());
+    let (sender, mut findings) = mpsc::channel(1);
+    let verifying =
+        rt::spawn_blocking(move || verify(&path, wal_dir.as_deref(), |finding| drop(sender.blocking_send(finding))));
+    let showing = async {
+        loop {
+            match rt::timeout(ProgressLine::INTERVAL, Box::pin(findings.recv())).await {
+                Ok(Some(finding)) => {
+                    line.clear();
+                    report(finding);
+                }
+                Ok(None) => return,
+                Err(_elapsed) => line.show(&BackupProgress {
+                    step: "verifying".to_owned(),
+                    total_bytes,
+                    done_bytes: process_read_bytes().unwrap_or(0).min(total_bytes),
+                    step_elapsed_ms: rt::elapsed_since(started).as_millis() as u64,
+                }),
+            }
+        }
+    };
+    futures::future::join(verifying, showing).await.0.map_err(|error| error.to_string())?
 }
 
 fn line(finding: &Finding) -> String {

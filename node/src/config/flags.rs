@@ -103,6 +103,11 @@ pub const SETTINGS: &[FlagSpec] = &[
         "auto-rejoin",
         "Replace this member by a new one if its vote or log is lost and the others have a leader [default: true]",
     ),
+    duration(
+        CLUSTER,
+        "audit-interval",
+        "Time between the comparisons of all members' data that this member starts as leader; 0: never [default: 24h]",
+    ),
     value(TIMING, "heartbeat-interval", "MS", "Heartbeat interval of the leader in milliseconds [default: 100]"),
     value(
         TIMING,

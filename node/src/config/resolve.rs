@@ -18,7 +18,7 @@ use crate::node::settings::{ClusterState, Keepalive, Settings};
 use crate::ops::{AutoCompaction, LearnerPromotion};
 use crate::raft::PEER_MESSAGE_BYTES_MAX;
 use crate::raft::Timing;
-use crate::types::{FeatureLevel, Limits};
+use crate::types::{AuditLimits, FeatureLevel, Limits};
 use crate::wal::WalOptions;
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.
@@ -64,6 +64,7 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         initial_cluster,
         initial_cluster_token: reader.read("initial-cluster-token", sources.compat_mode().cluster_token(), token)?,
         initial_cluster_state: reader.read("initial-cluster-state", "new", cluster_state)?,
+        known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: reader.read("auto-rejoin", "true", values::switch)? == Switch::On,
         timing: timing(&reader)?,
         limits: limits(&reader)?,
@@ -275,8 +276,16 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,
         client_connections_max,
+        audit: audit_limits(reader)?,
         ..default
     })
+}
+
+fn audit_limits(reader: &FlagReader<'_>) -> Result<AuditLimits, ConfigError> {
+    let default = AuditLimits::default();
+    let Some(given) = reader.sources.get("audit-interval") else { return Ok(default) };
+    let interval = reader.parse("audit-interval", given, values::duration)?;
+    Ok(AuditLimits { interval, first_delay: default.first_delay.min(interval), ..default })
 }
 
 /// As in etcd, 0 for either disables pings to clients.

@@ -52,6 +52,18 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Makes later reads of a file return what the medium has, if that is not what the page cache has. Does nothing
+    /// for directories and missing files.
+    fn revalidate_cache(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Writes those parts of a file again that differ between the page cache and the medium. Only for files that do
+    /// not change, and whose cached content is verified. Returns whether there were any.
+    fn rewrite_from_cache(&self, _path: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Unix permission bits.
     fn permissions(&self, path: &Path) -> io::Result<u32>;
 

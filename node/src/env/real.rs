@@ -101,6 +101,24 @@ impl Disk for RealDisk {
         Ok((usage.f_files > 0).then_some(usage.f_favail))
     }
 
+    #[cfg(target_os = "linux")]
+    fn revalidate_cache(&self, path: &Path) -> io::Result<()> {
+        // A concurrent write also looks like a difference, and loses nothing: dirty pages stay.
+        if let Some(cached) = compare_with_medium(path, |_, _| Ok(()))? {
+            rustix::fs::fadvise(&cached, 0, None, rustix::fs::Advice::DontNeed)?;
+        }
+        Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn rewrite_from_cache(&self, path: &Path) -> io::Result<bool> {
+        let rewrite = |offset, cached: io::Result<&[u8]>| {
+            let file = OpenOptions::new().write(true).open(path)?;
+            file.write_all_at(cached?, offset).and_then(|()| file.sync_data())
+        };
+        Ok(compare_with_medium(path, rewrite)?.is_some())
+    }
+
     fn permissions(&self, path: &Path) -> io::Result<u32> {
         let metadata = fs::metadata(path).map_err(|error| with_path(path, &error))?;
         Ok(metadata.permissions().mode() & PERMISSION_BITS)
@@ -118,6 +136,36 @@ impl Disk for RealDisk {
         rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
         Ok(Arc::new(RealLock { _file: file }))
     }
+}
+
+/// Passes the offset and the cached content of each chunk that the medium does not have to `on_difference`. Returns the
+/// open file if there was one.
+#[cfg(target_os = "linux")]
+fn compare_with_medium(
+    path: &Path,
+    mut on_difference: impl FnMut(u64, io::Result<&[u8]>) -> io::Result<()>,
+) -> io::Result<Option<File>> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    /// Direct reads need aligned memory and offsets.
+    const ALIGNMENT: usize = 4096;
+    const CHUNK_BYTES: usize = 256 * 1024;
+    // Fails for directories, and on file systems without direct I/O, such as those in memory.
+    let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path);
+    let (Ok(direct), Ok(cached)) = (direct, File::open(path)) else { return Ok(None) };
+    let length = Some(cached.metadata()?).filter(fs::Metadata::is_file).map_or(0, |about| about.len());
+    let (mut memory, mut from_cache) = (vec![0_u8; CHUNK_BYTES + ALIGNMENT], vec![0; CHUNK_BYTES]);
+    let start = memory.as_ptr().align_offset(ALIGNMENT);
+    let (from_disk, mut differs) = (&mut memory[start..start + CHUNK_BYTES], false);
+    for offset in (0..length).step_by(CHUNK_BYTES) {
+        let from_cache = &mut from_cache[..(length - offset).min(CHUNK_BYTES as u64) as usize];
+        let read = cached.read_exact_at(from_cache, offset);
+        let is_equal = direct.read_at(from_disk, offset).is_ok_and(|bytes| from_disk[..bytes].starts_with(from_cache));
+        if read.is_err() || !is_equal {
+            differs = true;
+            on_difference(offset, read.map(|()| &*from_cache))?;
+        }
+    }
+    Ok(differs.then_some(cached))
 }
 
 /// The operating system releases the lock when the file is closed.

@@ -95,6 +95,13 @@ fn open_files_max() -> Option<f64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
+/// All bytes that this process has read from files and sockets. `None` without `/proc`.
+#[allow(clippy::disallowed_methods, reason = "not a file of the node")]
+pub fn process_read_bytes() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -38,6 +38,8 @@ pub enum StartError {
          docs/OPERATIONS.md#stale-data-directory"
     )]
     StaleDisk { dir: PathBuf, what: StaleDisk },
+    #[error("wal entries lost: {dir}: {what}; replace the member")]
+    EntriesLost { dir: PathBuf, what: StaleDisk },
     #[error(
         "{what}: {dir}; the other members lost their data and bootstrapped a new cluster; to join it, empty this \
          directory; to keep this data, see docs/OPERATIONS.md#cluster-bootstrapped-twice"

@@ -16,9 +16,11 @@ mod bootstrap;
 #[cfg(test)]
 mod data_dir_tests;
 mod error;
+mod file_check;
 mod identity;
 pub mod io;
 mod jwt_keys;
+mod known_peers;
 mod listeners;
 mod lost_terms;
 mod open;
@@ -47,7 +49,7 @@ pub use restore::{
     restore_archive,
 };
 #[cfg(not(madsim))]
-pub use verify::{Finding, Integrity, verify};
+pub use verify::{Finding, Integrity, bytes_to_verify, verify};
 
 use crate::apply::{Applier, ApplyMetrics, ApplyStops, Markers, PendingParts};
 use crate::env::{Disk, DiskLock};
@@ -64,6 +66,7 @@ use crate::tls::NodeTls;
 use crate::types::{FeatureLevel, LogId, MemberId};
 use crate::watch::WatchHub;
 use crate::{admin, api, gateway};
+use file_check::FileCheck;
 use identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
@@ -121,10 +124,11 @@ impl Node {
     /// leader yet. A member that has lost its vote or log replaces itself, if the settings allow it.
     pub async fn start(settings: Settings, io: Io) -> Result<Self, StartError> {
         match Self::start_on_data(settings.clone(), io.clone()).await {
-            Err(error) if self_replacement::is_possible(&settings) && self_replacement::is_needed(&error) => {
+            Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
                 let tls =
                     NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
                 let _locks = open::lock_directories(&settings, &io).await?;
+                let settings = open::with_known_peers(settings, &io).await?;
                 self_replacement::run(&settings, &io, &tls.dial(), error).await?;
                 io.halt.restart("member replaced");
                 std::future::pending().await
@@ -239,7 +243,7 @@ impl Node {
         let proxied = rt::timeout(DRAIN_TIMEOUT, self.inbound_calls.drain());
         let ((), _some_left) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
         if let Some(archiver) = &self.archiver
-            && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archiver.flush())).await.is_ok_and(|flushed| flushed.is_ok())
+            && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive_last_writes(archiver))).await.unwrap_or(false)
         {
             tracing::warn!(doc = "docs/OPERATIONS.md#archive-lag", "last writes not archived before the stop");
         }
@@ -259,6 +263,11 @@ impl Node {
             None => {}
         }
     }
+}
+
+/// Returns whether that has succeeded.
+async fn archive_last_writes(archiver: &Archiver) -> bool {
+    archiver.flush().await.is_ok() && archiver.record_log_end().await.is_ok()
 }
 
 /// Runs one step of the shutdown. A step that hangs is abandoned: the process exits anyway, and the log has all data.
@@ -359,11 +368,22 @@ async fn build(
         space_metrics: metrics.space.clone(),
         state_metrics: metrics.state.clone(),
     });
+    start_file_tasks(settings, io, &resolved.identity, &ops);
     let Some(settings) = settings.archive.clone() else { return Ok((ops, None)) };
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
     let deps =
         ops::ArchiverDeps { ops: ops.clone(), settings, store, engines, purge_hold, metrics: metrics.add_archive() };
     Ok((ops, Some(Archiver::start(deps).await)))
+}
+
+/// Starts the tasks that keep the data directory whole and up to date.
+fn start_file_tasks(settings: &Settings, io: &Io, identity: &NodeIdentity, ops: &Ops) {
+    let (disk, data_dir, wal_dir) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.wal_dir.clone());
+    let saved = settings.known_peer_urls.clone();
+    io.halt.supervise("known-peers", known_peers::run_saving(ops.clone(), Arc::clone(&disk), data_dir.clone(), saved));
+    let check = FileCheck { ops: ops.clone(), identity: identity.clone(), disk, data_dir, wal_dir };
+    io.halt.supervise("removed-files", check.clone().run_for_removed_files());
+    io.halt.supervise("file-check", check.run());
 }
 
 /// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new

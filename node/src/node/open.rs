@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
-use super::identity::NodeIdentity;
+use super::identity::{IdentityError, NodeIdentity};
 use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
-use super::{StartError, bootstrap, lost_terms, restore, self_replacement, state_recovery};
+use super::{StartError, bootstrap, known_peers, lost_terms, restore, self_replacement, state_recovery};
 use crate::api;
 use crate::apply::CorruptEntries;
 use crate::auth;
@@ -27,7 +27,7 @@ use crate::ops::start_reserve;
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
 use crate::rt;
 use crate::state;
-use crate::storage::{EngineError, Store, is_no_space};
+use crate::storage::{CheckpointError, EngineError, Store, is_no_space};
 use crate::types::{LogId, Revision};
 use crate::wal::{self, CorruptEntry, Origin, Wal};
 
@@ -120,7 +120,13 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn DiskLock>, StartError> {
 pub async fn apply_markers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
     let settings = self_replacement::apply_marker(settings, io).await?;
     let disk = Arc::clone(&io.disk);
-    spawn_disk_work(move || marker::apply_marker(settings, disk.as_ref())).await
+    with_known_peers(spawn_disk_work(move || marker::apply_marker(settings, disk.as_ref())).await?, io).await
+}
+
+pub async fn with_known_peers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
+    let disk = Arc::clone(&io.disk);
+    spawn_disk_work(move || Ok(Settings { known_peer_urls: known_peers::load(&*disk, &settings.data_dir), ..settings }))
+        .await
 }
 
 /// Reads the last known acknowledged positions of all members.
@@ -144,7 +150,14 @@ pub async fn resolve_identity(
     status: &StartupStatus,
 ) -> Result<ResolvedIdentity, StartError> {
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
-    let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir)?)).await?;
+    let load = move || match NodeIdentity::load(disk.as_ref(), &data_dir)? {
+        // The identity is stored before the log is created.
+        None if NodeIdentity::has_created_log(disk.as_ref(), &data_dir)? => {
+            Err(IdentityError::Corrupt { path: data_dir.join("IDENTITY") }.into())
+        }
+        known => Ok(known),
+    };
+    let known = spawn_disk_work(load).await?;
     if let Some(identity) = known {
         bootstrap::check_known(settings, &identity)?;
         let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
@@ -224,6 +237,8 @@ pub struct OpenedData {
     pub revision: Revision,
     pub auth: Arc<auth::AuthCache>,
     pub applied: Option<LogId>,
+    /// Recovery has seen damage, which may also have taken entries without a trace.
+    pub is_log_damaged: bool,
 }
 
 /// Splits the corrupt entries into those that the state covers, and the rest.
@@ -283,13 +298,12 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
             Ok(opened) => match opened.store.damage().filter(|_| !is_recovered && !opened.store.is_different()) {
                 None => return Ok(opened),
                 Some(detail) => {
-                    drop(opened);
-                    replace_damaged(&settings, io, context, detail).await;
+                    replace_damaged(&settings, io, context, opened, detail).await?;
                     is_recovered = true;
                     continue;
                 }
             },
-            Err(StartError::Log { dir, source }) => {
+            Err(StartError::Log { dir, source }) if lost_entries(&source).is_some() => {
                 let terms = match lost_entries(&source) {
                     Some((lost, next)) => lost_terms::fetch(&settings, resolved, network, lost, next).await,
                     None => None,
@@ -318,12 +332,26 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
 }
 
 /// An earlier run found the damage. If no other member sends a whole state, this one serves what it can read.
-async fn replace_damaged(settings: &Settings, io: &Io, context: OpenContext<'_>, detail: String) {
+async fn replace_damaged(
+    settings: &Settings,
+    io: &Io,
+    context: OpenContext<'_>,
+    opened: OpenedData,
+    detail: String,
+) -> Result<(), StartError> {
+    // With a purged log, Raft starts only with a checkpoint. A state that lacks a file cannot make one.
+    let is_usable = move || {
+        let checkpoint = || opened.store.copy_state().map(drop);
+        let is_corrupt = |error| matches!(error, CheckpointError::Engine(EngineError::Corrupt { .. }));
+        Ok(opened.log.purged().is_none() || !checkpoint().is_err_and(is_corrupt))
+    };
+    let limit = if spawn_disk_work(is_usable).await? { USABLE_STATE_TIMEOUT } else { UNUSABLE_STATE_TIMEOUT };
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
-    if let Err(error) = state_recovery::recover(settings, io, context, error, USABLE_STATE_TIMEOUT).await {
+    if let Err(error) = state_recovery::recover(settings, io, context, error, limit).await {
         tracing::warn!(%error, doc = "docs/OPERATIONS.md#state-corrupt", "starting with a damaged state");
         context.status.clear();
     }
+    Ok(())
 }
 
 /// Entries of unknown term, and the one after them.
@@ -372,6 +400,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
     spawn_disk_work(move || {
         let (log, found) = open_log(&settings, &io, identity)?;
+        // Not its repairs: an old copy of a running member's disk has torn writes too.
+        let is_log_damaged = !found.corrupt_entries.is_empty() || log.ends_before_committed();
         let started = rt::now();
         let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
         let in_reading = |source| StartError::Reading { dir: settings.data_dir.clone(), source };
@@ -409,13 +439,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let revision = mvcc::revision(view.as_ref()).map_err(in_reading)?;
         let auth = Arc::new(auth::AuthCache::new(&auth::AuthState::load(view.as_ref()).map_err(in_state)?));
         drop(view);
-        let applied_index = applied.map_or(0, |applied| applied.index);
-        tracing::info!(
-            applied_index,
-            revision = revision.0,
-            took_ms = rt::elapsed_since(started).as_millis(),
-            "state opened"
-        );
+        let (applied_index, took_ms) = (applied.map_or(0, |last| last.index), rt::elapsed_since(started).as_millis());
+        tracing::info!(applied_index, revision = revision.0, took_ms, "state opened");
         let (covered, corrupt_entries) = split_corrupt_entries(&found.corrupt_entries, applied);
         if let Some(newest) = covered.last() {
             // Flushed first, because the purged entries could not be replayed.
@@ -425,7 +450,7 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         }
         log_corrupt_entries(&covered, &corrupt_entries);
         let (log, corrupt_entries) = (Arc::new(log), CorruptEntries::new(corrupt_entries));
-        Ok(OpenedData { log, corrupt_entries, store: Arc::new(store), leases, revision, auth, applied })
+        Ok(OpenedData { log, corrupt_entries, store: Arc::new(store), leases, revision, auth, applied, is_log_damaged })
     })
     .await
 }

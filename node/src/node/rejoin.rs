@@ -97,7 +97,11 @@ pub async fn confirm_with_peers(
     let result = rt::timeout(TIMEOUT, querying).await.unwrap_or(Ok(()));
     let (answered, took_ms) = (answers.len(), rt::elapsed_since(started).as_millis());
     tracing::info!(queried = urls.len(), answered, took_ms, "data directory compared with peers");
-    went_back.map_or(result, |what| Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what }))
+    match went_back {
+        None => result,
+        Some(what) if opened.is_log_damaged => Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what }),
+        Some(what) => Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what }),
+    }
 }
 
 /// So that repair can begin before Raft has a leader.
@@ -125,8 +129,7 @@ fn members(opened: &OpenedData, peers: &PeerPool) -> Result<MemberList, EngineEr
 fn other_urls(settings: &Settings, members: &MemberList, resolved: &ResolvedIdentity) -> BTreeSet<String> {
     let known = members.members.iter().filter(|view| view.id != resolved.identity.member);
     let known = known.flat_map(|view| view.member.peer_urls.clone());
-    let given = settings.initial_cluster.iter().filter(|(name, _)| **name != settings.name);
-    known.chain(given.flat_map(|(_, urls)| urls.clone())).collect()
+    known.chain(bootstrap::other_urls(settings)).collect()
 }
 
 /// Repeats a query until it is answered, and, with `needs_history`, until the answer names a history.

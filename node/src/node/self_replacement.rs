@@ -2,16 +2,18 @@
 //! record describes any more. Under its old id it could vote twice, or deny what it has acknowledged.
 //!
 //! ```text
-//!   the log cannot be opened --> a leader, elected without this member, removes it and adds a new id for its URLs
-//!                            --> REJOINING is created, everything else is removed, REJOINING becomes REJOINED
-//!                            --> the node starts again, and joins like any new member
+//!   the log cannot be used --> a leader, elected without this member, adds a new id for its URLs, without a vote
+//!                          --> REJOINING is created, the member's files are removed, REJOINING becomes REJOINED
+//!                          --> the node starts again, and joins like any new member
+//!                          --> once it has caught up, it takes the old id's place (raft/member_replacement.rs)
 //! ```
 //!
 //! The leader rejects this while the old member answers at its address: then this data directory is a copy of a running
 //! member's.
 //!
-//! The others have a quorum and a leader, so this member's data is not needed. `REJOINED` makes later starts ignore
-//! `--initial-cluster-state new`, which would bootstrap a cluster. Switched off by `--auto-rejoin=false`.
+//! The others have a quorum and a leader with a whole state, so this member's data is not needed. `REJOINED` makes
+//! later starts ignore `--initial-cluster-state new`, which would bootstrap a cluster. Switched off by
+//! `--auto-rejoin=false`.
 
 use std::io;
 use std::path::Path;
@@ -19,36 +21,37 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::peer::change_members_request::Change;
-use holdfast_proto::peer::{ChangeMembersRequest, ChangeMembersResponse, Envelope, HelloRequest, HelloResponse};
+use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo, Replacement};
 
 use super::identity::{IdentityError, NodeIdentity};
 use super::open::spawn_disk_work;
 use super::{StartError, bootstrap};
-use crate::env::{Disk, LOST_AND_FOUND, OpenMode, sometimes};
+use crate::env::{Disk, OpenMode, sometimes};
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
-use crate::ops::STILL_RUNNING;
-use crate::raft::{Member, member_to_wire, peer_client};
+use crate::ops::{LEADER_CAPABLE_STATES, STILL_RUNNING};
+use crate::raft::peer_client;
 use crate::rt;
 use crate::types::{MemberId, derive_member_id};
-use crate::wal::{LOCK_NAME, WalOpenError};
+use crate::wal::{self, WalOpenError};
 
 const REJOINING: &str = "REJOINING";
 const REJOINED: &str = "REJOINED";
+/// What belongs to the old id, with copies and temporary files. The directories may also have an operator's files.
+const MEMBER_FILES: [&str; 8] =
+    ["IDENTITY", "BOOTSTRAP", "ACKNOWLEDGED", "RESTORE", "WAL-CREATED", "state", "snapshots", "incoming"];
+const MEMBER_FILE_SUFFIXES: [&str; 6] = ["", ".copy", ".tmp", ".copy.tmp", ".damaged", ".unconfirmed"];
 
 /// How long to wait for a leader, which may only be elected now.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn is_possible(settings: &Settings) -> bool {
-    settings.rejoins && settings.initial_cluster.len() > 1
-}
-
 /// Whether the member cannot take part any more under its id. Not after mistakes, such as a missing mount.
 pub fn is_needed(error: &StartError) -> bool {
     match error {
-        StartError::Identity(IdentityError::Corrupt { .. }) => true,
+        StartError::Identity(IdentityError::Corrupt { .. }) | StartError::EntriesLost { .. } => true,
+        StartError::BootstrapRecord { source, .. } => source.kind() == io::ErrorKind::InvalidData,
         StartError::Log { source, .. } => matches!(
             source,
             WalOpenError::VoteLost { .. }
@@ -61,8 +64,11 @@ pub fn is_needed(error: &StartError) -> bool {
     }
 }
 
-/// Returns `error` if the other members have no leader, or reject the change.
+/// Returns `error` if there are no other members, if they have no healthy leader, or if that rejects the change.
 pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartError) -> Result<(), StartError> {
+    if bootstrap::other_urls(settings).is_empty() {
+        return Err(error);
+    }
     let doc = "docs/OPERATIONS.md#automatic-rejoin";
     tracing::error!(%error, doc, "data lost, replacing this member");
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
@@ -71,7 +77,7 @@ pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartEr
         let mut reported = String::new();
         loop {
             match replace(settings, tls, known.as_ref()).await {
-                Ok(member) => return member,
+                Ok(()) => return,
                 Err(reason) if reason == reported => {}
                 Err(reason) => {
                     tracing::warn!(reason, doc, "member not replaced, retrying");
@@ -81,7 +87,7 @@ pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartEr
             rt::sleep(RETRY_INTERVAL).await;
         }
     };
-    let Ok(member) = rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await else { return Err(error) };
+    let Ok(()) = rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await else { return Err(error) };
     let (disk, dirs) = (Arc::clone(&io.disk), [settings.data_dir.clone(), settings.wal_dir.clone()]);
     spawn_disk_work(move || {
         let failed = |source| StartError::Directory { path: dirs[0].clone(), source };
@@ -89,7 +95,7 @@ pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartEr
     })
     .await?;
     sometimes!(MemberReplacedItself);
-    tracing::warn!(new_member_id = %member, "member replaced");
+    tracing::warn!(doc, "member replaced");
     Ok(())
 }
 
@@ -114,19 +120,23 @@ fn begin_emptying(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
     disk.sync_dir(data_dir)
 }
 
-/// If `REJOINING` exists, removes everything else. A crash in between leaves that file, and the next start continues.
+/// If `REJOINING` exists, removes the member's files. A crash in between leaves that file, and the next
+/// start continues.
 fn empty(disk: &dyn Disk, dirs: &[std::path::PathBuf; 2]) -> io::Result<()> {
     let [data_dir, wal_dir] = dirs;
     let marker = data_dir.join(REJOINING);
     if !disk.exists(&marker)? {
         return Ok(());
     }
+    let is_member_file = |name: &str| {
+        let mut suffixes = MEMBER_FILES.iter().filter_map(|own| name.strip_prefix(own));
+        suffixes.any(|suffix| MEMBER_FILE_SUFFIXES.contains(&suffix))
+    };
     // The log may be on another disk.
-    for dir in [wal_dir, data_dir] {
-        for name in disk.list(dir).unwrap_or_default() {
-            if ![REJOINING, LOCK_NAME, LOST_AND_FOUND].contains(&name.as_str()) {
-                remove(disk, &dir.join(name), wal_dir)?;
-            }
+    for (dir, is_own) in [(wal_dir, &wal::is_log_file as &dyn Fn(&str) -> bool), (data_dir, &is_member_file)] {
+        for name in disk.list(dir).unwrap_or_default().into_iter().filter(|name| is_own(name)) {
+            let path = dir.join(name);
+            disk.remove_file(&path).or_else(|_is_directory| disk.remove_dir_all(&path))?;
         }
         if disk.exists(dir)? {
             disk.sync_dir(dir)?;
@@ -136,63 +146,44 @@ fn empty(disk: &dyn Disk, dirs: &[std::path::PathBuf; 2]) -> io::Result<()> {
     disk.sync_dir(data_dir)
 }
 
-/// The log's directory is locked, so it stays, empty.
-fn remove(disk: &dyn Disk, path: &Path, wal_dir: &Path) -> io::Result<()> {
-    if path == wal_dir {
-        return Ok(());
-    }
-    disk.remove_file(path).or_else(|_is_directory| disk.remove_dir_all(path))
-}
-
-/// Has the leader remove this member and add a new one. Safe to repeat. Returns the new id.
-async fn replace(settings: &Settings, tls: &rt::PeerTls, known: Option<&NodeIdentity>) -> Result<MemberId, String> {
+/// Has the leader add a successor of this member. Safe to repeat.
+async fn replace(settings: &Settings, tls: &rt::PeerTls, known: Option<&NodeIdentity>) -> Result<(), String> {
     let answers = bootstrap::query_peers(settings, tls, HelloRequest::default()).await;
     let is_ours = |answer: &HelloResponse| known.is_none_or(|known| known.cluster.0 == answer.cluster_id);
     let leads = |answer: &HelloResponse| answer.leader != 0 && answer.leader == answer.member_id && is_ours(answer);
     let (url, leader) =
         answers.into_iter().find(|(_, answer)| leads(answer)).ok_or("no leader among the other members")?;
-    let urls = &settings.advertise_peer_urls;
-    let has_own_url =
-        |member: &&holdfast_proto::peer::MemberInfo| member.peer_urls.iter().any(|url| urls.contains(url));
-    let old = match known {
-        Some(known) => Some(known.member),
-        None => leader.members.iter().find(has_own_url).filter(|member| has_started(member)).map(|m| MemberId(m.id)),
-    };
-    let is_learner = old.is_some_and(|old| !leader.voters.contains(&old.0));
-    let mut client = peer_client(rt::connect(&url, tls).map_err(|status| status.to_string())?);
+    if !LEADER_CAPABLE_STATES.contains(&leader.state.as_str()) {
+        return Err(format!("the leader is {}: this member may have the last copy of some keys", leader.state));
+    }
+    let peer_urls = settings.advertise_peer_urls.clone();
+    let old_id = known.map_or_else(|| started_member_at(&leader, &peer_urls), |known| known.member.0);
+    let new_id = derive_member_id(&peer_urls, &settings.initial_cluster_token, Some(rt::wall_unix_ms())).0;
     let envelope = Envelope {
         cluster_id: leader.cluster_id,
-        from_member: old.map_or(0, |old| old.0),
+        from_member: old_id,
         to_member: leader.member_id,
         acknowledged: None,
         history_id: leader.history_id,
     };
-    let mut change = async |change: Change| -> Result<ChangeMembersResponse, String> {
-        let request = ChangeMembersRequest { envelope: Some(envelope), change: Some(change), is_replacement: true };
-        let answer = rt::timeout(CHANGE_TIMEOUT, Box::pin(client.change_members(request))).await;
-        let answer = answer.map_err(|_elapsed| "membership change timed out".to_owned())?;
-        Ok(answer.map_err(|status| status.to_string())?.into_inner())
-    };
-    if let Some(old) = old {
-        let removed = change(Change::Remove(old.0)).await?;
-        match removed.rejection.as_str() {
-            "" | "not-found" => {}
-            STILL_RUNNING => return Err(format!("member {old} runs elsewhere: this data directory is a copy")),
-            rejection => return Err(format!("removal rejected: {rejection}")),
-        }
-    }
-    let member = derive_member_id(urls, &settings.initial_cluster_token, Some(rt::wall_unix_ms()));
-    let info = member_to_wire(member.0, &Member { peer_urls: urls.clone(), ..Member::default() });
-    let added = change(if is_learner { Change::AddLearner(info) } else { Change::AddVoter(info) }).await?;
-    match added.rejection.as_str() {
-        // An earlier attempt has added it.
-        "" | "peer-url-exists" => Ok(member),
-        rejection => Err(format!("addition rejected: {rejection}")),
+    let change = Some(Change::Replace(Replacement { old_id, new_id, peer_urls }));
+    let mut client = peer_client(rt::connect(&url, tls).map_err(|status| status.to_string())?);
+    let changing =
+        client.change_members(ChangeMembersRequest { envelope: Some(envelope), change, is_replacement: false });
+    let answer = rt::timeout(CHANGE_TIMEOUT, Box::pin(changing)).await.map_err(|_| "membership change timed out")?;
+    match answer.map_err(|status| status.to_string())?.into_inner().rejection.as_str() {
+        "" => Ok(()),
+        STILL_RUNNING => Err(format!("member {} runs elsewhere: this data directory is a copy", MemberId(old_id))),
+        rejection => Err(format!("replacement rejected: {rejection}")),
     }
 }
 
-fn has_started(member: &holdfast_proto::peer::MemberInfo) -> bool {
-    !member.client_urls.is_empty()
+/// The member that ran last at one of the URLs: a successor rather than the voter that it replaces. 0 if there is none.
+fn started_member_at(leader: &HelloResponse, urls: &[String]) -> u64 {
+    let ran_here =
+        |member: &&MemberInfo| !member.client_urls.is_empty() && member.peer_urls.iter().any(|url| urls.contains(url));
+    let ids = leader.members.iter().filter(ran_here).map(|member| member.id);
+    ids.min_by_key(|id| leader.voters.contains(id)).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -203,12 +194,14 @@ mod tests {
     use crate::env::FaultyDisk;
 
     #[test]
-    fn interrupted_removal_is_finished() {
+    fn interrupted_removal_is_finished_and_spares_other_files() {
         let disk = FaultyDisk::new(1);
         let dirs = [PathBuf::from("/data"), PathBuf::from("/data/wal")];
         disk.create_dir_all(&dirs[1]).unwrap();
         disk.create_dir_all(&dirs[0].join("state/1")).unwrap();
-        let files = ["IDENTITY", "LOCK", "wal/0.seg", "wal/LOCK", "state/1/IMAGE"].map(|name| dirs[0].join(name));
+        let own = ["IDENTITY", "IDENTITY.copy", "wal/00000000000000000000.seg", "wal/meta.a", "state/1/IMAGE"];
+        let others = ["LOCK", "wal/LOCK", "peer.key", "state.yaml", "wal/notes"];
+        let files: Vec<_> = own.iter().chain(&others).map(|name| dirs[0].join(name)).collect();
         files.iter().for_each(|file| disk.open(file, OpenMode::CreateNew).unwrap().sync().unwrap());
         empty(&disk, &dirs).unwrap();
         assert!(files.iter().all(|file| disk.exists(file).unwrap()), "nothing was lost");
@@ -217,7 +210,7 @@ mod tests {
         begin_emptying(&disk, &dirs[0]).unwrap();
         empty(&disk, &dirs).unwrap();
         let left: Vec<bool> = files.iter().map(|file| disk.exists(file).unwrap()).collect();
-        assert_eq!(left, [false, true, false, true, false]);
+        assert_eq!(left, [[false; 5], [true; 5]].concat());
         assert!(disk.exists(&dirs[0].join(REJOINED)).unwrap() && !disk.exists(&dirs[0].join(REJOINING)).unwrap());
     }
 

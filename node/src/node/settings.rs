@@ -1,6 +1,6 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -52,6 +52,8 @@ pub struct Settings {
     pub advertise_peer_urls: Vec<String>,
     /// Names and peer URLs of the initial members, including this one.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
+    /// Peer URLs of the other members when this one last ran. The node reads them from its data directory.
+    pub known_peer_urls: BTreeSet<String>,
     pub initial_cluster_token: String,
     pub initial_cluster_state: ClusterState,
     /// Whether a member that has lost its vote or log replaces itself.

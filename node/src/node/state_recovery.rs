@@ -84,6 +84,7 @@ pub async fn recover(
         let install = || {
             Store::set_aside(disk.as_ref(), &data_dir)?;
             let store = Store::open(engines, Arc::clone(&disk), &data_dir, level)?;
+            store.set_unconfirmed(true)?;
             store.install_checked(&received, |engine| engine.verify())?;
             drop(store);
             Store::remove_set_aside(disk.as_ref(), &data_dir)
@@ -92,6 +93,7 @@ pub async fn recover(
     })
     .await?;
     metrics.states.inc();
+    tracing::warn!(source = "snapshot", doc, "state repaired");
     status.clear();
     Ok(())
 }
@@ -132,7 +134,7 @@ async fn fetch_from_any(
                 answer.members.iter().for_each(|member| peers.set_address(member.id, &member.peer_urls));
             }
         }
-        if peers.others().is_empty() && settings.initial_cluster.len() < 2 {
+        if peers.others().is_empty() && bootstrap::other_urls(settings).is_empty() {
             return None;
         }
         let fetched = try_each_peer(peers, peers.others(), |member| async move {

@@ -6,9 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::StartError;
 use super::identity::NodeIdentity;
 use crate::backup::{DigestCheck, SnapshotReader};
-use crate::env::{Disk, RealDisk, ScratchDisk};
+use crate::env::{Disk, OpenMode, RealDisk, ScratchDisk};
+use crate::raft::BootstrapRecord;
 use crate::storage::{CheckpointManifest, EngineFactory as _, MANIFEST, RocksEngineFactory, Store};
 use crate::types::LogId;
 use crate::wal::{LOCK_NAME, Wal, WalIdentity, WalOpenError, WalOptions};
@@ -73,9 +75,20 @@ pub fn verify(path: &Path, wal_dir: Option<&Path>, mut report: impl FnMut(Findin
     verify_data_dir(path, wal_dir, &mut report)
 }
 
+/// About as many bytes as [`verify`] reads.
+pub fn bytes_to_verify(path: &Path, wal_dir: Option<&Path>) -> u64 {
+    let length = |path: &Path| RealDisk.open(path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+    let state = Store::current_dir(&ScratchDisk::new(Arc::new(RealDisk)), path).ok();
+    let dirs = [path.to_owned(), wal_dir.map_or_else(|| path.join("wal"), Path::to_owned)].into_iter().chain(state);
+    let files =
+        dirs.flat_map(|dir| RealDisk.list(&dir).unwrap_or_default().into_iter().map(move |name| dir.join(name)));
+    length(path) + files.map(|file| length(&file)).sum::<u64>()
+}
+
 fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(Finding)) -> Result<(), String> {
     let disk = ScratchDisk::new(Arc::new(RealDisk));
-    if !NodeIdentity::exists(&disk, dir).map_err(|error| error.to_string())? {
+    // A directory that a restore has created has only a state.
+    if !super::has_data(&disk, dir) {
         return Err(format!("neither a data directory, a checkpoint nor a snapshot file: {}", dir.display()));
     }
     let in_use = || format!("data directory locked: {}; stop the member first", dir.display());
@@ -93,9 +106,19 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
         }
     };
     if let Some(identity) = identity {
+        report(match BootstrapRecord::load(Arc::new(disk.clone()), dir, identity.member) {
+            Ok(_) => of_copied_file("BOOTSTRAP", &disk, &dir.join("BOOTSTRAP"), String::new()),
+            Err(error) => Finding::lost("BOOTSTRAP", &error),
+        });
         let wal_dir = wal_dir.map_or_else(|| dir.join("wal"), Path::to_owned);
         let identity = WalIdentity { cluster: identity.cluster, member: identity.member };
-        report(verify_log(&disk, &wal_dir, identity));
+        let had_log = NodeIdentity::has_created_log(&disk, dir).unwrap_or(true);
+        report(match Wal::exists(&disk, &wal_dir) {
+            Ok(false) if had_log => {
+                Finding::lost("wal", &StartError::WalMissing { dir: wal_dir, data_dir: dir.into() })
+            }
+            _ => verify_log(&disk, &wal_dir, identity),
+        });
     }
     let pointer = dir.join("state").join("CURRENT-GENERATION");
     match Store::current_dir(&disk, dir) {
@@ -146,7 +169,10 @@ fn verify_log(disk: &ScratchDisk, dir: &Path, identity: WalIdentity) -> Finding 
 
 fn verify_state(dir: &Path) -> Finding {
     match RocksEngineFactory::default().verify_files(dir) {
-        Ok(()) => Finding::whole("state", "all files as written"),
+        Ok(()) => match Store::recorded_damage(Arc::new(RealDisk), dir) {
+            Some(detail) => Finding::repairable("state", format!("the member has recorded: {detail}: {REPLACED}")),
+            None => Finding::whole("state", "all files as written"),
+        },
         Err(error) => Finding::repairable("state", format!("{error}: {REPLACED}")),
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   state of a voter   ok, no-space, low-space      log-corrupt, state-corrupt   any other, unreachable
 //!   acknowledges       yes                          yes                          no
-//!   can lead           yes                          no                           no
+//!   can lead           yes                          only if it leads now         no
 //! ```
 //!
 //! A voter in the state disk-full or space-paused would acknowledge if its disk had space.
@@ -73,6 +73,8 @@ impl Voter<'_> {
         let repairing = [NodeState::LogCorrupt { corrupt_entries: Vec::new() }, NodeState::StateCorrupt];
         let is_repairing = repairing.iter().any(|repairing| state == repairing.name());
         let needs_space = [NodeState::DiskFull, NodeState::SpacePaused].iter().any(|full| state == full.name());
+        // A damaged leader stays while no other voter is healthy.
+        let can_lead = can_lead || (is_repairing && member.is_leader);
         Voter { id: member.entry.id, member, acknowledges: can_lead || is_repairing, can_lead, needs_space }
     }
 
@@ -251,6 +253,7 @@ mod tests {
         assert_eq!(availability("a:ok* b:log-corrupt c:?"), Availability::Available);
         assert_eq!(availability("a:no-space* b:no-space c:?"), Availability::Available);
         assert_eq!(availability("a:log-corrupt b:log-corrupt c:?"), Availability::NoQuorum, "none can lead");
+        assert_eq!(availability("a:state-corrupt* b:state-corrupt c:?"), Availability::Available);
         let zones = assessed("a:ok* b:log-corrupt c:log-corrupt").zones;
         let without: Vec<bool> = zones.iter().map(|zone| zone.has_quorum_without_zone).collect();
         assert_eq!(without, [false, true, true], "without a there is a majority that none can lead");

@@ -91,6 +91,8 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
         let was_waiting = std::mem::replace(&mut is_waiting, stepped.as_ref().is_err_and(OpsError::is_disk_full));
         match stepped {
             Ok(true) => {
+                // In a state that is still damaged, the next merge gets a pause of its own.
+                whole_at = rt::now();
                 gc_wakeups.stepped.notify_waiters();
                 flush_deletions(&ops).await;
                 let _notified = rt::timeout(GC_POLL_INTERVAL, gc_wakeups.requested.notified()).await;

@@ -19,7 +19,7 @@ const STALLED_STATUS_TIMEOUT_MS: u64 = 300;
 /// Entries that the target may lack. It must receive them within an election timeout.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1000;
 /// States in which a member can lead.
-pub(super) const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
+pub const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TransferCandidate {

@@ -272,6 +272,9 @@ fn change_to_wire(change: &MemberChange) -> Change {
         MemberChange::AddLearner(id, member) => Change::AddLearner(member_to_wire(id.0, member)),
         MemberChange::Promote(id) => Change::Promote(id.0),
         MemberChange::Remove(id) => Change::Remove(id.0),
+        MemberChange::Replace { old, new, peer_urls } => {
+            Change::Replace(peer::Replacement { old_id: old.0, new_id: new.0, peer_urls: peer_urls.clone() })
+        }
         MemberChange::UpdatePeerUrls(id, peer_urls) => {
             Change::UpdatePeerUrls(member_to_wire(id.0, &Member { peer_urls: peer_urls.clone(), ..Member::default() }))
         }
@@ -286,6 +289,9 @@ pub fn change_from_wire(change: Change) -> MemberChange {
         Change::AddLearner(info) => MemberChange::AddLearner(id_of(&info), member_from_wire(info)),
         Change::Promote(id) => MemberChange::Promote(MemberId(id)),
         Change::Remove(id) => MemberChange::Remove(MemberId(id)),
+        Change::Replace(peer::Replacement { old_id, new_id, peer_urls }) => {
+            MemberChange::Replace { old: MemberId(old_id), new: MemberId(new_id), peer_urls }
+        }
         Change::UpdatePeerUrls(info) => MemberChange::UpdatePeerUrls(id_of(&info), info.peer_urls),
         Change::Publish(info) => MemberChange::Publish(id_of(&info), member_from_wire(info)),
     }

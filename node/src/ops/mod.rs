@@ -32,12 +32,12 @@ mod learner_promotion;
 mod leases;
 mod lock_wait;
 mod membership;
+mod outcome_lookup;
 mod proposal_queue;
 mod propose;
 mod read_index;
 mod reads;
 mod removal;
-mod state_check;
 mod topology;
 mod upstreams;
 #[cfg(test)]
@@ -58,6 +58,7 @@ pub use deadline::Deadline;
 pub use disk_space::{SpaceLevel, SpaceStatus, start_reserve};
 pub use error::OpsError;
 pub use internal_watch::InternalWatch;
+pub use leader_transfer::LEADER_CAPABLE_STATES;
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};
 pub use membership::{STALE_INCARNATION, STILL_RUNNING, change_error_name, change_from_wire, publish_change};
@@ -276,7 +277,6 @@ impl Ops {
         halt.supervise("apply-lag", apply_lag::run(ops.clone()));
         halt.supervise("upstreams", upstreams::run(ops.clone()));
         halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));
-        halt.supervise("state-check", state_check::run(ops.clone()));
         halt.supervise("audit", audit::run(ops.clone()));
         halt.supervise("audit-markers", audit::run_metadata_hashes(ops.clone()));
         if rt::KEEPS_CONNECTIONS {
@@ -405,6 +405,16 @@ impl Ops {
             return NodeState::NoSpace;
         }
         if self.space().level == SpaceLevel::Enough { NodeState::Ok } else { NodeState::LowSpace }
+    }
+
+    /// What is damaged in the log or the state. With authentication, without the details, which may name keys.
+    pub fn damage(&self) -> Option<String> {
+        if let Some(first) = self.inner.corrupt_entries.first() {
+            return Some(format!("raft log corrupt from entry {first} on"));
+        }
+        let detail = self.store().damage()?;
+        let detail = if self.auth_cache().is_enabled() { "its log has the details" } else { &detail };
+        Some(format!("state corrupt: {detail}"))
     }
 
     // ---- operations ----

@@ -197,7 +197,8 @@ pub(super) async fn write_entry(
     let Some(mut part) = ops.inner.pending_parts.register(term) else {
         return Err(OpsError::NotLeader { leader: None });
     };
-    let parts = vec![part.header(own_count)];
+    let header = part.header(own_count);
+    let parts = vec![header];
     let entry = commands.with_header(&Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() });
     let writing = async {
         let _slot = match ops.replica().write(EncodedBatch(entry), term).await {
@@ -206,7 +207,7 @@ pub(super) async fn write_entry(
             Err(WriteError::Unknown) => Some(ops.inner.proposals.release_slot()),
             Err(error) => return Err(error.into()),
         };
-        answer_of(part.outcome().await)
+        answer_of(ops.leader_outcome(&mut part, header).await)
     };
     rt::timeout(deadline.remaining(), writing).await.unwrap_or(Err(OpsError::OutcomeUnknown))
 }

@@ -103,6 +103,7 @@ impl Ops {
             history_id: self.peers().acknowledged().history_id(),
             unreachable: self.peers().unreachable(),
             feature_level: self.feature_level().unwrap_or_default().0,
+            damage: self.damage().unwrap_or_default(),
             ..Default::default()
         }
     }
@@ -119,7 +120,7 @@ impl Ops {
             .filter(|(view, _)| Some(view.id) == leader)
             .find_map(|(_, answer)| answer.as_ref().map(|hello| hello.last_index))
             .unwrap_or_else(|| self.status().last_log_index);
-        let broken_links = link_warnings(&members, &answers);
+        let (broken_links, damage) = (link_warnings(&members, &answers), damage_warnings(&members, &answers));
         let rows = members.members.iter().zip(answers).map(|(view, answer)| {
             let applied_index = answer.as_ref().map_or(0, |hello| hello.applied_index);
             TopologyMember {
@@ -144,7 +145,7 @@ impl Ops {
         }
         warnings.extend(zone_warnings(&members));
         warnings.extend(member_warnings(&rows));
-        warnings.extend(broken_links);
+        warnings.extend(damage.into_iter().chain(broken_links));
         Topology { members: rows, assessment, warnings }
     }
 
@@ -232,6 +233,14 @@ fn spread_advice(zone: &str, inside: usize, voters: usize) -> String {
     )
 }
 
+fn damage_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<String> {
+    let warning = |(view, answer): (&MemberEntry, &Option<peer::HelloResponse>)| {
+        let (name, damage) = (&view.member.name, answer.as_ref().map(|it| &it.damage).filter(|it| !it.is_empty())?);
+        Some(format!("member damaged: {name}: {damage}; it repairs itself, see docs/OPERATIONS.md#state-corrupt"))
+    };
+    members.members.iter().zip(answers).filter_map(warning).collect()
+}
+
 /// Names members that run, but that others cannot connect to.
 fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<String> {
     let running = || members.members.iter().zip(answers).filter_map(|(view, answer)| Some((view, answer.as_ref()?)));
@@ -259,11 +268,16 @@ fn member_warnings(rows: &[TopologyMember]) -> Vec<String> {
                 "stale data directory: member {member}; remove it, and add it again with an empty one, see \
                  docs/OPERATIONS.md#stale-data-directory"
             )),
+            // The member that it replaces has a warning.
+            MemberHealth::Unreachable if rows.iter().any(|old| row.entry.replaces(&old.entry)) => None,
             // Members publish their name when they start.
             MemberHealth::Unreachable if name.is_empty() => Some(format!(
                 "member not started: {member}, {}; start it with an empty data directory and --initial-cluster-state \
                  existing",
                 row.entry.member.peer_urls.join(", ")
+            )),
+            MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => Some(format!(
+                "member being replaced: {member} has lost its data, and leaves when its successor has caught up"
             )),
             MemberHealth::Unreachable => Some(format!("member unreachable: {member}")),
             // Listed only in its own topology, which has a separate warning.

@@ -101,6 +101,17 @@ impl BootstrapRecord {
         self.record.lock().incarnation
     }
 
+    /// Writes the record again if neither the file nor its copy has it.
+    pub fn verify(&self) -> io::Result<()> {
+        let record = self.record.lock();
+        if read(self.disk.as_ref(), &self.data_dir).is_ok_and(|stored| stored.unwrap_or_default() == *record) {
+            return Ok(());
+        }
+        write(self.disk.as_ref(), &self.data_dir, &record)?;
+        tracing::warn!(file = FILE, "file restored from memory");
+        Ok(())
+    }
+
     /// From now on, `log` shows whether this member has taken part.
     pub fn watch_log(&self, log: Arc<Wal>) {
         let first = self.log.set(log);

@@ -342,6 +342,7 @@ impl Inner {
         let _state_lock = applier.state_lock.lock();
         sometimes!(SnapshotInstalled);
         let installed = FileDigests::of_installed(&received.files, received.digest_all()?);
+        self.store.set_unconfirmed(true)?;
         self.store.install(&received.dir).map_err(io::Error::other)?;
         *digests = installed;
         self.list.lock().is_outdated = true;

@@ -17,7 +17,7 @@ use crate::env::sometimes;
 use crate::metrics::RepairMetrics;
 use crate::rt;
 use crate::types::{LogId, MemberId};
-use crate::wal::{RawEntry, Wal};
+use crate::wal::{RawEntry, RestoreEntryError, Wal};
 
 /// Entries in one request.
 const ENTRIES_MAX: usize = 256;
@@ -90,6 +90,10 @@ fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &[RawEntry]) -
                 sometimes!(CorruptEntryRestored);
                 corrupt_entries.remove(entry.log_id);
                 restored += 1;
+            }
+            // The check of the log's files has written it again from the cache.
+            Err(RestoreEntryError::NotCorrupt { .. }) if log.log_id_at(entry.log_id.index) == Some(entry.log_id) => {
+                corrupt_entries.remove(entry.log_id);
             }
             Err(error) => tracing::warn!(log_id = %entry.log_id, %error, "log entry restore failed"),
         }

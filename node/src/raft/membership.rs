@@ -14,9 +14,9 @@ use holdfast_proto::peer;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 
-use super::Replica;
 use super::convert::{self, member_from_wire};
 use super::types::{Member, OpenraftMembership, TypeConfig};
+use super::{Replica, member_replacement};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
 use crate::types::{LogId, MemberId};
@@ -40,6 +40,15 @@ impl MemberEntry {
     /// Added as a voter, but not caught up yet.
     pub fn is_pending_voter(&self) -> bool {
         !self.is_voter && self.member.is_pending_voter
+    }
+
+    /// Whether this member takes the other one's place once it has caught up (`member_replacement.rs`).
+    pub fn replaces(&self, other: &Self) -> bool {
+        self.is_pending_voter() && other.is_voter && other.has_any_url(&self.member.peer_urls)
+    }
+
+    pub(super) fn has_any_url(&self, peer_urls: &[String]) -> bool {
+        self.member.peer_urls.iter().any(|url| peer_urls.contains(url))
     }
 }
 
@@ -101,8 +110,7 @@ impl MemberList {
 
     /// Whether a member other than `id` listens on one of the URLs.
     fn has_peer_url_of_other(&self, id: MemberId, peer_urls: &[String]) -> bool {
-        let mut others = self.members.iter().filter(|other| other.id != id);
-        others.any(|other| other.member.peer_urls.iter().any(|url| peer_urls.contains(url)))
+        self.members.iter().any(|other| other.id != id && other.has_any_url(peer_urls))
     }
 
     /// The history of this cluster's data; 0 until its first member has started.
@@ -148,6 +156,12 @@ pub enum MemberChange {
     AddLearner(MemberId, Member),
     Promote(MemberId),
     Remove(MemberId),
+    /// Adds a successor of a member that has lost its data (`member_replacement.rs`).
+    Replace {
+        old: MemberId,
+        new: MemberId,
+        peer_urls: Vec<String>,
+    },
     /// New peer URLs, set by an operator.
     UpdatePeerUrls(MemberId, Vec<String>),
     /// Name, zone, client URLs and feature level, published by the member at startup.
@@ -161,6 +175,7 @@ impl std::fmt::Display for MemberChange {
             Self::AddLearner(id, member) => write!(f, "add learner {id} at {}", member.peer_urls.join(",")),
             Self::Promote(id) => write!(f, "promote {id}"),
             Self::Remove(id) => write!(f, "remove {id}"),
+            Self::Replace { old, new, .. } => write!(f, "replace {old} by {new}"),
             Self::UpdatePeerUrls(id, urls) => write!(f, "update {id} to {}", urls.join(",")),
             Self::Publish(id, _) => write!(f, "publish {id}"),
         }
@@ -293,6 +308,11 @@ impl Replica {
                     self.propose(ChangeMembers::RemoveVoters(BTreeSet::from([id.0]))).await?;
                 } else {
                     self.propose(ChangeMembers::RemoveNodes(BTreeSet::from([id.0]))).await?;
+                }
+            }
+            MemberChange::Replace { old, new, peer_urls } => {
+                if let Some(change) = member_replacement::add_successor(&members, old, new, peer_urls)? {
+                    self.propose(change).await?;
                 }
             }
             MemberChange::UpdatePeerUrls(id, peer_urls) => {

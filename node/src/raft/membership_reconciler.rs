@@ -3,6 +3,7 @@
 //! - A change of voters passes through a joint configuration, in which the loss of either quorum stops the cluster. If
 //!   the leader fails before leaving it, the next leader does.
 //! - Members added as voters get their vote once they have started and caught up, all that are ready in one change.
+//!   Voters that they replace leave in the same change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::ChangeMembers;
 
+use super::member_replacement::replaced_voters;
 use super::membership::MemberChangeError;
 use super::types::{Member, OpenraftMembership};
 use super::{MemberEntry, MemberList, Replica};
@@ -73,11 +75,12 @@ fn final_voters(membership: &OpenraftMembership) -> BTreeSet<u64> {
 }
 
 /// One change that gives all these members their vote.
-fn promotion(ready: &[&MemberEntry]) -> ChangeMembers<u64, Member> {
+fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64, Member> {
     let done = |view: &&MemberEntry| (view.id.0, Member { is_pending_voter: false, ..view.member.clone() });
     ChangeMembers::Batch(vec![
         ChangeMembers::SetNodes(ready.iter().map(done).collect()),
         ChangeMembers::AddVoterIds(ready.iter().map(|view| view.id.0).collect()),
+        ChangeMembers::RemoveVoters(replaced_voters(members, ready)),
     ])
 }
 
@@ -120,7 +123,7 @@ impl Replica {
         if ready.is_empty() {
             return Ok(());
         }
-        self.propose(promotion(&ready)).await?;
+        self.propose(promotion(&members, &ready)).await?;
         for view in ready {
             let peer_name = &view.member.name;
             tracing::info!(member_id = %view.id, peer_name, trigger = "caught up", "member promoted to voter");
@@ -148,10 +151,12 @@ mod tests {
     #[test]
     fn ready_members_are_promoted_in_one_change() {
         let (one, two) = (joining(4), joining(5));
-        let ChangeMembers::Batch(changes) = promotion(&[&one, &two]) else { panic!("not one change") };
+        let ChangeMembers::Batch(changes) = promotion(&MemberList::default(), &[&one, &two]) else {
+            panic!("not one change")
+        };
         let done = |id: u64| (id, Member { name: format!("n{id}"), ..Member::default() });
         let nodes: BTreeMap<u64, Member> = BTreeMap::from([done(4), done(5)]);
-        assert_eq!(changes, [ChangeMembers::SetNodes(nodes), ChangeMembers::AddVoterIds(BTreeSet::from([4, 5]))]);
+        assert_eq!(changes[..2], [ChangeMembers::SetNodes(nodes), ChangeMembers::AddVoterIds(BTreeSet::from([4, 5]))]);
     }
 
     #[test]

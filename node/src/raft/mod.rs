@@ -36,6 +36,7 @@ mod invariants;
 mod keep_connected;
 mod leadership;
 mod log_store;
+mod member_replacement;
 mod membership;
 mod membership_reconciler;
 mod network;
@@ -334,6 +335,16 @@ impl Replica {
     /// Entries that could not be read for a follower and are not replaced by a snapshot yet.
     pub fn unreadable_entries(&self) -> usize {
         self.snapshot_fallback.count()
+    }
+
+    /// Has the entries that the log has found corrupt fetched from peers, or purged if the state covers them.
+    pub fn repair_corrupt_entries(&self) {
+        // In this order, so that an entry that is being restored is not listed again.
+        let known = self.corrupt_entries.list();
+        let found = self.log.corrupt_entries().into_iter().map(crate::wal::CorruptEntry::log_id);
+        found
+            .filter(|log_id| known.binary_search(log_id).is_err())
+            .for_each(|log_id| self.snapshot_fallback.add(log_id));
     }
 
     /// Which entries this member accepts.

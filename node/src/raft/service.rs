@@ -169,9 +169,16 @@ impl RaftApi for RaftService {
             };
             futures::future::ready(request)
         });
-        let answers = self.raft.stream_append(Box::pin(requests)).map(move |result| match result {
-            Ok(result) => Ok(peer::AppendResponse { data_dir_id, ..convert::stream_result_to_wire(&result) }),
-            Err(error) => Err(stopped(error)),
+        let corrupt_entries = self.corrupt_entries.clone();
+        let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
+            let corrupt_entries = corrupt_entries.clone();
+            async move {
+                let result = result.map_err(stopped)?;
+                if let Ok(Some(matched)) = &result {
+                    corrupt_entries.wait_whole_through(matched.index).await;
+                }
+                Ok(peer::AppendResponse { data_dir_id, ..convert::stream_result_to_wire(&result) })
+            }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));
         Ok(Response::new(Box::pin(answers.chain(last))))
@@ -185,7 +192,11 @@ impl RaftApi for RaftService {
         self.peers.acknowledged().merge(self.peers.member_id(), &message.acknowledged);
         let request = convert::append_from_wire(message).map_err(invalid_message)?;
         self.admission.admit_append(request.entries.len(), bytes).await?;
+        let last_index = request.entries.last().map(|entry| entry.log_id.index);
         let response = heartbeat::answer(&self.raft, &self.log, &self.fsync_monitor, request).await.map_err(stopped)?;
+        if let Some(index) = last_index.filter(|_| response.is_success()) {
+            self.corrupt_entries.wait_whole_through(index).await;
+        }
         let data_dir_id = self.data_dir_id();
         Ok(Response::new(peer::AppendResponse { data_dir_id, ..convert::append_response_to_wire(&response) }))
     }
@@ -275,6 +286,7 @@ impl RaftApi for RaftService {
         }
         let (transfer, wanted) = accepted.map_err(disk_failed)?;
         sometimes!(SnapshotOffered);
+        self.snapshot_receiver.record_leader_progress();
         let missing_files = wanted.parts.len();
         tracing::info!(transfer_id = transfer.id, missing_files, "snapshot offer received");
         *self.transfer.lock() = Some(transfer);
@@ -292,6 +304,7 @@ impl RaftApi for RaftService {
             if chunk.envelope.is_some() {
                 self.peers.check(chunk.envelope.as_ref())?;
             }
+            self.snapshot_receiver.record_leader_progress();
             let (snapshot_receiver, transfer) = (self.snapshot_receiver.clone(), transfer.clone());
             rt::spawn_blocking(move || snapshot_receiver.write(&transfer, &chunk))
                 .await

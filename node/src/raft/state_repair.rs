@@ -184,7 +184,7 @@ impl StateRepair {
         if sources.is_none() && self.applier.can_replay(&self.log) {
             return self.rebuild("raft log", |_| async { Ok(()) }).await;
         }
-        let members = possible_sources(self.peers.others(), sources.as_deref());
+        let members = self.without_unreachable(possible_sources(self.peers.others(), sources.as_deref()));
         if members.is_empty() {
             return Err(RepairError::NoPeer);
         }
@@ -192,7 +192,7 @@ impl StateRepair {
             return Ok(());
         };
         // A state that differs from the majority's has no part that can be trusted.
-        if sources.is_some() || self.applier.store.damage().is_none() {
+        if sources.is_some() || self.applier.store.damage().is_none() || self.snapshot_receiver.is_leader_sending() {
             return Err(RepairError::Peers(reasons));
         }
         if failed_merge.as_ref().is_none_or(|failed| rt::now() >= failed.retry_at) {
@@ -210,13 +210,21 @@ impl StateRepair {
         }
     }
 
+    /// Each call to a frozen member would take a whole timeout. If all seem unreachable, all are tried.
+    fn without_unreachable(&self, members: Vec<u64>) -> Vec<u64> {
+        let unreachable = self.peers.unreachable();
+        let reachable: Vec<u64> = members.iter().copied().filter(|member| !unreachable.contains(member)).collect();
+        if reachable.is_empty() { members } else { reachable }
+    }
+
     async fn repair_by_merge(&self, prefers_snapshot: bool) -> Result<(), RepairError> {
         let store = &self.applier.store;
         let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
         let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
         rt::spawn_blocking(check_space).await??;
         let merge = |target| async move {
-            state_merge::merge(store, &self.peers, &self.metrics, &target, prefers_snapshot).await
+            state_merge::merge(store, &self.peers, &self.metrics, &target, prefers_snapshot).await?;
+            Ok(self.mark_unconfirmed().await?)
         };
         self.rebuild("merge", merge).await?;
         sometimes!(StatesMerged);
@@ -287,6 +295,9 @@ impl StateRepair {
     /// Fetches a snapshot while entries are applied, and then, with apply paused, only what has changed since.
     async fn repair_from_peer(&self, member: u64) -> Result<(), FetchError> {
         let mut transfer = self.fetch(member).await?;
+        if !self.applier.store.is_different() {
+            self.mark_unconfirmed().await?;
+        }
         let _pause = self.applier.pause().await?;
         if transfer.meta.last_log_id.as_ref().is_none_or(|last| last.index < self.needed_index()) {
             transfer = self.fetch(member).await?;
@@ -300,7 +311,16 @@ impl StateRepair {
         replaced.map_err(|error| FetchError::Disk(io::Error::other(error.to_string())))
     }
 
+    async fn mark_unconfirmed(&self) -> io::Result<()> {
+        let store = Arc::clone(&self.applier.store);
+        rt::spawn_blocking(move || store.set_unconfirmed(true)).await?
+    }
+
     async fn fetch(&self, member: u64) -> Result<IncomingSnapshot, FetchError> {
+        // The leader's snapshot replaces the state too, and the two transfers would remove each other's files.
+        if self.snapshot_receiver.is_leader_sending() {
+            return Err(FetchError::LeaderSending);
+        }
         fetch(&self.peers, member, self.needed_index(), &self.snapshot_receiver, &self.metrics).await
     }
 

@@ -28,6 +28,14 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         Self { overlay, revision_bounds: bounds, writer: RevisionWriter::new(bounds.revision), is_awaited, reads }
     }
 
+    /// Whether to read what only the response needs. If not, the response is dropped.
+    fn reads_for_response(&self) -> bool {
+        if !self.is_awaited {
+            self.reads.skip();
+        }
+        self.is_awaited
+    }
+
     /// Includes this command's writes.
     pub fn view(&self) -> &Overlay<'v> {
         self.overlay
@@ -52,7 +60,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         if previous.is_none() && (request.ignore_value || request.ignore_lease) {
             return Err(previous_value_missing());
         }
-        let answers_old = request.prev_kv && self.is_awaited;
+        let answers_old = request.prev_kv && self.reads_for_response();
         let old = match &previous {
             Some(meta) if answers_old || request.ignore_value => {
                 Some(mvcc::read_value(self.overlay, &request.key, meta)?)
@@ -77,7 +85,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         let found = mvcc::list_keys(self.overlay, &keys)?;
         let mut prev_kvs = Vec::new();
-        if request.prev_kv && self.is_awaited {
+        if request.prev_kv && self.reads_for_response() {
             for (key, meta) in &found {
                 let old = mvcc::read_value(self.overlay, key, meta)?;
                 prev_kvs.push(meta.to_key_value(key.clone(), old.value));
@@ -112,7 +120,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
     /// Includes this command's writes. A requested revision must be older.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, CommandError> {
         self.revision_bounds.resolve(Revision(request.revision))?;
-        if !self.is_awaited {
+        if !self.reads_for_response() {
             return Ok(RangeResponse::default());
         }
         let bounds = RevisionBounds { revision: self.writer.revision(), ..self.revision_bounds };

@@ -40,6 +40,8 @@ pub struct Effects {
     /// The last compacted revision.
     pub compacted: Option<Revision>,
     pub revision: Revision,
+    /// Transactions that were executed.
+    pub txns: u64,
 }
 
 /// Not caused by clients. Nothing was written.

@@ -47,8 +47,8 @@ impl StateMachine {
         self.apply_answering(view, entries, &|_| true)
     }
 
-    /// The same, but outcomes contain what the commands read (ranges, previous values) only if `is_awaited`. It can be
-    /// much more than the state.
+    /// The same, but commands read ranges and previous values only if `is_awaited`, and otherwise have no result. What
+    /// they read can be much more than the state.
     pub fn apply_answering(
         &self,
         view: &dyn View,
@@ -164,6 +164,7 @@ impl<'v> ApplyRun<'v> {
                 Answer::Rejection(to_rejection(halt, log_id)?)
             }
         };
+        self.effects.txns += u64::from(matches!(answer, Answer::Txn(_)));
         // The command is executed all the same, as on the other members.
         let is_complete = self.reads.end_response(read_before);
         Ok(Outcome { result: is_complete.then_some(answer) })

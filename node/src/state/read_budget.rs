@@ -16,14 +16,14 @@ const READ_BYTES_MAX: usize = if cfg!(test) { 1024 * 1024 } else { 256 * 1024 * 
 #[derive(Debug, Default)]
 pub(super) struct ReadBudget {
     used_bytes: Cell<usize>,
-    is_exceeded: Cell<bool>,
+    is_incomplete: Cell<bool>,
 }
 
 impl ReadBudget {
     /// Reads a range, or returns nothing and marks the response as incomplete.
     pub fn read<E>(&self, range: impl FnOnce() -> Result<RangeResponse, E>) -> Result<RangeResponse, E> {
         if self.used_bytes.get() >= READ_BYTES_MAX {
-            self.is_exceeded.set(true);
+            self.is_incomplete.set(true);
             return Ok(RangeResponse::default());
         }
         let response = range()?;
@@ -32,13 +32,18 @@ impl ReadBudget {
         Ok(response)
     }
 
+    /// Marks the response as incomplete.
+    pub fn skip(&self) {
+        self.is_incomplete.set(true);
+    }
+
     pub fn used_bytes(&self) -> usize {
         self.used_bytes.get()
     }
 
     /// Whether everything was read since `used_before`. Otherwise the caller must drop the incomplete response.
     pub fn end_response(&self, used_before: usize) -> bool {
-        let is_complete = !self.is_exceeded.take();
+        let is_complete = !self.is_incomplete.take();
         if !is_complete {
             self.used_bytes.set(used_before);
         }

@@ -32,7 +32,7 @@ pub(super) fn directory_name(generation: u64) -> String {
 }
 
 /// The file beside a generation that shows that it is damaged.
-fn damage_marker(path: &Path) -> PathBuf {
+pub(super) fn damage_marker(path: &Path) -> PathBuf {
     path.with_extension(DAMAGED)
 }
 
@@ -94,6 +94,10 @@ impl Generation {
         assert_eq!(Arc::strong_count(&engine), 1, "no other owner may keep the engine open");
         let damage = Damage::load(Arc::clone(&disk), damage_marker(&path));
         Self { engine, damage, directory: Directory { disk, path, retired: AtomicBool::new(false) } }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.directory.path
     }
 
     pub(super) fn damage(&self) -> &Damage {

@@ -414,7 +414,10 @@ impl Engine for RocksEngine {
     }
 
     fn verify(&self) -> Result<(), EngineError> {
-        verify_file_checksums(&self.db).map_err(|message| message_error(message, &self.dir))
+        verify_file_checksums(&self.db).map_err(|message| message_error(message, &self.dir))?;
+        // An open database never reads `CURRENT` and its manifest again. Twice, because it may replace them meanwhile.
+        let read_manifest = || DB::list_cf(&Options::default(), &self.dir).map(drop);
+        read_manifest().or_else(|_| read_manifest()).map_err(|error| self.error(error))
     }
 }
 
@@ -440,13 +443,16 @@ fn write_error(message: String, dir: &Path) -> EngineError {
     message_error(message, dir)
 }
 
+/// In errors of reads: of table files, and of `MANIFEST` and `CURRENT`.
+const READING: [&str; 2] = ["While pread", "While reading file sequentially"];
+
 /// RocksDB's errors are text. A missing file or an unreadable sector counts as corruption: the state must come from
 /// elsewhere.
 fn message_error(message: String, dir: &Path) -> EngineError {
     if ["No space left on device", QUOTA_EXCEEDED].iter().any(|sign| message.contains(sign)) {
         EngineError::NoSpace { dir: dir.to_owned() }
     } else if ["Corruption", "checksum mismatch", "No such file or directory"].iter().any(|sign| message.contains(sign))
-        || (message.contains("While pread") && message.contains("Input/output error"))
+        || (READING.iter().any(|sign| message.contains(sign)) && message.contains("Input/output error"))
     {
         EngineError::Corrupt { detail: in_dir(&message, dir) }
     } else {

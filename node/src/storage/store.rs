@@ -4,6 +4,7 @@
 //! <dir>/state/CURRENT-GENERATION           names the current generation; storage/generation.rs
 //! <dir>/state/<generation, 20 digits>/     a state: the engine's files
 //! <dir>/state/<generation>.damaged         exists if an error showed that this state is damaged; storage/damage.rs
+//! <dir>/state.unconfirmed                  exists while the state is a copy of one that no audit has confirmed
 //! <dir>/state.tmp/                         the first state, unfinished; removed at open
 //! <dir>/state.damaged/                     a state that could not be opened, while it is replaced
 //! <dir>/snapshots/<name>/                  a checkpoint: the engine's files, MANIFEST.holdfast (storage/manifest.rs)
@@ -21,15 +22,18 @@ use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::env::Disk;
 use crate::types::FeatureLevel;
 
-use super::atomic_file::{TEMPORARY_SUFFIX, parent, remove_file_if_exists, temporary};
-use super::generation::{Generation, POINTER, directory_name, generation_of, read_pointer, write_pointer};
+use super::atomic_file::{TEMPORARY_SUFFIX, parent, remove_file_if_exists, replace_file, temporary};
+use super::damage::Damage;
+use super::generation::{
+    Generation, POINTER, damage_marker, directory_name, generation_of, read_pointer, write_pointer,
+};
 use super::manifest::{CheckpointManifest, MANIFEST};
 use super::stored_twice::copy_of;
 use super::{Checkpoint, CheckpointFile, Engine, EngineError, EngineFactory, MetaRows, format};
@@ -37,6 +41,7 @@ use super::{Checkpoint, CheckpointFile, Engine, EngineError, EngineFactory, Meta
 const STATE: &str = "state";
 /// A state that is being replaced because it cannot be opened.
 const DAMAGED_STATE: &str = "state.damaged";
+const UNCONFIRMED: &str = "state.unconfirmed";
 const SNAPSHOTS: &str = "snapshots";
 /// Without the suffix of temporary files.
 const NEW_CHECKPOINT: &str = "new";
@@ -89,6 +94,7 @@ pub struct Store {
     supported: FeatureLevel,
     current: RwLock<Arc<Generation>>,
     installs: AtomicU64,
+    is_unconfirmed: AtomicBool,
     /// Locked during an install.
     next_generation: Mutex<u64>,
     /// Locked while a checkpoint is written or removed.
@@ -122,6 +128,7 @@ impl Store {
         disk.create_dir_all(&snapshots).map_err(in_dir)?;
         remove_unfinished_checkpoints(&*disk, &snapshots).map_err(in_dir)?;
         Ok(Self {
+            is_unconfirmed: AtomicBool::new(disk.exists(&dir.join(UNCONFIRMED))?),
             factory,
             disk,
             dir: dir.to_owned(),
@@ -140,9 +147,50 @@ impl Store {
         Ok(state.join(directory_name(generation)))
     }
 
+    /// The damage that a member has found in the state in `engine_dir`, which need not be open.
+    pub fn recorded_damage(disk: Arc<dyn Disk>, engine_dir: &Path) -> Option<String> {
+        Damage::load(disk, damage_marker(engine_dir)).detail().map(str::to_owned)
+    }
+
     /// The directory of this store.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The directory with the files of the current state.
+    pub fn engine_dir(&self) -> PathBuf {
+        self.current.read().path().to_owned()
+    }
+
+    /// Writes the name of the current generation again if neither its file nor the copy has it.
+    pub fn verify_pointer(&self) -> Result<(), EngineError> {
+        let (_no_install, state) = (self.next_generation.lock(), self.dir.join(STATE));
+        let name = self.engine_dir().file_name().map(|name| name.to_string_lossy().into_owned());
+        let Some(generation) = name.as_deref().and_then(generation_of) else { return Ok(()) };
+        // After an install that failed, the pointer may name a later generation.
+        if read_pointer(&*self.disk, &state).is_ok_and(|stored| stored >= generation) {
+            return Ok(());
+        }
+        write_pointer(&*self.disk, &state, generation)?;
+        tracing::warn!(file = POINTER, "file restored from memory");
+        Ok(())
+    }
+
+    /// Whether the state was copied from a member that no audit had compared with the others. It may share that one's
+    /// wrong rows, so the two are no majority.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::SeqCst)
+    }
+
+    /// Durable on return. Set it before such a copy is installed.
+    pub fn set_unconfirmed(&self, is_unconfirmed: bool) -> io::Result<()> {
+        let marker = self.dir.join(UNCONFIRMED);
+        match is_unconfirmed {
+            true => replace_file(&*self.disk, &marker, |_| Ok(()))?,
+            false => remove_file_if_exists(&*self.disk, &marker).map(drop)?,
+        }
+        self.is_unconfirmed.store(is_unconfirmed, Ordering::SeqCst);
+        Ok(())
     }
 
     /// The current state. Do not keep the reference: after an install, it would keep the old state open.
@@ -254,6 +302,8 @@ impl Store {
     fn move_into_place(&self, received: &Path, path: &Path) -> io::Result<()> {
         remove_file_if_exists(&*self.disk, &received.join(MANIFEST))?;
         self.disk.sync_dir(received)?;
+        // The damage may be that the whole directory was removed.
+        self.disk.create_dir_all(parent(path)?)?;
         self.disk.rename(received, path)?;
         // New name first: a crash in between may leave both names, but not none.
         self.disk.sync_dir(parent(path)?)?;
@@ -284,6 +334,8 @@ impl Store {
         let one_at_a_time = self.checkpointing.lock();
         let unfinished = self.unfinished_checkpoint();
         self.map_io_error(remove_dir_if_exists(&*self.disk, &unfinished))?;
+        // Otherwise the engine would take a removed directory for a missing file of the state.
+        self.map_io_error(self.disk.create_dir_all(&self.dir.join(SNAPSHOTS)))?;
         let copy = self.engine().checkpoint(&unfinished)?;
         Ok(UnnamedCheckpoint { store: self, copy, _one_at_a_time: one_at_a_time })
     }

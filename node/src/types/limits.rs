@@ -46,7 +46,7 @@ pub struct Limits {
 pub struct AuditLimits {
     /// Delay after a start, when members catch up and clients reconnect.
     pub first_delay: Duration,
-    /// From the end of a comparison to the next one.
+    /// From the end of a comparison to the next one. Zero: only on request.
     pub interval: Duration,
     /// Keys and values that are compared at once.
     pub chunk_bytes: u64,

@@ -74,6 +74,12 @@ impl Wal {
         known.filter(|known| self.log_id_at(known.index) == Some(*known))
     }
 
+    /// Whether the stored commit index is after the last entry. Only meaningful directly after the log was opened.
+    pub fn ends_before_committed(&self) -> bool {
+        let known = *self.committed.known.lock();
+        known.is_some_and(|known| self.last().or(self.purged()).is_none_or(|last| last.index < known.index))
+    }
+
     /// Stores the commit index, without a sync. Errors are ignored, because only the next start reads it.
     pub fn write_committed(&self) {
         let known = *self.committed.known.lock();

@@ -101,6 +101,7 @@ mod segment;
 mod term_run;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod write;
 
 use std::collections::BTreeMap;
@@ -115,6 +116,14 @@ pub use preallocate::{FREE_BYTES_MIN, PreallocationStep, remove_spare};
 
 /// Locked while the log is open.
 pub const LOCK_NAME: &str = "LOCK";
+
+/// Whether a name in the log's directory belongs to the log. The lock does not.
+pub fn is_log_file(name: &str) -> bool {
+    let name = name.strip_suffix(segment::NEW_SUFFIX).unwrap_or(name);
+    segment::first_of(name).is_some()
+        || meta::META_NAMES.contains(&name)
+        || [preallocate::SPARE_NAME, committed::COMMITTED_NAME].contains(&name)
+}
 
 /// The log does not interpret the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]

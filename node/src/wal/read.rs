@@ -1,6 +1,7 @@
 //! Reads entries from memory, or from the files with every checksum verified.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use super::index_record::IndexRecord;
 use super::log::{RepairTarget, Wal, WalState};
 use super::recovery::segment_image::is_medium_error;
 use super::segment::Segment;
+use crate::types::LogId;
 
 enum Source {
     Memory(RawEntry),
@@ -22,6 +24,16 @@ struct DiskEntry {
     segment: Arc<Segment>,
     record: IndexRecord,
     offset: u64,
+}
+
+impl DiskEntry {
+    /// Returns what it has logged.
+    fn log_corruption(&self) -> (LogId, PathBuf, u64) {
+        let (log_id, offset) = (self.record.head.log_id, self.segment.data_at(self.offset));
+        let (file, doc) = (self.segment.path.clone(), "docs/OPERATIONS.md#raft-log-corrupt");
+        tracing::warn!(%log_id, file = %file.display(), offset, doc, "log entry corrupt");
+        (log_id, file, offset)
+    }
 }
 
 /// The result of reading one frame.
@@ -61,16 +73,7 @@ impl Wal {
             if !self.mark_corrupt(&entry_location.record, unreadable, truncations) {
                 continue;
             }
-            let log_id = entry_location.record.head.log_id;
-            let (file, offset) =
-                (entry_location.segment.path.clone(), entry_location.segment.data_at(entry_location.offset));
-            tracing::warn!(
-                %log_id,
-                file = %file.display(),
-                offset,
-                doc = "docs/OPERATIONS.md#raft-log-corrupt",
-                "log entry corrupt"
-            );
+            let (log_id, file, offset) = entry_location.log_corruption();
             return if entries.is_empty() {
                 Err(WalReadError::NewlyCorrupt { log_id, file, offset })
             } else {
@@ -128,6 +131,19 @@ impl Wal {
         Ok((plan, shared.truncations))
     }
 
+    /// Reads a frame from its file, even if the entry is cached. False if it is corrupt, which is recorded.
+    pub(super) fn verify_frame(&self, segment: &Arc<Segment>, record: &IndexRecord, truncations: u64) -> bool {
+        let is_known = || self.shared.read().corrupt_entries.contains_key(&record.head.log_id.index);
+        let Some(offset) = record.offset.filter(|_| !is_known()) else { return false };
+        let location = DiskEntry { segment: Arc::clone(segment), record: *record, offset };
+        // Other errors are not those of the medium.
+        let Ok(FetchResult::Corrupt(target)) = fetch(&location) else { return true };
+        if self.mark_corrupt(record, target, truncations) && is_known() {
+            location.log_corruption();
+        }
+        false
+    }
+
     /// Records a corrupt entry. False if a truncation has made the read invalid.
     fn mark_corrupt(&self, record: &IndexRecord, target: RepairTarget, truncations: u64) -> bool {
         let mut shared = self.shared.write();
@@ -165,7 +181,7 @@ mod tests {
 
     use super::*;
     use crate::env::FaultyDisk;
-    use crate::types::{ClusterId, LogId, MemberId, Vote};
+    use crate::types::{ClusterId, MemberId, Vote};
     use crate::wal::{WalIdentity, WalOptions};
 
     #[test]

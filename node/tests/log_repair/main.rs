@@ -3,6 +3,10 @@
 
 mod model;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_node::raft::{EntryCopy, is_uncommitted};
+use holdfast_node::types::LogId;
 use stateright::{Checker, HasDiscoveries, Model};
 
 use model::{Action, COMPLETE_LEADERS, Limits, LogRepair, Mistake};
@@ -20,6 +24,33 @@ fn expect_found(mistake: Mistake, limits: Limits, beginning: &'static [Action]) 
     let checked = model.checker().threads(2).finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     let path = checked.discovery(COMPLETE_LEADERS).unwrap_or_else(|| panic!("{mistake:?} loses no entry"));
     println!("{mistake:?}: {} states, {:?}", checked.unique_state_count(), path.into_actions());
+}
+
+/// Corrupts each subset of the copies of four committed entries, as in CTRL (FAST'18), and returns in how many patterns
+/// the members recover and wait. No pattern may drop an entry, whichever members answer.
+fn count_patterns(members: u64) -> (u32, u32) {
+    let voters = [(0..members).collect::<BTreeSet<_>>()];
+    let entry = LogId { term: 1, index: 1 };
+    let is_restored = |corrupt: u32| {
+        let copy = |member: u64| EntryCopy::classify(entry, None, Some(entry), corrupt >> member & 1 == 1);
+        for answered in 0..1_u32 << members {
+            let answers = (0..members).filter(|member| answered >> member & 1 == 1);
+            let copies: BTreeMap<_, _> = answers.map(|member| (member, copy(member))).collect();
+            assert!(!is_uncommitted(&voters, &copies), "{copies:?}");
+        }
+        (0..members).any(|member| copy(member) == EntryCopy::Whole)
+    };
+    // Each entry is decided alone.
+    let restored: Vec<bool> = (0..1 << members).map(is_restored).collect();
+    let recovers = |pattern: &usize| (0..4).all(|entry| restored[(pattern >> (entry * members)) % restored.len()]);
+    let (recovered, waiting): (Vec<_>, Vec<_>) = (0..1_usize << (4 * members)).partition(recovers);
+    (recovered.len() as u32, waiting.len() as u32)
+}
+
+#[test]
+fn all_patterns_of_corrupt_copies_recover_or_wait() {
+    assert_eq!(count_patterns(3), (2_401, 1_695));
+    assert_eq!(count_patterns(5), (923_521, 125_055));
 }
 
 #[test]

@@ -448,6 +448,9 @@ pub(crate) struct AuditArgs {
     /// With --now: only keys with this prefix
     #[arg(long, value_name = "PREFIX", requires = "now")]
     pub(crate) prefix: Option<OsString>,
+    /// With --now: as slowly as the daily audit, so that clients do not notice it
+    #[arg(long, requires = "now")]
+    pub(crate) paced: bool,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]

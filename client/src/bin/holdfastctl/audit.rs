@@ -5,6 +5,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
+use holdfast_client::AuditPace;
 use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedRange};
 
@@ -29,7 +30,8 @@ async fn run(session: &Session, args: AuditArgs) -> Result<AuditOutcome, Failure
     let has_terminal = std::io::stderr().is_terminal();
     let (mut ranges, mut bytes) = (Vec::new(), 0);
     let prefix = args.prefix.map(args::bytes).unwrap_or_default();
-    let audited = session.client.audit(prefix, |range| {
+    let pace = if args.paced { AuditPace::Background } else { AuditPace::Full };
+    let audited = session.client.audit(prefix, pace, |range| {
         bytes += range.bytes;
         if has_terminal {
             // Replaces the line. A closed terminal is ignored.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
 use holdfast_client::Client;
+use holdfast_client::proto::ProgressLine;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::verify_archive_request::Level;
@@ -14,7 +15,6 @@ use holdfast_client::proto::v1::{BackupProgress, DrillReport};
 use crate::Session;
 use crate::failure::{Failure, warn};
 use crate::output::{Format, Printer};
-use crate::progress::ProgressLine;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {

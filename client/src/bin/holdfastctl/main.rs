@@ -22,7 +22,6 @@ mod lock;
 mod maintenance;
 mod member;
 mod output;
-mod progress;
 mod restore;
 mod snapshot;
 mod tls;

@@ -5,12 +5,12 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use holdfast_client::proto::ProgressLine;
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{KeyOutcome, PrefixRestore, RestoreEvent};
 
 use crate::failure::{Failure, warn};
 use crate::output::{RestoreTotals, RestoredKey};
-use crate::progress::ProgressLine;
 use crate::{Session, args};
 
 pub(crate) const HELP: &str = "\
@@ -35,6 +35,9 @@ pub(crate) struct RestoreArgs {
     /// Show the differences with their values, and write nothing
     #[arg(long)]
     dry_run: bool,
+    /// Write only what the dry run that printed this revision has shown; keys that differ from then are conflicts
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    as_shown_at: Option<i64>,
     /// Also delete keys that were created since
     #[arg(long)]
     delete_newer: bool,
@@ -53,6 +56,7 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
         deletes_newer: args.delete_newer,
         drops_lost_leases: args.without_lease,
         is_dry_run: args.dry_run,
+        compared_revision: args.as_shown_at,
     };
     let mut totals = RestoreTotals { target, is_dry_run: args.dry_run, ..RestoreTotals::default() };
     let (mut line, mut printed) = (ProgressLine::new(), Ok(()));

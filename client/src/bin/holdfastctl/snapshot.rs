@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use holdfast_client::proto::ProgressLine;
 use holdfast_client::proto::v1::BackupProgress;
 use holdfast_client::{Code, Error, SnapshotDownload};
 use tokio::fs::{File, OpenOptions};
@@ -17,7 +18,6 @@ use crate::Session;
 use crate::args::SnapshotCommand;
 use crate::failure::{Failure, warn};
 use crate::output::{self, go};
-use crate::progress::ProgressLine;
 
 /// Attempts in a row that bring no byte, before an interrupted download is left to the next command.
 const IDLE_ATTEMPTS_MAX: u32 = 3;

@@ -53,7 +53,7 @@ pub struct SmallDisk {
     holder: Child,
     answers: BufReader<ChildStdout>,
     root: PathBuf,
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl SmallDisk {
@@ -85,12 +85,17 @@ impl SmallDisk {
         }
         let inside = mount.strip_prefix("/").expect("temporary folders have absolute paths");
         let root = Path::new("/proc").join(holder.id().to_string()).join("root").join(inside);
-        Ok(Self { holder, answers, root, _folder: folder })
+        Ok(Self { holder, answers, root, folder })
     }
 
     /// Path from outside the namespace.
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// The file that is the device. Changes to it bypass the page cache of the file system.
+    pub fn image(&self) -> PathBuf {
+        self.folder.path().join("image")
     }
 
     pub fn free_bytes(&self) -> u64 {

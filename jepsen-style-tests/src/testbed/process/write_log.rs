@@ -68,6 +68,11 @@ impl WriteLog {
     /// # Panics
     /// With the first violations.
     pub async fn check(&self, client: &Client, prefix: &str) -> Findings {
+        self.try_check(client, prefix).await.unwrap_or_else(|violations| panic!("{violations}"))
+    }
+
+    /// Like [`Self::check`], but returns the first violations.
+    pub async fn try_check(&self, client: &Client, prefix: &str) -> Result<Findings, String> {
         let mut stored = read_all(client, prefix).await;
         let mut findings = Findings { failed: self.failed, keys: self.keys.len(), ..Findings::default() };
         let mut violations = Vec::new();
@@ -90,9 +95,9 @@ impl WriteLog {
         violations.extend(self.check_history(client).await);
         if !violations.is_empty() {
             let shown = violations.len().min(VIOLATIONS_SHOWN);
-            panic!("{} violations, such as:\n{}", violations.len(), violations[..shown].join("\n"));
+            return Err(format!("{} violations, such as:\n{}", violations.len(), violations[..shown].join("\n")));
         }
-        findings
+        Ok(findings)
     }
 
     /// Includes overwritten values.

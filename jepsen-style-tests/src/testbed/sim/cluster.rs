@@ -125,6 +125,7 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
             Role::InitialMember => ClusterState::New,
             Role::Joiner => ClusterState::Existing,
         },
+        known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: true,
         timing: Timing {
             snapshot_entries: options.snapshot_entries,

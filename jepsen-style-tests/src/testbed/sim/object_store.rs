@@ -35,7 +35,7 @@ impl FaultyObjectStore {
 
     /// The objects at this moment, as if the cluster were lost now.
     pub fn frozen(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(MemoryObjectStore { objects: Mutex::new(self.objects.objects.lock().clone()) })
+        Arc::new(MemoryObjectStore { objects: Mutex::new(self.objects.objects.lock().clone()), ..Default::default() })
     }
 
     fn call<'a, T: Send + 'a>(&'a self, call: impl FnOnce() -> StoreCall<'a, T> + Send + 'a) -> StoreCall<'a, T> {

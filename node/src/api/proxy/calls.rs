@@ -52,6 +52,7 @@ impl LocalServices {
 
 struct UnaryCall {
     kind: MethodKind,
+    needs_keys: bool,
     request: ReplayableRequest,
 }
 
@@ -87,11 +88,12 @@ impl Proxy {
                 return Box::pin(Arc::clone(&self).keep_alive(request, local.router.clone()).map(Ok));
             }
             let Some(kind) = methods::kind_of(request.uri().path()) else { return local.router.handle(request) };
+            let needs_keys = methods::needs_keys(request.uri().path());
             let (proxy, local) = (Arc::clone(&self), Arc::clone(&local));
             Box::pin(async move {
                 let call = match ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await
                 {
-                    Ok(request) => UnaryCall { kind, request },
+                    Ok(request) => UnaryCall { kind, needs_keys, request },
                     Err(invalid) => return local.router.handle(invalid).await,
                 };
                 Ok(proxy.answer(&call, &local).await)
@@ -102,10 +104,14 @@ impl Proxy {
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
     async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
         let ops = self.context.ops();
-        if ops.is_degraded()
-            && let Some(response) = Box::pin(self.try_upstreams(call)).await
-        {
-            return response;
+        if ops.is_degraded() {
+            if let Some(response) = Box::pin(self.try_upstreams(call)).await {
+                return response;
+            }
+            // No checksum shows which of its rows are wrong.
+            if ops.store().is_different() && call.needs_keys {
+                return grpc_status::state_corrupt().into_http();
+            }
         }
         // The member may fall behind while a read waits for its state.
         let from_upstream = async {

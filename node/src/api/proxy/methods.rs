@@ -37,6 +37,11 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
     })
 }
 
+/// False for the methods that an operator needs to log in and to look at the cluster.
+pub(super) fn needs_keys(path: &str) -> bool {
+    !path.starts_with("/etcdserverpb.Cluster/") && !path.starts_with("/etcdserverpb.Auth/")
+}
+
 #[cfg(test)]
 mod tests {
     use prost_reflect::DescriptorPool;

@@ -100,6 +100,9 @@ impl Session {
             if futures::poll!(&mut interrupt).is_ready() {
                 return Ok(SessionStep::Interrupted);
             }
+            if self.context.ops().store().is_different() {
+                return Ok(SessionStep::Damaged(grpc_status::state_corrupt()));
+            }
             // So that watchers can be created and canceled on a busy stream.
             if let Some(request) = self.requests.next().now_or_never().flatten() {
                 break self.handle(request?).await?;

@@ -121,13 +121,15 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
             answers.iter().try_for_each(|answer| check_feature_level(settings, answer))?;
             let cluster = ClusterId(first.cluster_id);
             let known = answers.iter().flat_map(|hello| &hello.members);
-            let this_member = known.rev().find(|member| member.peer_urls.iter().any(|url| own_urls.contains(url)));
-            if let Some(own_entry) = this_member {
-                let member = MemberId(own_entry.id);
-                if !own_entry.client_urls.is_empty() {
-                    return Err(BootstrapError::AlreadyBootstrapped { name: settings.name.clone(), member }.into());
+            let here: Vec<_> = known.filter(|one| one.peer_urls.iter().any(|url| own_urls.contains(url))).collect();
+            // The member that this one replaces has the same URLs, and an answer may be older than another.
+            let has_started = |id: u64| here.iter().any(|one| one.id == id && !one.client_urls.is_empty());
+            if let Some(member) = here.iter().map(|one| one.id).min_by_key(|id| has_started(*id)) {
+                let (name, has_started, member) = (settings.name.clone(), has_started(member), MemberId(member));
+                if has_started {
+                    return Err(BootstrapError::AlreadyBootstrapped { name, member }.into());
                 }
-                return Ok(NodeIdentity { cluster, member, name: settings.name.clone() });
+                return Ok(NodeIdentity { cluster, member, name });
             }
             unknown_in = Some(cluster);
         }
@@ -139,12 +141,17 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
     }))
 }
 
-fn other_urls(settings: &Settings) -> Vec<String> {
+/// Of the other members in `--initial-cluster`, and of those when this member last ran.
+pub fn other_urls(settings: &Settings) -> Vec<String> {
     let others = settings.initial_cluster.iter().filter(|(name, _)| **name != settings.name);
-    others.flat_map(|(_, urls)| urls.clone()).collect()
+    let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.clone()).collect();
+    let is_new = |url: &&String| !urls.contains(url) && !settings.advertise_peer_urls.contains(url);
+    let known: Vec<String> = settings.known_peer_urls.iter().filter(is_new).cloned().collect();
+    urls.extend(known);
+    urls
 }
 
-/// Sends a Hello to every other member of `--initial-cluster`. Omits those that do not answer.
+/// Sends a Hello to every member in [`other_urls`]. Omits those that do not answer.
 pub async fn query_peers(
     settings: &Settings,
     tls: &rt::PeerTls,

@@ -119,6 +119,13 @@ impl Peer for BootstrapPeer {
         Err(starting_status())
     }
 
+    async fn find_outcomes(
+        &self,
+        _: Request<peer::FindOutcomesRequest>,
+    ) -> Result<Response<peer::ProposeResponse>, Status> {
+        Err(starting_status())
+    }
+
     async fn read_index(
         &self,
         _: Request<peer::ReadIndexRequest>,

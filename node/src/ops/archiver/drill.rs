@@ -22,7 +22,15 @@ impl Archiver {
             recovery_point_ms: self.lag_ms(),
             ..DrillReport::default()
         };
-        match self.run_drill(&archive, &mut report, progress).await {
+        let compacted = || mvcc::compacted(&*self.ops().store().engine().view()).ok();
+        let (compacted_before, blank) = (compacted(), report.clone());
+        let mut result = self.run_drill(&archive, &mut report, progress).await;
+        // The cluster may have compacted the chosen revision before it was hashed.
+        if matches!(result, Err(ArchiveError::Local(_))) && compacted() != compacted_before {
+            report = blank;
+            result = self.run_drill(&archive, &mut report, progress).await;
+        }
+        match result {
             Ok(()) => report.has_passed = report.restores.iter().all(|restore| restore.is_equal),
             Err(ArchiveError::Canceled) => return Err(ArchiveError::Canceled),
             Err(error) => report.problems.push(error.to_string()),

@@ -10,6 +10,7 @@ use tonic::Code;
 
 use super::Archiver;
 use super::knowledge::{Failure, Roles};
+use crate::archive::Retention;
 use crate::ops::SpaceLevel;
 use crate::raft::Purpose;
 use crate::rt;
@@ -46,7 +47,14 @@ impl Archiver {
         if self.is_same_archive(&state) && !self.inner.knowledge.lock().has_diverged {
             self.learn(state.summary.clone().unwrap_or_default());
         }
-        self.inner.knowledge.lock().record_member(member, state);
+        let (history, weeks, months) = (Duration::from_secs(state.history_s), state.weeks, state.months);
+        let (is_same_archive, members) = (self.is_same_archive(&state), self.ops().members());
+        let mut knowledge = self.inner.knowledge.lock();
+        if is_same_archive {
+            knowledge.retentions.insert(member, Retention { history, weeks, months, ..self.settings().retention });
+        }
+        knowledge.retentions.retain(|member, _| members.get(*member).is_some());
+        knowledge.record_member(member, state);
     }
 
     pub(super) fn is_same_archive(&self, state: &MemberState) -> bool {
@@ -84,7 +92,20 @@ impl Archiver {
             is_maintaining: knowledge.is_maintaining,
             applied_index: ops.replica().applied().index,
             has_diverged: knowledge.has_diverged,
+            history_s: self.settings().retention.history.as_secs(),
+            weeks: self.settings().retention.weeks,
+            months: self.settings().retention.months,
         }
+    }
+
+    /// The longest settings of all members, so that one without the flags does not delete the history of the others.
+    pub(super) fn retention(&self) -> Retention {
+        self.inner.knowledge.lock().retentions.values().fold(self.settings().retention, |longest, other| Retention {
+            history: longest.history.max(other.history),
+            weeks: longest.weeks.max(other.weeks),
+            months: longest.months.max(other.months),
+            ..longest
+        })
     }
 
     pub(super) fn others(&self) -> Vec<(MemberId, MemberState)> {

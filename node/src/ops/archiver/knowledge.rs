@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_proto::archive::{Link, MemberState, Summary};
 
-use crate::archive::is_future;
+use crate::archive::{Retention, is_future};
 use crate::rt;
 use crate::types::MemberId;
 
@@ -19,6 +19,8 @@ pub(super) struct Knowledge {
     pub summary: Summary,
     /// The last state of each other member, and when it came.
     others: BTreeMap<MemberId, (MemberState, rt::Instant)>,
+    /// The last known settings for retention of each other member, however long it has been silent.
+    pub retentions: BTreeMap<MemberId, Retention>,
     /// When the position last advanced, or this member had nothing to add.
     pub progress_at: rt::Instant,
     /// When this member last had nothing to add.
@@ -35,6 +37,8 @@ pub(super) struct Knowledge {
     pub has_diverged: bool,
     /// Of the next base. A repeated attempt finds the chunks of the one before.
     pub upload_id: u64,
+    /// The last entry that this member has recorded as the end of the log.
+    pub recorded_end: u64,
 }
 
 /// An error, for as long as other members should work in this one's place.
@@ -59,6 +63,7 @@ impl Knowledge {
         Self {
             summary: Summary::default(),
             others: BTreeMap::new(),
+            retentions: BTreeMap::new(),
             progress_at: rt::now(),
             caught_up_unix_ms: 0,
             started_unix_ms: rt::wall_unix_ms(),
@@ -69,6 +74,7 @@ impl Knowledge {
             has_resumed: false,
             has_diverged: false,
             upload_id: rt::random_u64(),
+            recorded_end: 0,
         }
     }
 

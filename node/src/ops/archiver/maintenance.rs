@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::archive::{Damage, Summary};
-use holdfast_proto::v1::{ArchivedBase, PruneReport};
+use holdfast_proto::v1::{ArchiveInspection, ArchivedBase, PruneReport};
 
 use super::knowledge::{FIRST_DELAY, Failure, Knowledge, link_of};
 use super::{ArchiveSettings, Archiver};
@@ -20,6 +20,9 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const DRILL_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Of the check that the newest base still exists, so that an emptied store shows before the next listing.
 const BASE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Of a listing that lacks objects of the newest state.
+const RELISTINGS_MAX: usize = 2;
+const RELISTING_DELAY: Duration = Duration::from_millis(1500);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,15 +128,16 @@ impl Archiver {
         progress.begin("listing the archive", 0);
         // First, so that all of it must be in the listing.
         let before = self.summary();
-        let archived = link_of(&before).map_or(0, |link| link.index);
-        let catalog = archive.catalog().await?;
-        let (drill, drill_passed_unix_ms) = archive.last_drill(&catalog).await?;
-        let known_base = before.base.map(|base| base.key);
-        let checking = rt::spawn_blocking(move || {
-            let verified = Verified::of_listing(&catalog, archived, known_base.as_deref());
-            (catalog.inspection(archived), Inspected { catalog, verified, archived, known_base })
-        });
-        let (inspection, inspected) = checking.await?;
+        let (mut inspection, mut inspected) = list_and_check(archive, &before).await?;
+        // Some stores list a new object only after a moment. Damage costs a whole base, so it must be certain.
+        for _ in 0..RELISTINGS_MAX {
+            if inspected.verified.latest_problem.is_none() || self.inner.knowledge.lock().is_base_damaged() {
+                break;
+            }
+            rt::sleep(RELISTING_DELAY).await;
+            (inspection, inspected) = list_and_check(archive, &before).await?;
+        }
+        let (drill, drill_passed_unix_ms) = archive.last_drill(&inspected.catalog).await?;
         let base = inspected.catalog.bases.last().map(|base| base.info.clone());
         self.learn(Summary { base, drill, drill_passed_unix_ms, ..Summary::default() });
         self.record_damage(&inspected);
@@ -189,8 +193,10 @@ impl Archiver {
         self.record_damage(&inspected);
         let merged_index = *merged.as_ref().unwrap_or(&0);
         self.learn(Summary { merged_index, ..Summary::default() });
-        let kept_because = merged.and(pruned)?.kept_because;
+        merged?;
+        // Also after a failed deletion: a store may reject all of them, and each attempt lists the whole archive.
         self.learn(Summary { upkeep_unix_ms: rt::wall_unix_ms(), ..Summary::default() });
+        let kept_because = pruned?.kept_because;
         // After damage to the newest state a base follows, and the next run catches up.
         if kept_because.is_empty() || inspected.verified.latest_problem.is_some() {
             return Ok(());
@@ -208,7 +214,7 @@ impl Archiver {
         progress.begin("waiting for a base or another prune", 0);
         let _changing = self.inner.changing.acquire().await;
         let Inspected { catalog, verified, .. } = inspected;
-        let report = archive.prune(catalog, &self.settings().retention, is_dry_run, verified, progress).await?;
+        let report = archive.prune(catalog, &self.retention(), is_dry_run, verified, progress).await?;
         self.record_damage(inspected);
         if !is_dry_run && report.objects > 0 {
             sometimes!(ArchivePruned);
@@ -269,6 +275,16 @@ impl Archiver {
     }
 }
 
+async fn list_and_check(archive: &Archive, known: &Summary) -> Result<(ArchiveInspection, Inspected), ArchiveError> {
+    let (archived, catalog) = (link_of(known).map_or(0, |link| link.index), archive.catalog().await?);
+    let known_base = known.base.as_ref().map(|base| base.key.clone());
+    let checking = rt::spawn_blocking(move || {
+        let verified = Verified::of_listing(&catalog, archived, known_base.as_deref());
+        (catalog.inspection(archived), Inspected { catalog, verified, archived, known_base })
+    });
+    Ok(checking.await?)
+}
+
 /// A listing, and the problems that it shows.
 pub(super) struct Inspected {
     pub catalog: Catalog,
@@ -281,7 +297,6 @@ pub(super) struct Inspected {
 #[cfg(test)]
 mod tests {
     use holdfast_proto::archive::{Link, Position};
-    use holdfast_proto::v1::ArchiveInspection;
 
     use super::*;
     use crate::archive::StoreLocation;

@@ -12,6 +12,7 @@
 mod drill;
 mod exchange;
 mod knowledge;
+mod log_end;
 mod log_upload;
 mod maintenance;
 mod requests;
@@ -102,6 +103,7 @@ impl Archiver {
         let halt = archiver.ops().halt();
         halt.supervise("archive-exchange", exchange::run(archiver.clone()));
         halt.supervise("archive-log", log_upload::run(archiver.clone()));
+        halt.supervise("archive-log-end", log_end::run(archiver.clone()));
         halt.supervise("archive-maintenance", maintenance::run(archiver.clone()));
         archiver
     }

@@ -43,6 +43,11 @@ impl Archiver {
 
     fn warnings(&self, status: &BackupStatusResponse, damage: Option<String>) -> Vec<String> {
         let mut warnings = Vec::new();
+        if self.ops().replica().live_leader().is_none() {
+            let warning =
+                "no leader: the cluster may have lost its quorum, and the lag covers only this member's writes";
+            warnings.push(format!("{warning}; see docs/OPERATIONS.md#quorum-loss"));
+        }
         if status.lag_ms > LAG_MS_MAX {
             let lag_s = status.lag_ms / 1000;
             warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/OPERATIONS.md#archive-lag"));
@@ -85,6 +90,17 @@ impl Archiver {
                 (name, url) => format!("{name} archives to {url}; give all members the same --archive-url"),
             })
             .collect();
+        let own = self.settings().retention;
+        for (id, state) in self.others().into_iter().filter(|(_, state)| state.url == *own_url) {
+            if (state.history_s, state.weeks, state.months) != (own.history.as_secs(), own.weeks, own.months) {
+                let name = ops.peers().name_or_id(id.0);
+                let (hours, weeks, months) = (state.history_s / 3600, state.weeks, state.months);
+                warnings.push(format!(
+                    "{name} keeps {hours} h, {weeks} weeks and {months} months, unlike {}; the longest settings apply",
+                    self.member_name()
+                ));
+            }
+        }
         let stamped = state::leader_unix_ms(&*ops.store().engine().view()).unwrap_or(0);
         if stamped > rt::wall_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
             let time = utc_text(stamped);

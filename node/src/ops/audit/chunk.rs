@@ -7,8 +7,9 @@ use crate::env::mutant_active;
 use crate::lease;
 use crate::mvcc::{Chunk, ChunkPass, ChunkStep, CurrentCheck, HistoryPoint, KeyMeta, ReadError};
 use crate::ops::{Ops, OpsError};
-use crate::rt;
 use crate::storage::{Column, EngineError, View};
+use crate::types::Revision;
+use crate::{rt, state};
 
 /// A paced pass waits this many times as long as it works, so that it takes 2 % of a thread.
 const PACED_IDLE_FACTOR: u32 = 49;
@@ -32,6 +33,8 @@ pub struct ChunkRequest {
     /// The hash ends before the end of the chunk once this much is hashed, unless this is 0.
     pub bytes_max: u64,
     pub pace: Pace,
+    /// The log index after which the requesting member had the revision of `at`.
+    pub applied_index: Option<u64>,
 }
 
 impl Ops {
@@ -43,6 +46,10 @@ impl Ops {
         loop {
             if let Some(detail) = self.store().damage() {
                 return ChunkAnswer::Damaged(detail);
+            }
+            // A member that has missed a write may never reach the revision. Its hash then differs where the write is.
+            if let Some(own) = self.revision_if_applied(request.applied_index) {
+                request.at.revision = request.at.revision.min(own.max(request.at.compacted));
             }
             match self.hash_in_steps(&request).await {
                 Ok(answer) => {
@@ -62,6 +69,13 @@ impl Ops {
                 Err(error) => return ChunkAnswer::Unavailable(error.to_string()),
             }
         }
+    }
+
+    fn revision_if_applied(&self, index: Option<u64>) -> Option<Revision> {
+        let engine = self.store().engine();
+        let view = engine.view();
+        let is_applied = state::applied(&*view).ok()??.index >= index?;
+        crate::mvcc::revision(&*view).ok().filter(|_| is_applied)
     }
 
     async fn hash_in_steps(&self, request: &ChunkRequest) -> Result<ChunkAnswer, OpsError> {
@@ -129,7 +143,7 @@ mod tests {
     use super::*;
     use crate::mvcc::{EventRevision, Overlay};
     use crate::storage::MetaRows;
-    use crate::types::{LeaseId, Revision};
+    use crate::types::LeaseId;
 
     #[test]
     fn missing_attachment_is_damage_only_if_the_lease_exists() {

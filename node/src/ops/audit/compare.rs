@@ -6,6 +6,8 @@
 //!   several hashes, none with a majority          disputed: an operator must decide
 //!   one hash, but too few voters answered         not compared
 //! ```
+//!
+//! A member whose state is an unconfirmed copy does not count against another hash: it repeats what its source has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,12 +39,16 @@ pub enum ChunkAnswer {
 pub fn compare(
     answers: &BTreeMap<MemberId, ChunkAnswer>,
     voter_sets: &[BTreeSet<MemberId>],
+    unconfirmed: &BTreeSet<MemberId>,
 ) -> BTreeMap<MemberId, (MemberResult, String)> {
     let mut groups: BTreeMap<[u8; 32], Vec<MemberId>> = BTreeMap::new();
     for (member, answer) in answers {
         if let ChunkAnswer::Hash(hash) = answer {
             groups.entry(hash.sha256).or_default().push(*member);
         }
+    }
+    if groups.len() > 1 {
+        groups.values_mut().for_each(|members| members.retain(|member| !unconfirmed.contains(member)));
     }
     let majority = groups.iter().find(|(_, members)| is_quorum(members, voter_sets)).map(|(hash, _)| *hash);
     let member_result = |answer: &ChunkAnswer| match answer {
@@ -126,7 +132,7 @@ mod tests {
             MemberResult::Different => 'X',
             MemberResult::Disputed => 'D',
         };
-        compare(&answers, &sets).values().map(letter).collect()
+        compare(&answers, &sets, &BTreeSet::new()).values().map(letter).collect()
     }
 
     #[test]
@@ -166,10 +172,22 @@ mod tests {
         let hash = |hash| ChunkAnswer::Hash(ChunkHash { sha256: [hash; 32], end: Bytes::new(), rows: 1, bytes: 1 });
         let answers = BTreeMap::from([1, 2, 3, 4].map(|id| (MemberId(id), hash(u8::from(id > 2)))));
         let set = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
-        let of = |sets: &[BTreeSet<MemberId>]| compare(&answers, sets)[&MemberId(1)].0;
+        let of = |sets: &[BTreeSet<MemberId>]| compare(&answers, sets, &BTreeSet::new())[&MemberId(1)].0;
         assert_eq!(of(&[set(&[1, 2, 3])]), MemberResult::Equal);
         assert_eq!(of(&[set(&[1, 2, 3]), set(&[1, 3, 4])]), MemberResult::Disputed);
         assert_eq!(of(&[]), MemberResult::Disputed, "no voters are no majority");
+    }
+
+    #[test]
+    fn unconfirmed_copy_and_its_source_are_no_majority() {
+        let voters = [BTreeSet::from([1, 2, 3].map(MemberId))];
+        let of_third = |hashes: [u8; 3]| {
+            let hash = |hash| ChunkAnswer::Hash(ChunkHash { sha256: [hash; 32], end: Bytes::new(), rows: 1, bytes: 1 });
+            let answers = (1..).map(MemberId).zip(hashes.map(hash)).collect();
+            compare(&answers, &voters, &BTreeSet::from([MemberId(2)]))[&MemberId(3)].0
+        };
+        assert_eq!(of_third([7, 7, 8]), MemberResult::Disputed);
+        assert_eq!([of_third([7, 7, 7]), of_third([7, 8, 7])], [MemberResult::Equal; 2]);
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //! - Members that differ are repaired only from members that were equal to the majority in *all* ranges of the same
 //!   pass: a snapshot brings all ranges.
 //! - Without a majority nothing is repaired.
+//! - A member whose state was copied from a peer audits too, until all voters were equal once.
 
 mod chunk;
 mod compare;
@@ -47,7 +48,7 @@ pub use pass::AuditPass;
 pub use wire::{answer_to_wire, request_from_wire};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// From the end of an audit to the next one after differences or damage, to confirm the repair.
+/// From the end of an audit to the next one after differences or damage, or without all members.
 const INTERVAL_AFTER_DAMAGE: Duration = Duration::from_secs(1800);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent passes started by operators, on each member.
@@ -58,6 +59,7 @@ pub struct AuditState {
     last: Mutex<Option<LastAudit>>,
     /// A pass over all keys is needed to repair a difference.
     full_wanted: Notify,
+    completed: Notify,
     requested: Semaphore,
     metadata: MetadataHashes,
 }
@@ -72,6 +74,7 @@ impl AuditState {
         Self {
             last: Mutex::default(),
             full_wanted: Notify::new(),
+            completed: Notify::new(),
             requested: Semaphore::new(REQUESTED_MAX),
             metadata: MetadataHashes::new(markers),
         }
@@ -82,13 +85,22 @@ fn all_keys() -> KeyRange {
     KeyRange { start: bytes::Bytes::new(), end: RangeEnd::Unbounded }
 }
 
-/// Runs as long as the node, and audits while it leads.
+/// Runs as long as the node, and audits while it leads or its state is unconfirmed.
 pub async fn run(ops: Ops) {
-    let started = rt::now();
+    let (started, mut confirmation_tried) = (rt::now(), None::<rt::Instant>);
     loop {
         let wanted = rt::timeout(POLL_INTERVAL, Box::pin(ops.inner.audit.full_wanted.notified())).await;
+        confirmation_tried = confirmation_tried.filter(|_| ops.store().is_unconfirmed());
+        let needs_confirmation = ops.store().is_unconfirmed()
+            && !ops.is_degraded()
+            && ops.replica().live_leader().is_some()
+            && confirmation_tried.is_none_or(|at| rt::elapsed_since(at) >= INTERVAL_AFTER_DAMAGE);
         let pace = match wanted {
             Ok(()) => Some(Pace::Full),
+            Err(_elapsed) if needs_confirmation => {
+                confirmation_tried = Some(rt::now());
+                Some(Pace::Background)
+            }
             Err(_elapsed)
                 if !ops.replica().is_leader() || rt::elapsed_since(started) < ops.limits().audit.first_delay =>
             {
@@ -126,16 +138,29 @@ impl Ops {
         self.inner.audit.last.lock().as_ref().map(|last| last.result.clone())
     }
 
+    /// Resolves when an audit of all keys has ended since the last call.
+    pub async fn wait_for_audit(&self) {
+        self.inner.audit.completed.notified().await;
+    }
+
     fn audit_metrics(&self) -> &AuditMetrics {
         &self.state_metrics().audit
     }
 
+    /// A learner that is down may stay so for long, and decides nothing.
+    fn are_voters_equal(&self, result: &AuditResult) -> bool {
+        let verified = verified_members(result);
+        self.members().voters().all(|voter| verified.contains(&voter.id.0))
+    }
+
     /// The pace of the next regular audit, if it is due.
     fn due_audit(&self) -> Option<Pace> {
+        let regular = Some(self.limits().audit.interval).filter(|interval| !interval.is_zero());
         let last = self.inner.audit.last.lock();
-        let Some(last) = last.as_ref() else { return Some(Pace::Background) };
+        let Some(last) = last.as_ref() else { return regular.map(|_| Pace::Background) };
         let (interval, pace) = match unequal_members(&last.result) {
-            0 => (self.limits().audit.interval, Pace::Background),
+            0 if self.are_voters_equal(&last.result) => (regular?, Pace::Background),
+            0 => (regular?.min(INTERVAL_AFTER_DAMAGE), Pace::Background),
             _ => (INTERVAL_AFTER_DAMAGE, Pace::Full),
         };
         (rt::elapsed_since(last.received_at) >= interval).then_some(pace)
@@ -164,7 +189,7 @@ impl Ops {
         let others = self.members().members.into_iter().map(|view| view.id).filter(|id| *id != self.member_id());
         let reports = others.map(|member| self.send_audit_report(member, &result, &verified));
         join_all(reports).await;
-        self.accept_audit_report(result, verified);
+        self.accept_audit_report(result, verified).await;
     }
 
     async fn send_audit_report(&self, member: MemberId, result: &AuditResult, verified: &[u64]) {
@@ -184,9 +209,13 @@ impl Ops {
     }
 
     /// Starts the repair if this member differs from the majority.
-    pub fn accept_audit_report(&self, result: AuditResult, verified: Vec<u64>) {
+    pub async fn accept_audit_report(&self, result: AuditResult, verified: Vec<u64>) {
         let metrics = self.audit_metrics();
-        metrics.completed_at.set(result.finished_unix_s);
+        let is_compared =
+            |id| result.members.iter().any(|one| one.id == id && one.result() != MemberResult::NotCompared);
+        if self.members().voters().all(|voter| is_compared(voter.id.0)) {
+            metrics.completed_at.set(result.finished_unix_s);
+        }
         metrics.unequal_members.set(i64::try_from(unequal_members(&result)).unwrap_or(i64::MAX));
         let own = result.members.iter().find(|member| member.id == self.member_id().0);
         if own.is_some_and(|own| own.result() == MemberResult::Different) && !verified.is_empty() {
@@ -200,6 +229,17 @@ impl Ops {
             };
             self.store().record_difference(&format!("data differs from the majority{location}"), verified);
         }
+        let is_confirmed = own.is_some_and(|own| own.result() == MemberResult::Equal)
+            && self.are_voters_equal(&result)
+            && self.store().is_unconfirmed();
         *self.inner.audit.last.lock() = Some(LastAudit { received_at: rt::now(), result });
+        self.inner.audit.completed.notify_one();
+        if is_confirmed {
+            let store = std::sync::Arc::clone(self.store());
+            match rt::spawn_blocking(move || store.set_unconfirmed(false)).await.and_then(|removed| removed) {
+                Ok(()) => tracing::info!("copied state confirmed by audit"),
+                Err(error) => tracing::warn!(%error, "file removal failed"),
+            }
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! One pass over a range of keys: all members hash the same part of the history, and the hashes are compared.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use futures::future::join_all;
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_client::AuditorClient;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use parking_lot::Mutex;
 
 use super::chunk::{ChunkRequest, Pace};
 use super::compare::{ChunkAnswer, add_range, compare, has_difference};
@@ -17,8 +18,8 @@ use crate::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
 use crate::ops::propose::with_timeout;
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::raft::{MemberList, Purpose};
-use crate::rt;
 use crate::types::{KeyRange, MemberId, Revision};
+use crate::{rt, state};
 
 /// A paced member takes seconds for a chunk; one with a slow disk, minutes. Lost connections end a call sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,6 +44,8 @@ pub struct AuditPass {
     is_metadata_left: bool,
     /// Members that did not answer, and why. They are not queried again in this pass, because that takes time.
     absent: BTreeMap<MemberId, String>,
+    /// See [`crate::storage::Store::is_unconfirmed`].
+    unconfirmed: Mutex<BTreeSet<MemberId>>,
     result: AuditResult,
 }
 
@@ -50,7 +53,8 @@ impl AuditPass {
     pub fn new(ops: Ops, keys: &KeyRange, pace: Pace) -> Self {
         let result = AuditResult { started_unix_s: unix_s(), ..AuditResult::default() };
         let is_metadata_left = *keys == super::all_keys();
-        Self { ops, pace, rest: Some(Chunk::of_keys(keys)), is_metadata_left, absent: BTreeMap::new(), result }
+        let (absent, unconfirmed) = Default::default();
+        Self { ops, pace, rest: Some(Chunk::of_keys(keys)), is_metadata_left, absent, unconfirmed, result }
     }
 
     /// Compares the next range. `None` at the end.
@@ -119,10 +123,14 @@ impl AuditPass {
     /// Sets the size of the range and the result of each member.
     fn compare_answers(&self, members: &MemberList, answers: &Answers) -> AuditedRange {
         let (rows, bytes) = first_hash(answers).map_or((0, 0), |hash| (hash.rows, hash.bytes));
-        let results = compare(answers, &self.ops.replica().voter_sets()).into_iter().map(|(id, (result, detail))| {
-            let name = members.get(id).map_or_else(String::new, |found| found.member.name.clone());
-            AuditedMember { id: id.0, name, result: result as i32, detail }
-        });
+        let mut unconfirmed = self.unconfirmed.lock().clone();
+        unconfirmed.extend(self.ops.store().is_unconfirmed().then(|| self.ops.member_id()));
+        let results = compare(answers, &self.ops.replica().voter_sets(), &unconfirmed).into_iter().map(
+            |(id, (result, detail))| {
+                let name = members.get(id).map_or_else(String::new, |found| found.member.name.clone());
+                AuditedMember { id: id.0, name, result: result as i32, detail }
+            },
+        );
         AuditedRange { rows, bytes, members: results.collect(), ..AuditedRange::default() }
     }
 
@@ -130,9 +138,8 @@ impl AuditPass {
     async fn hash_on_all(&mut self, members: &MemberList, chunk: &Chunk) -> Result<(HistoryPoint, Answers), OpsError> {
         let (mut compacted, mut pace) = (Revision(0), self.pace);
         loop {
-            let at = self.newest_point(compacted)?;
-            let request =
-                ChunkRequest { at, chunk: chunk.clone(), bytes_max: self.ops.limits().audit.chunk_bytes, pace };
+            let ((at, applied_index), bytes_max) = (self.newest_point(compacted)?, self.ops.limits().audit.chunk_bytes);
+            let request = ChunkRequest { at, chunk: chunk.clone(), bytes_max, pace, applied_index };
             let answers = self.hash_at(members, &request).await;
             let further = answers.values().filter_map(|answer| match answer {
                 ChunkAnswer::Compacted(at) => Some(*at),
@@ -151,12 +158,14 @@ impl AuditPass {
         }
     }
 
-    /// All members apply the entries up to here sooner or later.
-    fn newest_point(&self, compacted: Revision) -> Result<HistoryPoint, OpsError> {
+    /// All members apply the entries up to here sooner or later. With their last index, if this member has them.
+    fn newest_point(&self, compacted: Revision) -> Result<(HistoryPoint, Option<u64>), OpsError> {
         let engine = self.ops.store().engine();
-        let bounds = RevisionBounds::load(&*engine.view())?;
+        let view = engine.view();
+        let bounds = RevisionBounds::load(&*view)?;
         let compacted = compacted.max(bounds.oldest());
-        Ok(HistoryPoint { compacted, revision: bounds.revision.max(compacted) })
+        let applied = state::applied(&*view)?.filter(|_| bounds.revision >= compacted);
+        Ok((HistoryPoint { compacted, revision: bounds.revision.max(compacted) }, applied.map(|last| last.index)))
     }
 
     /// The first member that can hash the range decides where it ends, then the others hash exactly that.
@@ -199,7 +208,10 @@ impl AuditPass {
         let deadline = Deadline::after(CHUNK_TIMEOUT);
         let called = rt::timeout(CHUNK_TIMEOUT, Box::pin(self.call(member, request, deadline))).await;
         match called {
-            Ok(Ok(response)) => answer_from_wire(response),
+            Ok(Ok(response)) => {
+                self.unconfirmed.lock().extend(response.is_unconfirmed.then_some(member));
+                answer_from_wire(response)
+            }
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 ChunkAnswer::Unavailable("it runs an earlier version".to_owned())
             }

@@ -20,6 +20,7 @@ pub fn request_to_wire(envelope: peer::Envelope, request: ChunkRequest) -> peer:
         end: request.chunk.end,
         bytes_max: request.bytes_max,
         is_paced: request.pace == Pace::Background,
+        applied_index: request.applied_index.unwrap_or(0),
     }
 }
 
@@ -33,6 +34,7 @@ pub fn request_from_wire(request: peer::HashChunkRequest) -> Result<ChunkRequest
         chunk: Chunk { start: request.start, end: request.end },
         bytes_max: request.bytes_max,
         pace: if request.is_paced { Pace::Background } else { Pace::Full },
+        applied_index: Some(request.applied_index).filter(|index| *index != 0),
     })
 }
 
@@ -49,7 +51,7 @@ pub fn answer_to_wire(answer: ChunkAnswer) -> peer::HashChunkResponse {
         ChunkAnswer::Damaged(detail) => Answer::Damage(detail),
         ChunkAnswer::Unavailable(reason) => Answer::Unavailable(reason),
     };
-    peer::HashChunkResponse { result: Some(result) }
+    peer::HashChunkResponse { result: Some(result), is_unconfirmed: false }
 }
 
 pub fn answer_from_wire(response: peer::HashChunkResponse) -> ChunkAnswer {

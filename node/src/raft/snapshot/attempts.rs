@@ -52,7 +52,7 @@ where
             Err(error) => failed.push(format!("{}: {error}", peers.name_or_id(member))),
         }
     }
-    Err(if failed.is_empty() { "no other member answers".to_owned() } else { failed.join("; ") })
+    Err(if failed.is_empty() { "no other member that has started answers".to_owned() } else { failed.join("; ") })
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
             });
             (repaired.await, queried.take())
         };
-        assert_eq!(query(2).await, (Err("no other member answers".to_owned()), vec![]));
+        assert_eq!(query(2).await, (Err("no other member that has started answers".to_owned()), vec![]));
         let address = || vec!["http://127.0.0.1:1".to_owned()];
         peers.set_addresses((1..=4).map(|member| (member, address())).collect());
         peers.set_names(BTreeMap::from([(2, "n2".to_owned())]));

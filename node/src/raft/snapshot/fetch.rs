@@ -41,6 +41,8 @@ pub enum FetchError {
     Peer(Box<Status>),
     #[error("peer timeout: {0}")]
     Timeout(&'static str),
+    #[error("the leader is sending a snapshot")]
+    LeaderSending,
     #[error("snapshot not stored: {0}")]
     Disk(#[from] std::io::Error),
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::peer;
@@ -27,6 +28,7 @@ use super::super::types::{OpenraftVote, SnapshotMeta, StoredMembership};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer, digest_file};
 use crate::codec::hex;
 use crate::env::{Disk, DiskFile, OpenMode, read_file_if_exists, sometimes};
+use crate::rt;
 use crate::storage::CheckpointFile;
 use crate::types::ByteSize;
 use crate::wal::FREE_BYTES_MIN;
@@ -37,6 +39,8 @@ const INSTALLING_PREFIX: &str = "installing-";
 const REBUILT: &str = "rebuilt";
 /// The stored offer, beside the received files.
 const OFFER: &str = "OFFER";
+/// Without an offer or a chunk for this long, the leader's transfer counts as ended.
+const LEADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One file of an offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +70,8 @@ pub struct SnapshotReceiver {
     installing: Arc<Mutex<BTreeSet<String>>>,
     /// Received files that were verified and synced. After a restart, all are verified again.
     verified: Arc<Mutex<BTreeSet<PathBuf>>>,
+    /// When the leader last sent an offer or a chunk.
+    leader_sent_at: Arc<Mutex<Option<rt::Instant>>>,
 }
 
 impl SnapshotReceiver {
@@ -77,7 +83,16 @@ impl SnapshotReceiver {
                 disk.remove_dir_all(&root.join(name))?;
             }
         }
-        Ok(Self { disk, root, offer_lock: Arc::default(), installing: Arc::default(), verified: Arc::default() })
+        let (offer_lock, installing, verified, leader_sent_at) = Default::default();
+        Ok(Self { disk, root, offer_lock, installing, verified, leader_sent_at })
+    }
+
+    pub fn record_leader_progress(&self) {
+        *self.leader_sent_at.lock() = Some(rt::now());
+    }
+
+    pub fn is_leader_sending(&self) -> bool {
+        self.leader_sent_at.lock().is_some_and(|at| rt::elapsed_since(at) < LEADER_IDLE_TIMEOUT)
     }
 
     /// Accepts an offer. Keeps only those files of other transfers that are offered again, and any snapshot being

@@ -37,6 +37,8 @@ const PAGE_ATTEMPTS: usize = 3;
 const PAGE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A peer is skipped this many times as long as its failed call took, so that timeouts cost little.
 const UNREACHABLE_BACKOFF_FACTOR: u32 = 10;
+/// For peers that are unreachable when the merge begins. A page that needs one tries it sooner.
+const UNREACHABLE_AT_START_BACKOFF: Duration = Duration::from_secs(300);
 /// Rows of the copied columns in one batch.
 const BATCH_ROWS_MAX: usize = 4096;
 
@@ -70,6 +72,7 @@ pub async fn merge(
     let (own, to) = (store.engine(), Arc::clone(target));
     let (index, bounds) = rt::spawn_blocking(move || copy_metadata(&*own.view(), &*to)).await??;
     let members = std::iter::once(peers.member_id().0).chain(peers.others()).collect();
+    let retry_at = rt::now() + UNREACHABLE_AT_START_BACKOFF;
     let merge = Merge {
         store,
         peers,
@@ -79,7 +82,7 @@ pub async fn merge(
         index,
         bounds,
         prefers_snapshot,
-        unreachable: Mutex::default(),
+        unreachable: Mutex::new(peers.unreachable().into_iter().map(|member| (member, retry_at)).collect()),
     };
     let (mut next, mut last) = (Some(Bytes::new()), None);
     while let Some(start) = next {

@@ -68,6 +68,8 @@ impl Pair {
         let same = StateMachine::default().apply(&*self.engine_without_gc.view(), &entry).unwrap();
         assert_eq!(effects, same, "{shown}\nGC made a difference");
         let unawaited = StateMachine::default().apply_answering(&*self.engine.view(), &entry, &|_| false).unwrap();
+        let outcome = &unawaited.outcomes[0][0];
+        assert!(outcome.result.is_none() || *outcome == effects.outcomes[0][0], "{shown}\nincomplete: {outcome:?}");
         assert_eq!(Effects { outcomes: effects.outcomes.clone(), ..unawaited }, effects, "{shown}\nnobody waited");
 
         let answer = effects.outcomes[0][0].result.clone().unwrap();

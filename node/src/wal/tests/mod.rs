@@ -7,6 +7,7 @@ mod fixture;
 mod golden;
 mod index_sync;
 mod stale;
+mod verify;
 
 use std::path::Path;
 use std::sync::Arc;

@@ -38,7 +38,7 @@ impl RestoredKey<'_> {
             KeyOutcome::Deleted => ('-', "deleted", ""),
             KeyOutcome::KeptNewer => ('=', "kept_newer", "  (created since, kept)"),
             KeyOutcome::LeaseGone => ('!', "lease_gone", "  (not restored: its lease is gone)"),
-            KeyOutcome::Conflict => ('!', "conflict", "  (not written: changed during the restore)"),
+            KeyOutcome::Conflict => ('!', "conflict", "  (not written: changed since it was compared)"),
             KeyOutcome::TooLarge => {
                 ('!', "too_large", "  (not written: too large for a transaction; use `get --rev` and `put`)")
             }
@@ -103,7 +103,8 @@ impl Simple for RestoreTotals {
             lines.push(format!("{transactions} transactions, not one: clients may read a partly restored prefix."));
         }
         if self.is_dry_run {
-            lines.push("Dry run: nothing was written.".to_owned());
+            let revision = self.summary.compared_revision;
+            lines.push(format!("Dry run: nothing was written. To write exactly this, use --as-shown-at {revision}."));
         }
         if equal_keys + self.restored + self.deleted + self.kept_newer + self.lease_gone + self.not_written == 0 {
             lines.push("No key has this prefix, neither then nor now.".to_owned());

@@ -3,12 +3,12 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use holdfast_client::proto::v1::BackupProgress;
+use crate::v1::BackupProgress;
 
-const BAR_INTERVAL: Duration = Duration::from_millis(200);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) struct ProgressLine {
+/// Clears its line when dropped.
+pub struct ProgressLine {
     has_terminal: bool,
     shown_at: Instant,
     /// The terminal's last line has progress.
@@ -16,12 +16,16 @@ pub(crate) struct ProgressLine {
 }
 
 impl ProgressLine {
-    pub(crate) fn new() -> Self {
+    /// Between updates on a terminal.
+    pub const INTERVAL: Duration = Duration::from_millis(200);
+
+    #[must_use]
+    pub fn new() -> Self {
         Self { has_terminal: std::io::stderr().is_terminal(), shown_at: Instant::now(), is_visible: false }
     }
 
-    pub(crate) fn show(&mut self, progress: &BackupProgress) {
-        if self.shown_at.elapsed() < if self.has_terminal { BAR_INTERVAL } else { LINE_INTERVAL } {
+    pub fn show(&mut self, progress: &BackupProgress) {
+        if self.shown_at.elapsed() < if self.has_terminal { Self::INTERVAL } else { LINE_INTERVAL } {
             return;
         }
         (self.shown_at, self.is_visible) = (Instant::now(), self.has_terminal);
@@ -31,7 +35,7 @@ impl ProgressLine {
     }
 
     /// Makes space for other output.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         if std::mem::take(&mut self.is_visible) {
             let _ = write!(std::io::stderr(), "\r\x1b[K");
         }

@@ -1,0 +1,286 @@
+//! What the archive and the audit cost clients.
+//!
+//! The cost is smaller than the difference between two equal runs. So this takes many short pairs of runs, one with the
+//! feature and one without, and reports the geometric mean of their ratios with its confidence interval.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::{ValueEnum, value_parser};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_client::proto::v1::AuditResult;
+use holdfast_client::proto::v1::audited_member::Result as MemberResult;
+use holdfast_client::{AuditPace, Client, Options, Put, Txn};
+use serde::Serialize;
+
+use super::BenchOutput;
+use super::args::{BenchCase, BenchSetup, BenchWorkload};
+use super::campaign::{create_data_folder, target_order};
+use super::cluster::BenchCluster;
+use super::dataset::Dataset;
+use super::error::BenchError;
+use super::load::{self, BenchLoad, Measured};
+use super::process::Ports;
+use super::table::Table;
+use super::target;
+
+const KEYS: u32 = 10_000;
+const VALUE_BYTES: u32 = 256;
+const CONNECTIONS: u32 = 64;
+const PUTS: BenchCase = BenchCase { workload: BenchWorkload::Put, value_bytes: VALUE_BYTES, clients: 256 };
+const GETS: BenchCase = BenchCase { workload: BenchWorkload::Get, value_bytes: VALUE_BYTES, clients: 64 };
+/// Longer than the archive collects entries, so that a window has the uploads of as many writes as it makes.
+const WARM_UP: Duration = Duration::from_secs(1);
+/// A transaction of the filling has 1 MiB, and as many operations as a server allows by default.
+const BALLAST_BYTES: usize = 8192;
+const BALLAST_PUTS: u64 = 128;
+const FILLERS: usize = 3;
+/// Each audit begins in another part of the keys.
+const BALLAST_PARTS: u64 = 10;
+/// Of the normal distribution, for 95 %.
+const CONFIDENCE_QUANTILE: f64 = 1.96;
+
+#[derive(clap::Args, Clone)]
+pub struct OverheadArgs {
+    feature: Feature,
+    /// Pairs of runs for each workload
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u32).range(2..=10_000))]
+    pairs: u32,
+    /// Measured seconds of each run
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=600))]
+    seconds: u64,
+    /// For the audit: random data in the state
+    #[arg(long, default_value_t = 10_240, value_name = "MIB", value_parser = value_parser!(u64).range(BALLAST_PARTS..))]
+    state_mib: u64,
+    #[command(flatten)]
+    pub setup: BenchSetup,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Feature {
+    /// In a directory on the same disk
+    Archive,
+    /// At the pace of the daily one
+    Audit,
+}
+
+/// The runs of one workload.
+#[derive(Serialize)]
+struct Pairs {
+    case: BenchCase,
+    without: Vec<Measured>,
+    with: Vec<Measured>,
+}
+
+impl Pairs {
+    fn new(case: BenchCase) -> Self {
+        Self { case, without: Vec::new(), with: Vec::new() }
+    }
+
+    fn ratio(&self, value: fn(&Measured) -> f64) -> String {
+        let ratios: Vec<f64> = self.with.iter().zip(&self.without).map(|(a, b)| value(a) / value(b)).collect();
+        let [low, mean, high] = geometric_mean(&ratios);
+        format!("**{mean:.3}** ({low:.3} to {high:.3})")
+    }
+}
+
+/// The mean, between the bounds of its 95 % confidence interval.
+fn geometric_mean(ratios: &[f64]) -> [f64; 3] {
+    let count = ratios.len() as f64;
+    let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / count;
+    let variance = ratios.iter().map(|ratio| (ratio.ln() - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    let margin = CONFIDENCE_QUANTILE * (variance / count).sqrt();
+    [mean - margin, mean, mean + margin].map(f64::exp)
+}
+
+/// Returns the number of failed requests.
+pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
+    let section = match args.feature {
+        Feature::Archive => "archive-overhead",
+        Feature::Audit => "audit-overhead",
+    };
+    let output = BenchOutput::open(&args.setup, section)?;
+    let folder = create_data_folder(&args.setup)?;
+    let dataset = Dataset::new(KEYS, VALUE_BYTES, args.setup.seed);
+    let mut bench = Overhead { args, dataset, folder: folder.path(), ports: Ports::new() };
+    let (all, text) = match bench.args.feature {
+        Feature::Archive => bench.archive().await?,
+        Feature::Audit => bench.audit().await?,
+    };
+    output.write(&text, &all)?;
+    Ok(all.iter().flat_map(|pairs| pairs.with.iter().chain(&pairs.without)).map(Measured::error_count).sum())
+}
+
+fn render(all: &[Pairs]) -> String {
+    let columns = ["with / without", "pairs", "rate", "p99", "server CPU per request"];
+    let mut table = Table::new(columns.map(str::to_owned).into());
+    for pairs in all {
+        let p99 = pairs.ratio(|run| run.latency.p99_us.into());
+        let (rate, cpu) = (pairs.ratio(Measured::rate), pairs.ratio(Measured::server_cpu_us));
+        table.rows.push(vec![pairs.case.to_string(), pairs.with.len().to_string(), rate, p99, cpu]);
+    }
+    table.render()
+}
+
+struct Overhead<'a> {
+    args: OverheadArgs,
+    dataset: Arc<Dataset>,
+    folder: &'a Path,
+    ports: Ports,
+}
+
+impl Overhead<'_> {
+    /// Two clusters. The idle one is not stopped, because a new leader would start its archiver again.
+    async fn archive(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+        let archive = self.create_folder("archive")?;
+        let archived = self.start("with", &format!("--archive-url={}", archive.display())).await?;
+        let clusters = [self.start("without", "--archive-url=").await?, archived];
+        let mut pairs = Pairs::new(PUTS);
+        for round in 0..self.args.pairs {
+            for at in target_order(2, round) {
+                let measured = self.run(&clusters[at], PUTS, round).await?;
+                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
+            }
+        }
+        let (client, url) = connect(&clusters[1]).await?;
+        let status = client.backup_status().await.map_err(|error| failed("backup status", &url, error))?;
+        let all = vec![pairs];
+        let text = format!("{}\nThe archive had reached revision {} at the end.\n", render(&all), status.revision);
+        Ok((all, text))
+    }
+
+    /// One cluster, on which an audit is started and canceled in turns.
+    async fn audit(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+        let quota = (4 * self.args.state_mib + 8192) << 20;
+        // With the defaults and such large requests, the log would be as large as the state.
+        let flags = format!("--quota-backend-bytes={quota} --snapshot-count=500 --snapshot-catchup-entries=100");
+        let cluster = self.start("members", &flags).await?;
+        let (client, url) = connect(&cluster).await?;
+        fill(&client, self.args.state_mib).await.map_err(|error| failed("fill", &url, error))?;
+        let mut summary = String::new();
+        audit_all(&client, &url, AuditPace::Full, &mut summary).await?;
+        let mut all = vec![Pairs::new(GETS), Pairs::new(PUTS)];
+        for pairs in &mut all {
+            for round in 0..self.args.pairs {
+                for at in target_order(2, round) {
+                    let run = self.run(&cluster, pairs.case, round);
+                    match at {
+                        0 => pairs.without.push(run.await?),
+                        _ => pairs.with.push(while_auditing(&client, &url, round, run).await?),
+                    }
+                }
+            }
+        }
+        eprintln!("{}\nbench: one whole audit at this pace follows", render(&all));
+        audit_all(&client, &url, AuditPace::Background, &mut summary).await?;
+        let text = format!("{}\n{summary}", render(&all));
+        Ok((all, text))
+    }
+
+    fn create_folder(&self, name: &str) -> Result<std::path::PathBuf, BenchError> {
+        let path = self.folder.join(name);
+        let created = std::fs::create_dir(&path).and_then(|()| std::path::absolute(&path));
+        created.map_err(|source| BenchError::File { path, source })
+    }
+
+    /// Without the regular audit, which would run during both halves of the pairs.
+    async fn start(&mut self, name: &str, flags: &str) -> Result<BenchCluster, BenchError> {
+        let mut holdfast = target::holdfast(&self.args.setup)?;
+        holdfast.flags = flags.split(' ').chain(["--audit-interval=0"]).map(str::to_owned).collect();
+        let cluster = BenchCluster::start(&holdfast, &self.create_folder(name)?, &mut self.ports).await?;
+        cluster.fill(&self.dataset).await?;
+        Ok(cluster)
+    }
+
+    async fn run(&self, cluster: &BenchCluster, case: BenchCase, round: u32) -> Result<Measured, BenchError> {
+        let load = BenchLoad {
+            case,
+            round,
+            dataset: Arc::clone(&self.dataset),
+            urls: cluster.urls(cluster.wait_replicated().await?.leader),
+            connections_max: CONNECTIONS,
+            warm_up: WARM_UP,
+            window: Duration::from_secs(self.args.seconds),
+            pids: cluster.pids(),
+        };
+        let measured = load::run(load).await?;
+        eprintln!("{case}, pair {}: {:.0}/s, p99 {} us", round + 1, measured.rate(), measured.latency.p99_us);
+        Ok(measured)
+    }
+}
+
+fn failed(what: &'static str, url: &str, why: impl ToString) -> BenchError {
+    BenchError::Call { what, url: url.to_owned(), why: why.to_string() }
+}
+
+/// With the leader's URL, for errors.
+async fn connect(cluster: &BenchCluster) -> Result<(Client, String), BenchError> {
+    let urls = cluster.urls(cluster.wait_replicated().await?.leader);
+    let (url, options) = (urls[0].clone(), Options { request_timeout: Duration::from_secs(60), ..Options::default() });
+    Ok((Client::connect(urls, options).map_err(|error| failed("connect", &url, error))?, url))
+}
+
+async fn fill(client: &Client, mib: u64) -> Result<(), holdfast_client::Error> {
+    let write = |txn: u64| {
+        let put = |number: u64| {
+            let mut value = vec![0; BALLAST_BYTES];
+            rand::fill(&mut value[..]);
+            Put::new(format!("ballast/{}/{txn:08}/{number:03}", txn * BALLAST_PARTS / mib), value)
+        };
+        (0..BALLAST_PUTS).map(put).fold(client.txn(), Txn::then).into_future()
+    };
+    stream::iter(0..mib).map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
+}
+
+/// Audits at the background pace for as long as `run` takes.
+async fn while_auditing(
+    client: &Client,
+    url: &str,
+    round: u32,
+    run: impl Future<Output = Result<Measured, BenchError>>,
+) -> Result<Measured, BenchError> {
+    let prefix = format!("ballast/{}/", u64::from(round) % BALLAST_PARTS);
+    let audits = async {
+        loop {
+            if let Err(error) = client.audit(prefix.as_str(), AuditPace::Background, drop).await {
+                return failed("audit", url, error);
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        error = audits => Err(error),
+        measured = run => measured,
+    }
+}
+
+/// Adds a line to `summary`. Fails unless all members are equal.
+async fn audit_all(client: &Client, url: &str, pace: AuditPace, summary: &mut String) -> Result<(), BenchError> {
+    let begun = Instant::now();
+    let AuditResult { bytes, members, .. } =
+        client.audit("", pace, drop).await.map_err(|error| failed("audit", url, error))?;
+    if members.iter().any(|member| member.result() != MemberResult::Equal) {
+        return Err(failed("audit", url, format!("{members:?}")));
+    }
+    let speed = if pace == AuditPace::Full { "at full speed" } else { "at the pace of the daily one" };
+    let line = format!("An audit of {:.1} GB {speed} took {:.0} s.", bytes as f64 / 1e9, begun.elapsed().as_secs_f64());
+    eprintln!("bench: {line}");
+    // Writing to a String cannot fail.
+    let _written = writeln!(summary, "{line}");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opposite_ratios_cancel_and_more_pairs_narrow_the_interval() {
+        let [low, mean, high] = geometric_mean(&[2.0, 0.5]);
+        assert!((mean - 1.0).abs() < 1e-9 && (low * high - 1.0).abs() < 1e-9, "{low} {mean} {high}");
+        assert!((high - 2.0_f64.powf(CONFIDENCE_QUANTILE)).abs() < 1e-9, "{high}");
+        assert!(geometric_mean(&[2.0, 0.5].repeat(100))[2] < 1.11);
+    }
+}

@@ -1,0 +1,210 @@
+//! Verifies all files of a running member, so that damage is found and repaired before the data is needed.
+//!
+//! After each start, because disks are damaged while a machine is down; then after each complete audit, or once a day.
+//!
+//! ```text
+//!   page cache           compared with the disk, because a cached copy hides damage until the next reboot
+//!   small files, log     written again from memory (wal/verify.rs); corrupt entries are fetched, or purged
+//!   state                checksums of all files; raft/state_repair.rs repairs what this finds
+//! ```
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::identity::NodeIdentity;
+use super::known_peers;
+use crate::env::{Disk, sometimes};
+use crate::ops::Ops;
+use crate::rt;
+use crate::storage::{EngineError, Store};
+
+/// Delay after a start, when members catch up and clients reconnect.
+const FIRST_DELAY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// However frequent audits are, a pass is followed by a pause this many times as long.
+const IDLE_FACTOR: u32 = 10;
+/// Delay after a pass that failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Between steps through the log, which take about a tenth of this.
+const LOG_STEP_INTERVAL: Duration = Duration::from_millis(10);
+
+#[derive(Clone)]
+pub struct FileCheck {
+    pub ops: Ops,
+    pub identity: NodeIdentity,
+    pub disk: Arc<dyn Disk>,
+    pub data_dir: PathBuf,
+    pub wal_dir: PathBuf,
+}
+
+/// What a pass reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// The start has just read the log and the small files.
+    State,
+    Everything,
+}
+
+impl FileCheck {
+    /// Runs as long as the node.
+    pub async fn run(self) {
+        let mut scope = Scope::State;
+        rt::sleep(FIRST_DELAY).await;
+        loop {
+            let started = rt::now();
+            match self.verify(scope).await {
+                Ok(()) => {
+                    tracing::info!(took_ms = rt::elapsed_since(started).as_millis(), "state verified");
+                    let now_s = i64::try_from(rt::wall_unix_ms() / 1000).unwrap_or(0);
+                    self.ops.state_metrics().verified_at.set(now_s);
+                    rt::sleep((rt::elapsed_since(started) * IDLE_FACTOR).min(INTERVAL / 2)).await;
+                    let _daily = rt::timeout(
+                        INTERVAL.saturating_sub(rt::elapsed_since(started)),
+                        Box::pin(self.ops.wait_for_audit()),
+                    )
+                    .await;
+                    scope = Scope::Everything;
+                }
+                // Recorded by the engine, which starts the repair. The next pass verifies the result.
+                Err(EngineError::Corrupt { .. }) => {
+                    sometimes!(DamageFoundByCheck);
+                    let _still_damaged = rt::timeout(INTERVAL, Box::pin(self.wait_repaired())).await;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "state verification failed, retrying");
+                    rt::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Runs as long as the node. Writes are acknowledged into open files also after these were removed, so this
+    /// cannot wait for the next pass.
+    pub async fn run_for_removed_files(self) {
+        let error_lines = rt::LogLimit::new(RETRY_INTERVAL);
+        loop {
+            rt::sleep(PRESENCE_INTERVAL).await;
+            let check = self.clone();
+            let restore = move || {
+                let log = check.ops.replica().log();
+                if log.has_files() || check.ops.halt().is_stopping() {
+                    return Ok(());
+                }
+                log.verify_files().map_err(io::Error::other).and_then(|()| check.verify_small_files())
+            };
+            if let Err(error) = rt::spawn_blocking(restore).await.and_then(|restored| restored)
+                && error_lines.admit(rt::now()).is_some()
+            {
+                tracing::error!(%error, doc = "docs/OPERATIONS.md#raft-log-corrupt", "raft log files missing");
+            }
+        }
+    }
+
+    async fn wait_repaired(&self) {
+        loop {
+            rt::sleep(REPAIR_POLL_INTERVAL).await;
+            if self.ops.store().damage().is_none() {
+                return;
+            }
+        }
+    }
+
+    /// The state is verified even if another file could not be repaired.
+    async fn verify(&self, scope: Scope) -> Result<(), EngineError> {
+        if scope == Scope::State {
+            return self.verify_state(scope).await;
+        }
+        let check = self.clone();
+        let small_files = rt::spawn_blocking(move || check.verify_small_files()).await?;
+        let log = self.verify_log().await;
+        self.verify_state(scope).await?;
+        Ok(small_files.and(log)?)
+    }
+
+    fn verify_small_files(&self) -> io::Result<()> {
+        let disk = self.disk.as_ref();
+        revalidate_cache(disk, &self.data_dir)?;
+        revalidate_cache(disk, &self.data_dir.join("state"))?;
+        let (state, is_table) = (self.ops.store().engine_dir(), |name: &String| name.ends_with(".sst"));
+        for name in disk.list(&state).unwrap_or_default().into_iter().filter(|name| !is_table(name)) {
+            disk.revalidate_cache(&state.join(name))?;
+        }
+        // Loading restores a file from its copy.
+        if NodeIdentity::load(disk, &self.data_dir).ok().flatten().as_ref() != Some(&self.identity) {
+            self.identity.store(disk, &self.data_dir).map_err(io::Error::other)?;
+            tracing::warn!(file = "IDENTITY", "file restored from memory");
+        }
+        NodeIdentity::mark_log_created(disk, &self.data_dir).map_err(io::Error::other)?;
+        self.ops.bootstrap_record().verify()?;
+        known_peers::load(disk, &self.data_dir);
+        self.ops.store().verify_pointer().map_err(io::Error::other)
+    }
+
+    /// At normal priority, because appends wait for the locks that this takes.
+    async fn verify_log(&self) -> io::Result<()> {
+        let (log, check) = (Arc::clone(self.ops.replica().log()), self.clone());
+        let verify_files = move || {
+            revalidate_cache(check.disk.as_ref(), &check.wal_dir)?;
+            check.ops.replica().log().verify_files().map_err(io::Error::other)
+        };
+        rt::spawn_blocking(verify_files).await??;
+        let (mut next, last) = (Some(0), log.last_synced().map_or(0, |last| last.index));
+        while let Some(from) = next.filter(|from| *from <= last) {
+            let log = Arc::clone(&log);
+            next = rt::spawn_blocking(move || log.verify_entries(from)).await?.map_err(io::Error::other)?;
+            rt::sleep(LOG_STEP_INTERVAL).await;
+        }
+        self.ops.replica().repair_corrupt_entries();
+        Ok(())
+    }
+
+    /// On a thread that only gets the processor and disk time that nothing else needs.
+    async fn verify_state(&self, scope: Scope) -> Result<(), EngineError> {
+        let (done, result) = oneshot::channel();
+        let (store, disk): (Arc<Store>, _) = (Arc::clone(self.ops.store()), Arc::clone(&self.disk));
+        let work = async move {
+            rt::lower_thread_priority(rt::ThreadPriority::Idle);
+            let verified = rt::block_in_place(|| {
+                let dir = store.engine_dir();
+                store.engine().verify()?;
+                match scope {
+                    Scope::Everything => Ok(rewrite_tables_from_cache(disk.as_ref(), &dir)?),
+                    Scope::State => Ok(()),
+                }
+            });
+            // Fails if the node has stopped.
+            let _no_receiver = done.send(verified.await);
+        };
+        self.ops.halt().supervise_worker("state-check", work)?;
+        result.await.unwrap_or_else(|_| Err(io::Error::other("state check panicked").into()))
+    }
+}
+
+/// For all files directly in `dir`. The verification that follows reports a directory that is missing.
+fn revalidate_cache(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.list(dir).unwrap_or_default().iter().try_for_each(|name| disk.revalidate_cache(&dir.join(name)))
+}
+
+/// Call it when the cached content is verified. That may be the last whole copy, so it is not dropped.
+fn rewrite_tables_from_cache(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for name in disk.list(dir).unwrap_or_default().iter().filter(|name| name.ends_with(".sst")) {
+        let path = dir.join(name);
+        match disk.rewrite_from_cache(&path) {
+            Ok(false) => {}
+            Ok(true) => {
+                let doc = "docs/OPERATIONS.md#state-corrupt";
+                tracing::warn!(path = %path.display(), doc, "state file rewritten from the page cache");
+            }
+            // A compaction has removed it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
