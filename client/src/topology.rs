@@ -176,8 +176,10 @@ fn removed(best: &TopologyResponse, seen: &[TopologyResponse]) -> Vec<String> {
         .map(|of| of.member_id);
     let is_new = |id: &u64| best.header.as_ref().is_none_or(|header| header.member_id != *id);
     // A member that has just joined does not list itself yet.
-    let is_listed = |id: &u64| best.members.iter().any(|member| member.id == *id);
-    let removed: BTreeSet<u64> = ids.filter(|id| is_new(id) && !is_listed(id)).collect();
+    let is_joining = |id: &u64| {
+        best.members.iter().any(|member| member.id == *id && matches!(member.role(), Role::Joining | Role::Learner))
+    };
+    let removed: BTreeSet<u64> = ids.filter(|id| is_new(id) && !is_joining(id)).collect();
     let warn = |id| format!("removed member still running: {id:x}; stop it");
     removed.into_iter().map(warn).collect()
 }
@@ -279,5 +281,8 @@ mod tests {
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].starts_with("removed member still running: 2;"), "{warnings:?}");
         assert_eq!(removed(&seen[0], &seen[..1]), Vec::<String>::new(), "its own topology has a warning");
+        let mut joined = best.clone();
+        joined.members[2].role = Role::Joining.into();
+        assert_eq!(removed(&joined, &seen).len(), 1, "a new member does not list itself yet");
     }
 }

@@ -54,6 +54,9 @@ pub struct OverheadArgs {
     /// For the audit: random data in the state
     #[arg(long, default_value_t = 10_240, value_name = "MIB", value_parser = value_parser!(u64).range(BALLAST_PARTS..))]
     state_mib: u64,
+    /// For the audit: at the end, time a whole one at the pace of the daily one; 10 GiB take hours
+    #[arg(long)]
+    whole: bool,
     #[command(flatten)]
     pub setup: BenchSetup,
 }
@@ -173,8 +176,9 @@ impl Overhead<'_> {
                 }
             }
         }
-        eprintln!("{}\nbench: one whole audit at this pace follows", render(&all));
-        audit_all(&client, &url, AuditPace::Background, &mut summary).await?;
+        if self.args.whole {
+            audit_all(&client, &url, AuditPace::Background, &mut summary).await?;
+        }
         let text = format!("{}\n{summary}", render(&all));
         Ok((all, text))
     }

@@ -138,8 +138,9 @@ async fn running_member_restores_its_whole_data_directory() {
     cluster.wait_formed().await;
     write_values(&cluster).await;
     cluster.wait_for_log(0, "state repaired").await;
-    wait_for_file(&dir.join("WAL-CREATED")).await;
-    wait_for_file(&dir.join("BOOTSTRAP")).await;
+    for file in [FIRST_SEGMENT, "WAL-CREATED", "BOOTSTRAP"] {
+        wait_for_file(&dir.join(file)).await;
+    }
     cluster.kill9(0);
     cluster.restart(0).await;
     assert_eq!(cluster.member_id(0).await, id);

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::identity::NodeIdentity;
@@ -41,6 +42,8 @@ pub struct FileCheck {
     pub disk: Arc<dyn Disk>,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
+    /// Both tasks write the small files, through the same temporary names.
+    pub small_files_lock: Arc<Mutex<()>>,
 }
 
 /// What a pass reads.
@@ -128,7 +131,7 @@ impl FileCheck {
     }
 
     fn verify_small_files(&self) -> io::Result<()> {
-        let disk = self.disk.as_ref();
+        let (disk, _one_at_a_time) = (self.disk.as_ref(), self.small_files_lock.lock());
         revalidate_cache(disk, &self.data_dir)?;
         revalidate_cache(disk, &self.data_dir.join("state"))?;
         let (state, is_table) = (self.ops.store().engine_dir(), |name: &String| name.ends_with(".sst"));
