@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "etcd/lock.proto",
         "etcd/election.proto",
         "holdfast/fencing.proto",
+        "holdfast/policy.proto",
         "holdfast/log.proto",
         "holdfast/v1.proto",
         "holdfast/peer.proto",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::SnapshotRequest;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::{SNAPSHOT_ID_KEY, SNAPSHOT_OFFSET_KEY};
+use holdfast_proto::metadata::{SNAPSHOT_ID, SNAPSHOT_OFFSET};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tonic::Code;
@@ -105,12 +105,12 @@ impl Client {
             MaintenanceClient::new(connection.channel).max_decoding_message_size(self.core.options.response_bytes_max);
         let mut request = tonic::Request::new(SnapshotRequest {});
         if download.id != 0 {
-            request.metadata_mut().insert(SNAPSHOT_ID_KEY, download.id.into());
-            request.metadata_mut().insert(SNAPSHOT_OFFSET_KEY, download.bytes().into());
+            request.metadata_mut().insert(SNAPSHOT_ID, download.id.into());
+            request.metadata_mut().insert(SNAPSHOT_OFFSET, download.bytes().into());
         }
         let response = rt::timeout(SNAPSHOT_IDLE_TIMEOUT, stub.snapshot(request)).await;
         let response = response.map_err(|_| stream_idle_error(endpoint))?.map_err(to_error)?;
-        download.is_resumable = response.metadata().contains_key(SNAPSHOT_OFFSET_KEY);
+        download.is_resumable = response.metadata().contains_key(SNAPSHOT_OFFSET);
         if download.bytes() > 0 && !download.is_resumable {
             return Err(Error::Rejected {
                 code: Code::NotFound,

@@ -9,7 +9,7 @@
 //!            peer.proto             -> peer                     protocol between members
 //!            archive.proto          -> archive                  objects of the archive
 //!            v1, fencing,           -> v1                       extensions to etcd's API
-//!            backup.proto
+//!            backup, policy.proto
 //! ```
 //!
 //! [`CLIENT_DESCRIPTORS`] describes the client APIs.
@@ -20,16 +20,12 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+pub mod metadata;
 mod progress_line;
 mod restore_target;
 
 pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;
-
-/// Metadata of `Maintenance.Snapshot`: a number that the client chooses for a snapshot that it may resume.
-pub const SNAPSHOT_ID_KEY: &str = "holdfast-snapshot-id";
-/// The bytes that the client has already. Also in the response, to show that the server supports it.
-pub const SNAPSHOT_OFFSET_KEY: &str = "holdfast-snapshot-offset";
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");

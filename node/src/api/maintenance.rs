@@ -294,7 +294,7 @@ impl Maintenance for MaintenanceService {
         let blobs: Self::SnapshotStream = Box::pin(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         let mut response = transport::uncompressed(blobs);
         if let Some(resume) = resume {
-            response.metadata_mut().insert(holdfast_proto::SNAPSHOT_OFFSET_KEY, resume.offset.into());
+            response.metadata_mut().insert(holdfast_proto::metadata::SNAPSHOT_OFFSET, resume.offset.into());
         }
         Ok(response)
     }

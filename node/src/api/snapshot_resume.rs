@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_proto::{SNAPSHOT_ID_KEY, SNAPSHOT_OFFSET_KEY};
+use holdfast_proto::metadata::{SNAPSHOT_ID, SNAPSHOT_OFFSET};
 use parking_lot::Mutex;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -28,11 +28,11 @@ pub struct Resume {
 impl Resume {
     pub fn from_metadata(metadata: &MetadataMap) -> Result<Option<Self>, Status> {
         let number = |key| metadata.get(key).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
-        match (number(SNAPSHOT_ID_KEY), number(SNAPSHOT_OFFSET_KEY)) {
+        match (number(SNAPSHOT_ID), number(SNAPSHOT_OFFSET)) {
             (None, None) => Ok(None),
             (Some(Some(id)), Some(Some(offset))) => Ok(Some(Self { id, offset })),
             _ => Err(Status::invalid_argument(format!(
-                "holdfast: {SNAPSHOT_ID_KEY} and {SNAPSHOT_OFFSET_KEY} must both be decimal numbers"
+                "holdfast: {SNAPSHOT_ID} and {SNAPSHOT_OFFSET} must both be decimal numbers"
             ))),
         }
     }

@@ -2,7 +2,9 @@
 
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
-use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum};
+use holdfast_proto::v1::{
+    Availability, DescribeRequest, DescribeResponse, TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
+};
 use tonic::{Request, Response, Status};
 
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
@@ -14,16 +16,22 @@ use crate::ops::MemberHealth;
 pub struct TopologyService {
     context: RpcContext,
     topology: RpcMethod,
+    describe: RpcMethod,
 }
 
 impl TopologyService {
     pub fn new(context: &RpcContext) -> Self {
         // Useful for diagnosis also on learners and partitioned members.
-        let topology = context
-            .rpc(Unary, "holdfast.v1.Topology", "Topology")
-            .require_role(RequiredRole::Nothing)
-            .served_by_learners();
-        Self { context: context.clone(), topology }
+        let method = |name| {
+            context.rpc(Unary, "holdfast.v1.Topology", name).require_role(RequiredRole::Nothing).served_by_learners()
+        };
+        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe") }
+    }
+
+    fn description(&self) -> Result<DescribeResponse, Status> {
+        let ops = self.context.ops();
+        let zone = ops.members().get(ops.member_id()).map(|member| member.zone.clone()).unwrap_or_default();
+        Ok(DescribeResponse { header: Some(ops.header()?), zone, feature_level: ops.feature_level()?.0 })
     }
 
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
@@ -105,6 +113,10 @@ fn member_to_wire(found: ops::TopologyMember) -> TopologyMember {
 
 #[tonic::async_trait]
 impl TopologyApi for TopologyService {
+    async fn describe(&self, request: Request<DescribeRequest>) -> Result<Response<DescribeResponse>, Status> {
+        self.describe.unary(request, async |_, _| self.description()).await
+    }
+
     async fn topology(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
         self.topology.unary(request, |TopologyRequest {}, call| self.answer(call)).await
     }
