@@ -13,13 +13,14 @@
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
+#   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else main
 #   KEEP=1               `demo`: keep the data folder and the logs
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
-.PHONY: peers clientv3 kubernetes corruption model demo-restore archive
+.PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver
 
 PROFILE ?= dev
 BENCH ?=
@@ -55,12 +56,13 @@ demo-restore: deps ## delete a prefix by mistake and bring it back; then lose th
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-restore.sh
 
 test: nextest ## all tests: unit, tidy, processes, documentation, simulation
-	cargo build --workspace --bins
+	@# With --tests, so that dependencies get the features of the tests, and are compiled once.
+	cargo build --workspace --bins --tests
 	$(run_tests) --workspace
 	cargo test --workspace --doc
 	$(MAKE) --no-print-directory sim TEST=campaigns
-	@# Scenarios vary less between seeds, and run on one core.
-	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=12
+	@# Scenarios vary less between seeds. Each runs on one core, so they run side by side.
+	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=12 sim_output=
 	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
 	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
 
@@ -79,10 +81,11 @@ fix: deps ## fix formatting and lints automatically
 
 # Seeds run in parallel; tests run one after another and print their output. The feature alone plants no bug.
 sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test -p holdfast-jepsen --features mutants
+sim_output := --nocapture --test-threads=1
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
 	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
-	    $(if $(SKIP),--skip $(SKIP)) --nocapture --test-threads=1
+	    $(if $(SKIP),--skip $(SKIP)) $(sim_output)
 
 sim-new-seeds: deps ## run the simulation campaigns with 20 new seeds
 	@$(MAKE) --no-print-directory sim TEST=campaigns SEED=$$(date +%s) SEEDS=20
@@ -117,6 +120,16 @@ peers: ## build the newest etcd into target/peers, for comparisons; skipped with
 clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Holdfast; skipped without Go
 	cargo build --workspace --bins
 	@HOLDFAST_BIN=$(bins)/holdfast deploy/compat/run.sh clientv3
+
+examples: deps ## run the Python and TypeScript examples; `test` runs those in Rust
+	cargo build --workspace --bins
+	@BIN=$(bins) deploy/compat/examples.sh
+
+# A breaking change passes only with a version number that allows it.
+semver: ## check that the API of the client and proto crates is compatible with that of BASELINE
+	@cargo semver-checks --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-semver-checks"; exit 1; }
+	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
+	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo main))
 
 failover: deps peers ## measure how long writes fail after a leader failure, into docs/BENCHMARKS.md
 	cargo build --release --workspace --bins

@@ -39,7 +39,7 @@ impl Client {
     ) -> Result<AuditResult, Error> {
         let request = &RunAuditRequest { prefix: bytes(prefix), paced: pace == AuditPace::Background };
         let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
-        let mut updates = self.core.open_stream(&Target::Leader, send).await?;
+        let mut updates = self.open_stream(&Target::Leader, send).await?;
         loop {
             let update = rt::timeout(RANGE_TIMEOUT, updates.message()).await;
             let update = update.map_err(|_| interrupted("no progress"))?;
@@ -55,7 +55,7 @@ impl Client {
     pub async fn last_audit(&self) -> Result<LastAuditResponse, Error> {
         let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
         let route = Route { target: Target::Leader, ..Route::read() };
-        self.core.unary(route, LastAuditRequest {}, send).await
+        self.unary(route, LastAuditRequest {}, send).await
     }
 }
 

@@ -30,7 +30,9 @@ const INVALID_TOKEN_ERRORS: &[&str] =
 /// A user's name and password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
+    /// The name of the user.
     pub user: String,
+    /// Sent to the server at each login, so use TLS.
     pub password: String,
 }
 
@@ -78,15 +80,15 @@ impl Identity {
         if !matches!(*self.token.lock(), TokenState::Unknown) {
             return Ok(());
         }
-        let _one_at_a_time = self.fetching.lock().await;
+        let (deadline, late) = (rt::Instant::now() + timeout, |_| Status::unavailable("authentication timeout"));
+        let _one_at_a_time = rt::timeout_at(deadline, self.fetching.lock()).await.map_err(late)?;
         if !matches!(*self.token.lock(), TokenState::Unknown) {
             return Ok(());
         }
         let Login { user, password } = self.login.clone();
         let mut request = tonic::Request::new(pb::AuthenticateRequest { name: user, password });
-        request.set_timeout(timeout);
-        let response = rt::timeout(timeout, AuthClient::new(channel).authenticate(request)).await;
-        let answer = response.map_err(|_| Status::unavailable("authentication timeout"))?;
+        request.set_timeout(rt::time_until(deadline));
+        let answer = rt::timeout_at(deadline, AuthClient::new(channel).authenticate(request)).await.map_err(late)?;
         *self.token.lock() = match answer {
             Ok(answer) => {
                 let mut token = HeaderValue::from_str(&answer.into_inner().token)
@@ -118,6 +120,7 @@ pub struct PermittedKeys {
 }
 
 impl PermittedKeys {
+    /// Only this key.
     #[must_use]
     pub fn key(key: impl Into<Vec<u8>>) -> Self {
         Self { key: Bytes::from(key.into()), range_end: Bytes::new() }
@@ -154,7 +157,7 @@ macro_rules! calls {
         $($(#[$doc])*
         pub async fn $name(&self, $($arg: $type),*) -> Result<$answer, Error> {
             let send = |channel, request| async move { AuthClient::new(channel).$method(request).await };
-            self.core.unary(Route::$route(), $request, send).await
+            self.unary(Route::$route(), $request, send).await
         })*
     };
 }
@@ -225,6 +228,6 @@ impl Client {
             hashed_password: String::new(),
         };
         let send = |channel, request| async move { AuthClient::new(channel).user_add(request).await };
-        self.core.unary(Route::write(), request, send).await
+        self.unary(Route::write(), request, send).await
     }
 }

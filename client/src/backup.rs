@@ -79,7 +79,7 @@ impl Client {
     /// The state of the archive, as one member knows it. Needs neither a quorum nor the object store.
     pub async fn backup_status(&self) -> Result<BackupStatusResponse, Error> {
         let send = |channel, request| async move { BackupClient::new(channel).status(request).await };
-        self.core.unary(Route::read(), BackupStatusRequest {}, send).await
+        self.unary(Route::read(), BackupStatusRequest {}, send).await
     }
 
     /// The revision when a second began, by the leader's clock. Needs no archive.
@@ -88,7 +88,7 @@ impl Client {
     /// Rejected with [`Code::OutOfRange`] if the cluster's history does not reach back that far.
     pub async fn revision_at(&self, unix_s: u64) -> Result<i64, Error> {
         let send = |channel, request| async move { BackupClient::new(channel).find_revision(request).await };
-        Ok(self.core.unary(Route::read(), FindRevisionRequest { unix_s }, send).await?.revision)
+        Ok(self.unary(Route::read(), FindRevisionRequest { unix_s }, send).await?.revision)
     }
 
     operation! {
@@ -127,6 +127,6 @@ impl Client {
     {
         let bytes_max = self.core.options.response_bytes_max;
         let send = |channel| send(BackupClient::new(channel).max_decoding_message_size(bytes_max));
-        self.core.open_stream(&Target::Any, send).await.map(Updates)
+        self.open_stream(&Target::Any, send).await.map(Updates)
     }
 }

@@ -1,18 +1,33 @@
 //! The client: a handle that is cheap to clone and safe to share.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use crate::call::ClientCore;
+use crate::client_core::ClientCore;
 use crate::connect::{Connector, TcpConnector};
 use crate::endpoints::Endpoints;
-use crate::{Error, Options, rt};
+use crate::idempotency::CallerKey;
+use crate::{Error, Options, Priority, rt};
+
+/// Longer timeouts are cut to this, so that clocks and `grpc-timeout` can represent them.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A client of one cluster. Clones share connections and the known state of the cluster.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) core: Arc<ClientCore>,
+    pub(crate) settings: RequestSettings,
     /// Keeps the list of endpoints up to date. Ends with the last clone.
     _sync: Option<Arc<rt::Task>>,
+}
+
+/// What the `with_` methods set for the requests of one handle.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestSettings {
+    pub(crate) priority: Option<Priority>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) deadline: Option<rt::Instant>,
+    pub(crate) key: Option<CallerKey>,
 }
 
 impl std::fmt::Debug for Client {
@@ -55,7 +70,50 @@ impl Client {
             let core = Arc::downgrade(&core);
             Arc::new(rt::spawn(keep_synced(core, every)))
         });
-        Ok(Self { core, _sync: sync })
+        Ok(Self { core, settings: RequestSettings::default(), _sync: sync })
+    }
+
+    /// A handle whose requests have `priority`. It shares the connections. Without this, the server decides by the kind
+    /// of request, and the client counts the request as [`Priority::P1`].
+    #[must_use]
+    pub fn with_priority(&self, priority: Priority) -> Self {
+        self.with_settings(RequestSettings { priority: Some(priority), ..self.settings.clone() })
+    }
+
+    /// A handle whose requests each get `timeout` instead of [`Options::request_timeout`].
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with_settings(RequestSettings { timeout: Some(timeout), ..self.settings.clone() })
+    }
+
+    /// A handle whose requests all end by `deadline` instead of after [`Options::request_timeout`]. If the handle also
+    /// has a [timeout](Self::with_timeout), the earlier end applies. Servers get the time that is left.
+    ///
+    /// The deadline does not limit how long a watch or a session lasts, or how long a lock is awaited.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: std::time::Instant) -> Self {
+        self.with_settings(RequestSettings { deadline: Some(deadline.into()), ..self.settings.clone() })
+    }
+
+    pub(crate) fn with_settings(&self, settings: RequestSettings) -> Self {
+        Self { settings, ..self.clone() }
+    }
+
+    /// A handle for work that outlives one request: without the caller's deadline and idempotency key.
+    pub(crate) fn long_lived(&self) -> Self {
+        self.with_settings(RequestSettings { deadline: None, key: None, ..self.settings.clone() })
+    }
+
+    /// The deadline of a request that begins now.
+    pub(crate) fn request_deadline(&self) -> rt::Instant {
+        self.deadline_or(self.core.options.request_timeout)
+    }
+
+    /// Like [`request_deadline`](Self::request_deadline), with another default timeout.
+    pub(crate) fn deadline_or(&self, default_timeout: Duration) -> rt::Instant {
+        let left = self.settings.deadline.map(rt::time_until);
+        let timeout = self.settings.timeout.into_iter().chain(left).min().unwrap_or(default_timeout);
+        rt::Instant::now() + timeout.min(TIMEOUT_MAX)
     }
 
     /// The endpoints in use, as given or as announced by members.
@@ -88,10 +146,10 @@ impl Client {
     }
 }
 
-async fn keep_synced(core: Weak<ClientCore>, every: std::time::Duration) {
+async fn keep_synced(core: Weak<ClientCore>, every: Duration) {
     loop {
         let Some(core) = core.upgrade() else { return };
-        let client = Client { core, _sync: None };
+        let client = Client { core, settings: RequestSettings::default(), _sync: None };
         if let Err(error) = client.sync_endpoints().await {
             tracing::warn!(%error, "endpoint sync failed");
         }

@@ -38,7 +38,7 @@ impl Client {
 
     async fn list_members(&self, request: MemberListRequest) -> Result<MemberListResponse, Error> {
         let send = |channel, request| async move { ClusterClient::new(channel).member_list(request).await };
-        self.core.unary(Route::read(), request, send).await
+        self.unary(Route::read(), request, send).await
     }
 
     /// Adds a member with these `peer_urls`. Do this before starting it.
@@ -53,7 +53,7 @@ impl Client {
         let peer_ur_ls = peer_urls.into_iter().map(Into::into).collect();
         let request = MemberAddRequest { peer_ur_ls, is_learner: role == JoinAs::Learner };
         let send = |channel, request| async move { ClusterClient::new(channel).member_add(request).await };
-        self.core.unary(Route::write(), request, send).await
+        self.unary(Route::write(), request, send).await
     }
 
     /// Removes a member.
@@ -62,7 +62,7 @@ impl Client {
     /// Rejected if the remaining members would have no quorum; see [`Error`].
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse, Error> {
         let send = |channel, request| async move { ClusterClient::new(channel).member_remove(request).await };
-        self.core.unary(Route::write(), MemberRemoveRequest { id }, send).await
+        self.unary(Route::write(), MemberRemoveRequest { id }, send).await
     }
 
     /// Changes the peer URLs of a member.
@@ -76,7 +76,7 @@ impl Client {
     ) -> Result<MemberUpdateResponse, Error> {
         let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls.into_iter().map(Into::into).collect() };
         let send = |channel, request| async move { ClusterClient::new(channel).member_update(request).await };
-        self.core.unary(Route::write(), request, send).await
+        self.unary(Route::write(), request, send).await
     }
 
     /// Promotes a learner to voter.
@@ -85,6 +85,6 @@ impl Client {
     /// Rejected until it has caught up with the leader; see [`Error`].
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
         let send = |channel, request| async move { ClusterClient::new(channel).member_promote(request).await };
-        self.core.unary(Route::write(), MemberPromoteRequest { id }, send).await
+        self.unary(Route::write(), MemberPromoteRequest { id }, send).await
     }
 }

@@ -75,6 +75,7 @@ pub struct TcpConnector {
 }
 
 impl TcpConnector {
+    /// A connector with the timeouts and TLS settings of `options`.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options }

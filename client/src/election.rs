@@ -10,7 +10,7 @@ use holdfast_proto::mvccpb::{Event, KeyValue};
 use tonic::Code;
 
 use crate::lock_queue::{self, QueuedKey, SessionOwner, queue_prefix};
-use crate::{Client, Compare, Error, Guard, GuardedClient, Put, Session, Txn, Update, Watch};
+use crate::{Client, Compare, Error, Guard, GuardedClient, Priority, Put, Session, Txn, Update, Watch};
 
 /// A leadership. Dropping it resigns, in the background. The notes on pauses at [`Lock`](crate::Lock) apply here too.
 #[derive(Debug)]
@@ -41,8 +41,12 @@ impl Client {
 
     /// The current leader, its later proclamations, and each following leader. Ends with the first error.
     pub fn observe(&self, name: impl Into<Vec<u8>>) -> BoxStream<'static, Result<KeyValue, Error>> {
-        let observer =
-            Observer { client: self.clone(), name: name.into(), state: ObserverState::Unread, pending: Vec::new() };
+        let observer = Observer {
+            client: self.long_lived().with_priority(Priority::P0),
+            name: name.into(),
+            state: ObserverState::Unread,
+            pending: Vec::new(),
+        };
         let proclaimed = futures::stream::unfold(Some(observer), |observer| async move {
             let mut observer = observer?;
             match observer.next().await {
@@ -98,6 +102,7 @@ impl Leadership {
         &self.header
     }
 
+    /// The session whose lease holds the leadership.
     #[must_use]
     pub fn session(&self) -> &Session {
         &self.queued_key.session
@@ -123,7 +128,7 @@ impl Leadership {
     /// A client whose writes are rejected once the leadership is lost.
     #[must_use]
     pub fn guarded(&self) -> GuardedClient {
-        self.queued_key.session.client().guarded(self.guard())
+        self.queued_key.session.guarded(self.guard())
     }
 
     /// Publishes a new value to all observers.

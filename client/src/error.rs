@@ -13,16 +13,41 @@ use crate::connect::{NO_CONNECTION, NO_LOGIN};
 pub enum Error {
     /// Rejected by a server. Nothing was changed, and the same request fails again until something else changes.
     #[error("{message}")]
-    Rejected { code: Code, message: String },
+    Rejected {
+        /// The gRPC code.
+        code: Code,
+        /// The text of the server or the transport.
+        message: String,
+    },
 
     /// No server accepted the request before the deadline. Nothing was changed: it is safe to repeat.
-    #[error("request not accepted: {message}{}", advice(.message))]
-    Unavailable { code: Code, message: String },
+    #[error("request not accepted, nothing changed: {message}{}", advice(.message))]
+    Unavailable {
+        /// The gRPC code.
+        code: Code,
+        /// The text of the server or the transport.
+        message: String,
+    },
 
     /// The write was sent and its outcome is unknown: it may have been executed, or may still be. Read what it changes
-    /// to find out. The client never repeats such a write by itself.
-    #[error("outcome unknown: {message}; it may have been executed, or may still be")]
-    OutcomeUnknown { code: Code, message: String },
+    /// to find out, or repeat it with the same [key](crate::Client::with_idempotency_key).
+    #[error("outcome unknown: {message}; it may have been executed, or may still be: check before you repeat it")]
+    OutcomeUnknown {
+        /// The gRPC code.
+        code: Code,
+        /// The text of the server or the transport.
+        message: String,
+    },
+
+    /// The write was executed, but its response was lost, and was too large for the server to keep. Previous values and
+    /// the results of reads are missing. `succeeded` is false if a transaction executed its `otherwise` branch.
+    #[error("executed, response lost: revision {revision}; do not repeat the write, read the keys at that revision")]
+    ResponseLost {
+        /// The revision of the write.
+        revision: i64,
+        /// Whether the conditions of a transaction held.
+        succeeded: bool,
+    },
 
     /// The start revision of a watch was compacted. `compact_revision` is the oldest revision kept: read the range
     /// again, and watch from the revision of that read plus one.
@@ -30,19 +55,31 @@ pub enum Error {
         "etcdserver: mvcc: required revision has been compacted (oldest revision kept: {compact_revision}); \
          read the range anew and watch from there"
     )]
-    Compacted { compact_revision: i64 },
+    Compacted {
+        /// The oldest revision kept.
+        compact_revision: i64,
+    },
 
     /// The server canceled a watch for a reason that holds on every endpoint.
     #[error("watch canceled by server: {reason}")]
-    WatchCanceled { reason: String },
+    WatchCanceled {
+        /// The server's text.
+        reason: String,
+    },
 
     /// The lease has expired or was revoked. Keys attached to it are deleted.
     #[error("etcdserver: requested lease not found (lease {id:016x} has expired or was revoked)")]
-    LeaseGone { id: i64 },
+    LeaseGone {
+        /// The lease ID.
+        id: i64,
+    },
 
     /// The queue key of a lock or an election was deleted by another client while this one waited.
     #[error("lock key deleted: {key}; acquire the lock again")]
-    LockLost { key: String },
+    LockLost {
+        /// The deleted key.
+        key: String,
+    },
 
     /// Invalid arguments; nothing was sent.
     #[error("{0}")]
@@ -64,6 +101,8 @@ pub enum ExecutionStatus {
     NotExecuted,
     /// It may have been executed, or may still be.
     Unknown,
+    /// Certainly executed; only the response is missing.
+    Executed,
 }
 
 impl Error {
@@ -73,6 +112,7 @@ impl Error {
     pub fn execution_status(&self) -> ExecutionStatus {
         match self {
             Self::OutcomeUnknown { .. } => ExecutionStatus::Unknown,
+            Self::ResponseLost { .. } => ExecutionStatus::Executed,
             _ => ExecutionStatus::NotExecuted,
         }
     }
@@ -86,7 +126,11 @@ impl Error {
             }
             Self::Compacted { .. } => Some(Code::OutOfRange),
             Self::LeaseGone { .. } | Self::LockLost { .. } => Some(Code::NotFound),
-            Self::WatchCanceled { .. } | Self::InvalidArgument(_) | Self::Snapshot(_) | Self::Write(_) => None,
+            Self::ResponseLost { .. }
+            | Self::WatchCanceled { .. }
+            | Self::InvalidArgument(_)
+            | Self::Snapshot(_)
+            | Self::Write(_) => None,
         }
     }
 
@@ -108,8 +152,10 @@ fn advice(message: &str) -> &'static str {
         "; members may be busy with other logins, or have no quorum"
     } else if message.contains("no leader") {
         "; check the quorum"
-    } else if message.starts_with(NO_CONNECTION) {
+    } else if message.contains(NO_CONNECTION) {
         "; check the endpoints and whether their members are up"
+    } else if message.contains("too many requests") {
+        "; send less, or later"
     } else {
         ""
     }
@@ -132,6 +178,6 @@ mod tests {
         assert!(text(format!("{NO_CONNECTION}: a:1: refused")).ends_with("their members are up"));
         let login = text(format!("{NO_CONNECTION}: {NO_LOGIN}: a:1: timeout"));
         assert!(login.ends_with("busy with other logins, or have no quorum"), "{login}");
-        assert_eq!(text("timeout: a:1".to_owned()), "request not accepted: timeout: a:1");
+        assert_eq!(text("timeout: a:1".to_owned()), "request not accepted, nothing changed: timeout: a:1");
     }
 }

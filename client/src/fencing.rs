@@ -11,7 +11,7 @@ use holdfast_proto::v1::guard::Held;
 use holdfast_proto::v1::guarded_kv_client::GuardedKvClient;
 use holdfast_proto::v1::{self, GuardedDeleteRangeRequest, GuardedPutRequest, GuardedTxnRequest};
 
-use crate::call::{ClientCore, Route};
+use crate::client_core::ClientCore;
 use crate::connect::Channel;
 use crate::kv::bytes;
 use crate::{Client, Delete, Error, Put, Txn};
@@ -86,7 +86,7 @@ macro_rules! awaitable {
                         async move { stub.$method(request).await }
                     };
                     let request = $request { guard: Some(guard), $field: Some(self.request) };
-                    client.core.unary(Route::write(), request, send).await
+                    client.keyed_write(request, send).await
                 })
             }
         }

@@ -4,6 +4,7 @@
 //! `Put::new(k, v)` returns a `Put`, an operation for a [`Txn`](crate::Txn).
 
 use std::future::IntoFuture;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -11,10 +12,11 @@ use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse,
+    RangeRequest,
 };
 
-use crate::call::{ClientCore, Route};
+use crate::call::Route;
+use crate::client_core::ClientCore;
 use crate::connect::Channel;
 use crate::range::range_setters;
 use crate::{Client, Error};
@@ -27,21 +29,21 @@ pub(crate) fn bytes(from: impl Into<Vec<u8>>) -> Bytes {
     Bytes::from(from.into())
 }
 
-/// Implements `IntoFuture` for a builder: awaiting it calls a method of the KV service.
+/// Implements `IntoFuture` for a builder: awaiting it calls a method of the KV service through `$call`.
 macro_rules! awaitable {
-    ($builder:ty, $method:ident, $route:expr => $response:ty) => {
+    ($builder:ty, $method:ident, $call:ident($($route:expr)?) => $response:ty) => {
         impl IntoFuture for $builder {
             type Output = Result<$response, Error>;
             type IntoFuture = BoxFuture<'static, Self::Output>;
 
             fn into_future(self) -> Self::IntoFuture {
-                let core = self.client.core;
+                let client = self.client;
                 Box::pin(async move {
                     let send = |channel, request| {
-                        let mut stub = stub(&core, channel);
+                        let mut stub = stub(&client.core, channel);
                         async move { stub.$method(request).await }
                     };
-                    core.unary($route, self.request, send).await
+                    client.$call($($route,)? self.request, send).await
                 })
             }
         }
@@ -92,24 +94,31 @@ impl<C> Put<C> {
     }
 }
 
-awaitable!(Put<Client>, put, Route::write() => PutResponse);
+awaitable!(Put<Client>, put, keyed_write() => PutResponse);
 
 // ---- get ----
 
 /// Sort key of a range read. The limit applies after sorting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SortBy {
+    /// The key, byte by byte.
     Key,
+    /// The number of writes since the key was created.
     Version,
+    /// The revision that created the key.
     CreateRevision,
+    /// The revision of the last write.
     ModRevision,
+    /// The value, byte by byte.
     Value,
 }
 
 /// Sort order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
+    /// Smallest first.
     Ascending,
+    /// Largest first.
     Descending,
 }
 
@@ -118,13 +127,14 @@ pub enum Order {
 #[must_use = "a get does nothing until it is awaited or added to a transaction"]
 pub struct Get<C = ()> {
     pub(crate) request: RangeRequest,
+    pub(crate) max_staleness: Option<Duration>,
     pub(crate) client: C,
 }
 
 impl Get {
     /// An operation of a transaction.
     pub fn new(key: impl Into<Vec<u8>>) -> Self {
-        Self { request: RangeRequest { key: bytes(key), ..Default::default() }, client: () }
+        Self { request: RangeRequest { key: bytes(key), ..Default::default() }, max_staleness: None, client: () }
     }
 }
 
@@ -167,6 +177,14 @@ impl<C> Get<C> {
         self
     }
 
+    /// Allows the read to miss the writes of the last `staleness`. A member that was current within that time answers
+    /// without its leader, and a member in [`Options::zone`](crate::Options::zone) is preferred. etcd, and every server
+    /// within a transaction, reads linearizably instead.
+    pub fn max_staleness(mut self, staleness: Duration) -> Self {
+        self.max_staleness = Some(staleness);
+        self
+    }
+
     /// Omits the values.
     pub fn keys_only(mut self) -> Self {
         self.request.keys_only = true;
@@ -204,8 +222,6 @@ impl<C> Get<C> {
     }
 }
 
-awaitable!(Get<Client>, range, Route::read() => RangeResponse);
-
 // ---- delete ----
 
 /// Deletes one key or a range, at one revision.
@@ -233,7 +249,7 @@ impl<C> Delete<C> {
     }
 }
 
-awaitable!(Delete<Client>, delete_range, Route::write() => DeleteRangeResponse);
+awaitable!(Delete<Client>, delete_range, keyed_write() => DeleteRangeResponse);
 
 // ---- compact ----
 
@@ -253,7 +269,7 @@ impl Compact {
     }
 }
 
-awaitable!(Compact, compact, Route::write() => CompactionResponse);
+awaitable!(Compact, compact, unary(Route::write()) => CompactionResponse);
 
 impl Client {
     /// Writes `key`. Await it, or add options first.
@@ -263,7 +279,7 @@ impl Client {
 
     /// Reads `key`, or a range that begins there. Linearizable by default.
     pub fn get(&self, key: impl Into<Vec<u8>>) -> Get<Self> {
-        Get { request: Get::new(key).request, client: self.clone() }
+        Get::new(key).with(self)
     }
 
     /// Deletes `key`, or a range that begins there.
@@ -287,7 +303,7 @@ impl<C> Put<C> {
 impl<C> Get<C> {
     /// Executes the same read through `client`.
     pub fn with(self, client: &Client) -> Get<Client> {
-        Get { request: self.request, client: client.clone() }
+        Get { request: self.request, max_staleness: self.max_staleness, client: client.clone() }
     }
 }
 

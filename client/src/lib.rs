@@ -15,26 +15,67 @@
 //!
 //! # Was the write executed?
 //!
-//! A client that loses its connection during a write cannot know whether the write was executed. This client never
-//! repeats such a write. The result distinguishes three cases:
+//! A client that loses its connection during a write cannot know whether the write was executed. So every put,
+//! deletion, transaction, and grant or revocation of a lease carries an idempotency key, and the client repeats it
+//! until it knows: the cluster executes it once and returns the first response. etcd, and Holdfast below feature level
+//! 3, have no such keys. There the client never repeats a write that may have been executed.
 //!
 //! | result | the write | what to do |
 //! |---|---|---|
-//! | `Ok` | is on disk on a quorum | continue |
+//! | `Ok` | is on disk on a quorum, once | continue |
+//! | [`Error::ResponseLost`] | was executed; its large response is missing | do not repeat it; read the keys |
 //! | [`Error::OutcomeUnknown`] | may have been executed, or may still be | read the key, then decide |
 //! | any other error | was not executed, and will not be | repeat it, or give up |
-//!
-//! The client itself repeats reads, and writes that certainly never reached the log: on another endpoint, with
-//! exponential backoff and jitter, until [`Options::request_timeout`]. The rules are in [`retry`].
 //!
 //! ```no_run
 //! # use holdfast_client::{Client, Error, ExecutionStatus};
 //! # async fn example(client: Client) -> Result<(), Error> {
 //! match client.put("balance", "100").await {
 //!     Ok(answer) => println!("written at revision {}", answer.header.unwrap_or_default().revision),
-//!     Err(error) if error.execution_status() == ExecutionStatus::Unknown => println!("read the key first: {error}"),
-//!     Err(error) => println!("not written: {error}"),
+//!     Err(error) => match error.execution_status() {
+//!         ExecutionStatus::Executed => println!("written: {error}"),
+//!         ExecutionStatus::Unknown => println!("read the key first: {error}"),
+//!         ExecutionStatus::NotExecuted => println!("not written: {error}"),
+//!     },
 //! }
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! An automatic key lasts for one call. With [`Client::with_idempotency_key`], a write can also be repeated after its
+//! deadline, or by another process.
+//!
+//! # Deadlines, priorities and retries
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # use holdfast_client::{Client, Error, Priority};
+//! # async fn example(client: Client) -> Result<(), Error> {
+//! let background = client.with_priority(Priority::P2).with_timeout(Duration::from_secs(30));
+//! let jobs = background.get("jobs/").prefix().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! An overloaded server rejects [`Priority::P2`] first. The client has a separate limit for the requests in flight of
+//! each priority: [`Options::concurrency`].
+//!
+//! A failed request is repeated until its deadline, with exponential backoff and full jitter; [`retry`] has the rules.
+//! Retries and [hedged reads](Options::hedge_reads) add at most 10 % to the requests of a client and its clones, plus a
+//! reserve of 100 that refills by 10 a second. [`Client::stats`] has the counters.
+//!
+//! # Reads that may be stale
+//!
+//! ```no_run
+//! # use std::time::Duration;
+//! # use holdfast_client::{Client, Error};
+//! # async fn example(client: Client) -> Result<(), Error> {
+//! // From a member in `Options::zone`, without a round trip to the leader.
+//! let recent = client.get("config").max_staleness(Duration::from_secs(2)).await?;
+//!
+//! // Linearizable if there is a quorum, else from any member.
+//! let read = client.get("config").or_stale().await?;
+//! println!("{} keys, possibly stale: {}", read.response.count, read.is_possibly_stale);
 //! # Ok(())
 //! # }
 //! ```
@@ -130,22 +171,37 @@
 //! # Endpoints and connections
 //!
 //! Connections are made when first needed. Reads stay on one endpoint, chosen at random, as long as it works. Writes go
-//! to the leader if it is known, else to any member. An endpoint that fails is skipped for a while. See [`Options`] for
-//! the timeouts, all finite, and [`Client::sync_endpoints`] to follow membership changes. A [`Connector`] replaces TCP
-//! by another transport.
+//! to the leader if it is known, else to any member. Each endpoint has a circuit breaker: after a failure it is skipped
+//! for a while, and then tested by one request. See [`Options`] for the timeouts, all finite, and
+//! [`Client::sync_endpoints`] to follow membership changes. A [`Connector`] replaces TCP by another transport.
+//!
+//! # OpenTelemetry
+//!
+//! With the cargo feature `opentelemetry`, each request is a span in the current context, and its W3C trace context
+//! goes to the server. The metrics are the histogram `holdfast.client.request.duration`, and the counters of
+//! [`ClientStats`] with the prefix `holdfast.client.`. Set the global providers before the client is created. Streams,
+//! such as watches, are not traced.
+
+#![warn(missing_docs)]
 
 mod audit;
 mod auth;
 mod backup;
+mod breaker;
+mod budget;
 mod call;
 mod client;
+mod client_core;
 mod cluster;
 mod connect;
+mod diagnosis;
 mod dial;
+mod discovery;
 mod election;
 mod endpoints;
 mod error;
 mod fencing;
+mod idempotency;
 mod kv;
 mod leader_search;
 mod lease;
@@ -153,12 +209,20 @@ mod lock;
 mod lock_queue;
 mod maintenance;
 mod options;
+pub mod outbox;
+mod policy;
+mod priority;
 mod range;
+mod read;
 mod restore;
 pub mod retry;
 mod rt;
 mod session;
 mod snapshot;
+mod stats;
+mod telemetry;
+#[cfg(test)]
+mod tests;
 mod tls;
 mod topology;
 mod trust;
@@ -168,23 +232,35 @@ mod watch;
 
 pub use audit::AuditPace;
 pub use auth::{Access, Login, PermittedKeys};
+pub use breaker::BreakerState;
 pub use client::Client;
 pub use cluster::JoinAs;
 pub use connect::{Channel, Connector, NO_CONNECTION, TcpConnector, not_connected};
+pub use diagnosis::Diagnosis;
 pub use election::Leadership;
 pub use error::{Error, ExecutionStatus};
 pub use fencing::{Guard, GuardedClient};
 /// The generated protobuf messages.
 pub use holdfast_proto as proto;
+pub use idempotency::Idempotency;
 pub use kv::{Compact, Delete, Get, Order, Put, SortBy};
 pub use lease::{AttachedKeys, KeepAlive};
 pub use lock::Lock;
 pub use options::{KEEP_ALIVE_INTERVAL_MIN, Options};
+pub use policy::{Limit, Switch, Tenant};
+pub use priority::{Concurrency, Priority};
 pub use range::prefix_end;
+pub use read::MaybeStale;
 pub use restore::{KeyDifference, KeyOutcome, PrefixRestore, RestoreEvent, RestoreSummary};
 pub use session::Session;
 pub use snapshot::{SavedSnapshot, SnapshotDownload};
+pub use stats::{ClientStats, EndpointStats};
 pub use tls::Tls;
 pub use tonic::Code;
 pub use txn::{Compare, CompareBuilder, Number, Op, Txn, Value};
 pub use watch::{Update, Watch, WatchBuilder};
+
+/// Compiles the program in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -65,6 +65,7 @@ impl Lock {
         &self.header
     }
 
+    /// The session whose lease holds the lock.
     #[must_use]
     pub fn session(&self) -> &Session {
         &self.queued_key.session
@@ -90,7 +91,7 @@ impl Lock {
     /// A client whose writes are rejected once the lock is lost.
     #[must_use]
     pub fn guarded(&self) -> GuardedClient {
-        self.queued_key.session.client().guarded(self.guard())
+        self.queued_key.session.guarded(self.guard())
     }
 
     /// Releases the lock.

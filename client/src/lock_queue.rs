@@ -19,7 +19,7 @@ use holdfast_proto::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{Client, Compare, Delete, Error, Get, Order, Put, Session, SortBy, Txn, Update, rt};
+use crate::{Client, Compare, Delete, Error, Get, Order, Priority, Put, Session, SortBy, Txn, Update, rt};
 
 /// Interval between two attempts while no server answers. Each attempt has the timeout of a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -151,7 +151,9 @@ where
 {
     loop {
         match attempt().await {
-            Err(Error::OutcomeUnknown { .. } | Error::Unavailable { .. }) if !session.remaining().is_zero() => {
+            Err(Error::OutcomeUnknown { .. } | Error::Unavailable { .. } | Error::ResponseLost { .. })
+                if !session.remaining().is_zero() =>
+            {
                 rt::sleep(RETRY_INTERVAL).await;
             }
             answer => return answer,
@@ -288,7 +290,7 @@ impl Drop for Deletion {
 impl Client {
     /// The oldest key of a queue.
     pub(crate) async fn queue_holder(&self, name: &[u8]) -> Result<(ResponseHeader, Option<KeyValue>), Error> {
-        let queue = self.get(queue_prefix(name)).prefix().limit(1);
+        let queue = self.with_priority(Priority::P0).get(queue_prefix(name)).prefix().limit(1);
         let answer = queue.sort(SortBy::CreateRevision, Order::Ascending).await?;
         Ok((answer.header.unwrap_or_default(), answer.kvs.into_iter().next()))
     }

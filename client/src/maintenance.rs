@@ -26,7 +26,7 @@ impl Client {
     pub async fn status(&self, endpoint: &str) -> Result<StatusResponse, Error> {
         let send = |channel, request| async move { MaintenanceClient::new(channel).status(request).await };
         let route = Route { is_anonymous: true, ..Route::at(RequestKind::Read, endpoint) };
-        self.core.unary(route, StatusRequest {}, send).await
+        self.unary(route, StatusRequest {}, send).await
     }
 
     /// The hash of the history up to `revision` (0: now) on the member at `endpoint`. Members with the same revision
@@ -36,14 +36,14 @@ impl Client {
     /// Rejected for a compacted or future revision.
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
         let send = |channel, request| async move { MaintenanceClient::new(channel).hash_kv(request).await };
-        self.core.unary(Route::at(RequestKind::Read, endpoint), HashKvRequest { revision }, send).await
+        self.unary(Route::at(RequestKind::Read, endpoint), HashKvRequest { revision }, send).await
     }
 
     /// Defragments the member at `endpoint`: returns free space to the file system.
     pub async fn defragment(&self, endpoint: &str) -> Result<DefragmentResponse, Error> {
         let route = Route { timeout: Some(DEFRAGMENT_TIMEOUT), ..Route::at(RequestKind::Write, endpoint) };
         let send = |channel, request| async move { MaintenanceClient::new(channel).defragment(request).await };
-        self.core.unary(route, DefragmentRequest {}, send).await
+        self.unary(route, DefragmentRequest {}, send).await
     }
 
     /// The active alarms.
@@ -65,7 +65,7 @@ impl Client {
         let route = if action == AlarmAction::Get { Route::read() } else { Route::write() };
         let request = AlarmRequest { action: action.into(), member_id: member, alarm: alarm.into() };
         let send = |channel, request| async move { MaintenanceClient::new(channel).alarm(request).await };
-        self.core.unary(route, request, send).await
+        self.unary(route, request, send).await
     }
 
     /// Transfers leadership to another member. Only the leader can do this, so the client finds it first.
@@ -79,6 +79,6 @@ impl Client {
             return Err(Error::Unavailable { code: tonic::Code::Unavailable, message });
         };
         let send = |channel, request| async move { MaintenanceClient::new(channel).move_leader(request).await };
-        self.core.unary(Route::at(RequestKind::Write, &leader), MoveLeaderRequest { target_id: target }, send).await
+        self.unary(Route::at(RequestKind::Write, &leader), MoveLeaderRequest { target_id: target }, send).await
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{Error, Login, Tls};
+use crate::{Concurrency, Error, Idempotency, Login, Tls};
 
 /// etcd servers close the connection of a client that pings more often than this.
 pub const KEEP_ALIVE_INTERVAL_MIN: Duration = Duration::from_secs(5);
@@ -14,8 +14,8 @@ pub struct Options {
     pub connect_timeout: Duration,
     /// Timeout for one request over all attempts. Sent with the request, so that a server drops expired work.
     pub request_timeout: Duration,
-    /// Timeout for one attempt of a read, before another endpoint is tried. A write gets all that is left of
-    /// `request_timeout`, because it could not be repeated anyway.
+    /// Wait for a read, or a write with an idempotency key, before it is also sent to another endpoint. Doubles with
+    /// each attempt. A write without a key gets all time that is left, because it could not be repeated anyway.
     pub read_attempt_timeout: Duration,
     /// Interval of HTTP/2 pings on an idle connection. At least [`KEEP_ALIVE_INTERVAL_MIN`].
     pub keep_alive_interval: Duration,
@@ -29,6 +29,16 @@ pub struct Options {
     pub login: Option<Login>,
     /// Largest response accepted, in bytes.
     pub response_bytes_max: usize,
+    /// Whether writes carry idempotency keys by themselves.
+    pub idempotency: Idempotency,
+    /// The zone of this client, as the members name theirs. Reads with a
+    /// [`max_staleness`](crate::Get::max_staleness) prefer members in it.
+    pub zone: Option<String>,
+    /// Limits for the requests in flight, by priority.
+    pub concurrency: Concurrency,
+    /// Whether a linearizable read of one key is also sent to a second member if it takes longer than 95 % of the
+    /// recent ones. Reads with [`Priority::P2`](crate::Priority::P2) never are.
+    pub hedge_reads: bool,
 }
 
 impl Default for Options {
@@ -43,6 +53,10 @@ impl Default for Options {
             tls: None,
             login: None,
             response_bytes_max: 256 * 1024 * 1024,
+            idempotency: Idempotency::Automatic,
+            zone: None,
+            concurrency: Concurrency::default(),
+            hedge_reads: true,
         }
     }
 }
@@ -64,6 +78,7 @@ impl Options {
         if self.endpoint_sync_interval == Some(zero) {
             return Err(Error::InvalidArgument("endpoint_sync_interval is zero; use None to switch it off".into()));
         }
+        self.concurrency.check()?;
         self.tls.as_ref().map_or(Ok(()), Tls::check)
     }
 }

@@ -1,7 +1,7 @@
 //! Which failed requests may be repeated, and when.
 //!
-//! A write may be repeated only if the first attempt was certainly not executed. So every failure is first classified
-//! by what it proves, independent of the request:
+//! A write without an idempotency key may be repeated only if it was certainly not executed. So every failure is first
+//! classified by what it proves, independent of the request:
 //!
 //! ```text
 //! FailureKind      proof                                               a read     a write
@@ -10,23 +10,21 @@
 //! MaybeExecuted    anything else                                       repeat     Error::OutcomeUnknown
 //! ```
 //!
+//! A write with a key is repeated like a read. Once one of its attempts may have been executed, only a success ends the
+//! doubt: every other end is `Error::OutcomeUnknown`, because that attempt may still be committed.
+//!
 //! etcd's own client repeats a write only if there was no connection. Two more cases prove that nothing was proposed: a
 //! member that reports that it is not the leader or has none, and a Holdfast status with the metadata key
 //! [`NOT_PROPOSED`].
 
 use std::time::Duration;
 
+pub use holdfast_proto::metadata::{NOT_PROPOSED, RETRY_AFTER_MS};
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::connect::NO_CONNECTION;
+use crate::connect::{NO_CONNECTION, NO_LOGIN, is_not_connected};
 use crate::{Error, rt};
-
-/// Metadata key of a Holdfast status: the request was rejected before it entered the log, and may succeed on another
-/// member or later.
-pub const NOT_PROPOSED: &str = "holdfast-not-proposed";
-
-/// Metadata key of a Holdfast status: milliseconds to wait before the next attempt.
-pub const RETRY_AFTER_MS: &str = "holdfast-retry-after-ms";
 
 /// Upper limit for the server's hint.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
@@ -34,17 +32,30 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 /// Whether executing a request twice differs from executing it once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
+    /// A second execution changes nothing.
     Read,
+    /// A second execution may change the state again.
     Write,
 }
 
 /// What a failure proves about the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
+    /// Not executed, and a repetition would fail too.
     Rejected,
+    /// Not executed, and a repetition may succeed.
     NotExecuted,
+    /// It may have been executed, or may still be.
     MaybeExecuted,
 }
+
+const OVERLOADED: &str = "etcdserver: too many requests";
+
+/// Of a server that did not decode the request. This client's library has another text.
+const REQUEST_TOO_LARGE: &str = "grpc: received message larger than max";
+
+/// Error texts of rejections that last until an operator acts, even if the status has [`NOT_PROPOSED`].
+const FINAL: &[&str] = &["holdfast: switched off", "holdfast: storage limit reached", REQUEST_TOO_LARGE];
 
 /// Error texts of servers that had not proposed the request. All concern leadership or load.
 const NOT_EXECUTED: &[&str] = &[
@@ -53,7 +64,7 @@ const NOT_EXECUTED: &[&str] = &[
     "etcdserver: no leader",
     "etcdserver: not leader",
     "etcdserver: not primary",
-    "etcdserver: too many requests",
+    OVERLOADED,
     "lease: not a primary lessor",
     "etcdserver: rpc not supported for learner",
     // The generated client's text when the channel did not accept the request.
@@ -77,12 +88,42 @@ fn was_never_sent(status: &Status) -> bool {
     status.message() == NEVER_SENT && std::error::Error::source(status).is_some()
 }
 
+/// Whether the attempt cost no server anything. A failed login did.
+pub(crate) fn is_unsent(status: &Status) -> bool {
+    was_never_sent(status) || is_not_connected(status) && !status.message().contains(NO_LOGIN)
+}
+
+/// Whether a server rejected the request because of load.
+pub(crate) fn is_overload(status: &Status) -> bool {
+    status.message().starts_with(OVERLOADED)
+}
+
+/// Whether the time of the attempt has run out, here or on the server.
+pub(crate) fn is_timeout(status: &Status) -> bool {
+    matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
+}
+
+/// Whether the response exceeds a limit of gRPC. The endpoint works, and a repetition fails too.
+pub(crate) fn is_size_error(status: &Status) -> bool {
+    status.message().contains("message length too large")
+}
+
+/// The status of a request that the client did not send.
+pub(crate) fn not_sent(code: Code, message: impl Into<String>) -> Status {
+    let mut status = Status::new(code, message);
+    status.metadata_mut().insert(NOT_PROPOSED, MetadataValue::from_static("true"));
+    status
+}
+
 /// Classifies a failure.
 #[must_use]
 pub fn classify(status: &Status) -> FailureKind {
     let text = status.message();
     if was_never_sent(status) {
         return FailureKind::NotExecuted;
+    }
+    if FINAL.iter().any(|known| text.starts_with(known)) {
+        return FailureKind::Rejected;
     }
     if status.metadata().contains_key(NOT_PROPOSED) || NOT_EXECUTED.iter().any(|known| text.starts_with(known)) {
         return FailureKind::NotExecuted;
@@ -139,7 +180,7 @@ pub fn into_error(request: RequestKind, status: &Status) -> Error {
     }
 }
 
-/// Whether the request may be repeated.
+/// Whether a request without an idempotency key may be repeated.
 #[must_use]
 pub fn can_retry(request: RequestKind, kind: FailureKind) -> bool {
     match kind {
@@ -156,7 +197,7 @@ pub(crate) fn is_server_text(text: &str) -> bool {
         .any(|prefix| text.starts_with(prefix))
 }
 
-/// Exponential backoff with 50% jitter, so that clients which failed together do not retry together.
+/// Exponential backoff with full jitter, so that clients which failed together do not retry together.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     next: Duration,
@@ -174,11 +215,11 @@ impl Backoff {
         self.next = Self::FIRST;
     }
 
-    /// The next delay.
+    /// The next delay: between zero and a bound that doubles.
     pub(crate) fn step(&mut self) -> Duration {
         let full = self.next;
         self.next = (full * 2).min(self.max);
-        full.mul_f64(0.5 + rt::random_fraction() / 2.0)
+        full.mul_f64(rt::random_fraction())
     }
 }
 

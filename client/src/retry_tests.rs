@@ -1,7 +1,5 @@
 //! The rules of `retry`, as a table.
 
-use tonic::metadata::MetadataValue;
-
 use super::*;
 
 /// Code, text and kind: one line for each failure seen in practice.
@@ -135,8 +133,10 @@ fn backoff_grows_to_its_bound_and_jitters() {
     let mut backoff = Backoff::new(max);
     let mut bound = Backoff::FIRST;
     for _ in 0..20 {
-        let wait = backoff.step();
-        assert!(wait >= bound / 2 && wait <= bound, "{wait:?} is outside [{:?}, {bound:?}]", bound / 2);
+        let waits: Vec<_> = (0..100).map(|_| backoff.clone().step()).collect();
+        assert!(waits.iter().all(|wait| *wait <= bound), "{waits:?} exceed {bound:?}");
+        assert!(waits.iter().any(|wait| *wait < bound / 10) && waits.iter().any(|wait| *wait > bound * 9 / 10));
+        backoff.step();
         bound = (bound * 2).min(max);
     }
     backoff.reset();

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::RequestSettings;
 use crate::lock_queue::SessionKeys;
-use crate::{Client, Error, KeepAlive};
+use crate::{Client, Error, Guard, GuardedClient, KeepAlive, Priority};
 
 /// A lease that is renewed as long as this handle or a clone of it exists.
 ///
@@ -17,7 +18,10 @@ pub struct Session {
 
 #[derive(Debug)]
 struct Inner {
+    /// For the session's own requests, with P0.
     client: Client,
+    /// For guarded writes, which keep the priority that the caller chose.
+    caller: Client,
     keep_alive: KeepAlive,
     keys: SessionKeys,
 }
@@ -29,9 +33,12 @@ impl Client {
     /// # Errors
     /// Those of [`lease_grant`](Self::lease_grant) and [`lease_keep_alive`](Self::lease_keep_alive).
     pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
-        let lease = self.lease_grant(ttl_s).await?;
+        let settings = RequestSettings { priority: Some(Priority::P0), key: None, ..self.settings.clone() };
+        let urgent = self.with_settings(settings);
+        let lease = urgent.lease_grant(ttl_s).await?;
         let keeper = self.lease_keep_alive(lease.id).await?;
-        let inner = Inner { client: self.clone(), keep_alive: keeper, keys: SessionKeys::default() };
+        let (client, caller) = (urgent.long_lived(), self.long_lived());
+        let inner = Inner { client, caller, keep_alive: keeper, keys: SessionKeys::default() };
         Ok(Session { inner: Arc::new(inner) })
     }
 }
@@ -76,5 +83,9 @@ impl Session {
 
     pub(crate) fn client(&self) -> &Client {
         &self.inner.client
+    }
+
+    pub(crate) fn guarded(&self, guard: Guard) -> GuardedClient {
+        self.inner.caller.guarded(guard)
     }
 }

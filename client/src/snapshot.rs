@@ -50,15 +50,18 @@ impl SnapshotDownload {
         Self { id, is_resumable: true, ..Self::default() }
     }
 
+    /// Adds the next bytes that an earlier process has saved, so that the download resumes after them.
     pub fn add_saved(&mut self, bytes: &[u8]) {
         self.digest.take(bytes);
     }
 
+    /// The number by which the server recognizes this download.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
+    /// How many bytes have been received.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.digest.bytes
@@ -99,7 +102,7 @@ impl Client {
     ) -> Result<SavedSnapshot, Error> {
         let to_error = |status: tonic::Status| retry::into_error(RequestKind::Read, &status);
         let slot = self.core.endpoints.pick(&Target::At(endpoint.to_owned()));
-        let deadline = rt::Instant::now() + self.core.options.request_timeout;
+        let deadline = self.request_deadline();
         let connection = self.core.connection(&slot, deadline).await.map_err(to_error)?;
         let mut stub =
             MaintenanceClient::new(connection.channel).max_decoding_message_size(self.core.options.response_bytes_max);

@@ -16,7 +16,7 @@ use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
 
-use crate::call::ClientCore;
+use crate::client_core::ClientCore;
 use crate::connect::url_of;
 use crate::endpoints::Target;
 use crate::retry::{self, RequestKind};
@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long one member may take to answer. The member itself waits one second for the other members.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Health of a member that does not answer its peers.
-const UNREACHABLE: &str = "unreachable";
+pub(crate) const UNREACHABLE: &str = "unreachable";
 /// Health of a removed member that is still running.
 const REMOVED: &str = "removed";
 
@@ -62,7 +62,9 @@ impl Client {
 
     /// The answers, and the most informative failure.
     async fn query_topology(&self, endpoints: &[String]) -> (Vec<TopologyResponse>, Option<Status>) {
-        let response = join_all(endpoints.iter().map(|endpoint| topology_at(&self.core, endpoint))).await;
+        let deadline = rt::Instant::now() + self.core.options.request_timeout.min(ANSWER_TIMEOUT);
+        let query = |endpoint| topology_at(&self.core, endpoint, TopologyRequest::default(), deadline);
+        let response = join_all(endpoints.iter().map(String::as_str).map(query)).await;
         let (mut answers, mut failed) = (Vec::new(), None::<Status>);
         for answer in response {
             match answer {
@@ -78,9 +80,13 @@ impl Client {
 }
 
 /// The topology as seen by one member. Sent without a token, because tokens cannot be issued without a leader.
-async fn topology_at(core: &ClientCore, endpoint: &str) -> Result<TopologyResponse, Status> {
+pub(crate) async fn topology_at(
+    core: &ClientCore,
+    endpoint: &str,
+    request: TopologyRequest,
+    deadline: rt::Instant,
+) -> Result<TopologyResponse, Status> {
     let begun = rt::Instant::now();
-    let deadline = begun + core.options.request_timeout.min(ANSWER_TIMEOUT);
     let slot = core.endpoints.pick(&Target::At(endpoint.to_owned()));
     let mut connection = core.open(&slot, deadline.min(begun + CONNECT_TIMEOUT)).await?;
     let left = || deadline.saturating_duration_since(rt::Instant::now());
@@ -92,7 +98,7 @@ async fn topology_at(core: &ClientCore, endpoint: &str) -> Result<TopologyRespon
             connection = core.authenticate_connection(&slot, connection, deadline).await?;
         }
     }
-    let mut request = tonic::Request::new(TopologyRequest {});
+    let mut request = tonic::Request::new(request);
     request.set_timeout(left());
     let answer = rt::timeout(left(), TopologyClient::new(connection.channel).topology(request)).await;
     Ok(answer.map_err(silent)??.into_inner())
@@ -121,13 +127,13 @@ fn is_from_leader(answer: &TopologyResponse) -> bool {
 }
 
 /// Whether the answer proves a leader with a quorum. Another member may miss it, because it is cut off itself.
-fn sees_working_leader(answer: &TopologyResponse) -> bool {
+pub(crate) fn sees_working_leader(answer: &TopologyResponse) -> bool {
     matches!(answer.availability(), Availability::Available | Availability::ReadOnly)
 }
 
 /// The leader's answer; without one, an answer of the newest term: the most pessimistic one that sees a working leader,
 /// or else of all. Those of removed members count last.
-fn best_view(answers: &[TopologyResponse]) -> Option<&TopologyResponse> {
+pub(crate) fn best_view(answers: &[TopologyResponse]) -> Option<&TopologyResponse> {
     answers.iter().max_by_key(|answer| {
         let rank = match answer.availability() {
             Availability::Unknown => 4,
@@ -168,7 +174,7 @@ fn unreachable_for_peers(best: &TopologyResponse, seen: &[TopologyResponse]) -> 
 }
 
 /// Members that answered this client, but were removed from the cluster.
-fn removed(best: &TopologyResponse, seen: &[TopologyResponse]) -> Vec<String> {
+pub(crate) fn removed(best: &TopologyResponse, seen: &[TopologyResponse]) -> Vec<String> {
     let ids = seen
         .iter()
         .filter(|one| is_from_removed_member(one))

@@ -9,7 +9,6 @@ use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Target
 use holdfast_proto::etcdserverpb::request_op::Request;
 use holdfast_proto::etcdserverpb::{self as pb, RequestOp, TxnRequest, TxnResponse};
 
-use crate::call::Route;
 use crate::kv::{bytes, stub};
 use crate::range::prefix_end;
 use crate::retry::RequestKind;
@@ -106,21 +105,25 @@ impl<V> CompareBuilder<V> {
 }
 
 impl CompareBuilder<Number> {
+    /// Holds if the number is `to`.
     #[must_use]
     pub fn equal(self, to: i64) -> Compare {
         self.number(CompareResult::Equal, to)
     }
 
+    /// Holds if the number is not `to`.
     #[must_use]
     pub fn not_equal(self, to: i64) -> Compare {
         self.number(CompareResult::NotEqual, to)
     }
 
+    /// Holds if the number is above `than`.
     #[must_use]
     pub fn greater(self, than: i64) -> Compare {
         self.number(CompareResult::Greater, than)
     }
 
+    /// Holds if the number is below `than`.
     #[must_use]
     pub fn less(self, than: i64) -> Compare {
         self.number(CompareResult::Less, than)
@@ -138,21 +141,25 @@ impl CompareBuilder<Number> {
 }
 
 impl CompareBuilder<Value> {
+    /// Holds if the value is `to`.
     #[must_use]
     pub fn equal(self, to: impl Into<Vec<u8>>) -> Compare {
         self.compare(CompareResult::Equal, TargetUnion::Value(bytes(to)))
     }
 
+    /// Holds if the key exists with another value than `to`.
     #[must_use]
     pub fn not_equal(self, to: impl Into<Vec<u8>>) -> Compare {
         self.compare(CompareResult::NotEqual, TargetUnion::Value(bytes(to)))
     }
 
+    /// Holds if the value sorts after `than`, byte by byte.
     #[must_use]
     pub fn greater(self, than: impl Into<Vec<u8>>) -> Compare {
         self.compare(CompareResult::Greater, TargetUnion::Value(bytes(than)))
     }
 
+    /// Holds if the value sorts before `than`, byte by byte.
     #[must_use]
     pub fn less(self, than: impl Into<Vec<u8>>) -> Compare {
         self.compare(CompareResult::Less, TargetUnion::Value(bytes(than)))
@@ -245,23 +252,19 @@ impl IntoFuture for Txn<Client> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let core = self.client.core;
+        let client = self.client;
         Box::pin(async move {
-            let route = match request_kind(&self.request) {
-                RequestKind::Read => Route::read(),
-                RequestKind::Write => Route::write(),
-            };
             let send = |channel, request| {
-                let mut stub = stub(&core, channel);
+                let mut stub = stub(&client.core, channel);
                 async move { stub.txn(request).await }
             };
-            core.unary(route, self.request, send).await
+            client.keyed_write(self.request, send).await
         })
     }
 }
 
 /// A transaction without any write in either branch counts as a read and may be repeated.
-fn request_kind(txn: &TxnRequest) -> RequestKind {
+pub(crate) fn request_kind(txn: &TxnRequest) -> RequestKind {
     let reads = |op: &RequestOp| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(inner)) => request_kind(inner) == RequestKind::Read,

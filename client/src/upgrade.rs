@@ -14,6 +14,6 @@ impl Client {
     /// Rejected if a member still runs an earlier version, or has not started.
     pub async fn finish_upgrade(&self) -> Result<FinishUpgradeResponse, Error> {
         let send = |channel, request| async move { UpgradeClient::new(channel).finish(request).await };
-        self.core.unary(Route::write(), FinishUpgradeRequest {}, send).await
+        self.unary(Route::write(), FinishUpgradeRequest {}, send).await
     }
 }

@@ -123,6 +123,10 @@ async fn serve(
     if path.ends_with("/Status") {
         return Ok(ok(&StatusResponse { header, leader: endpoint.leader, raft_term: 2, ..Default::default() }));
     }
+    if path.ends_with("/Describe") {
+        // Like etcd: writes carry no idempotency keys.
+        return Ok(Status::unimplemented("unknown service").into_http());
+    }
     log.lock().expect("lock").push(address);
     let act_index = endpoint.request_count.fetch_add(1, Ordering::SeqCst).min(endpoint.acts.len() - 1);
     match &endpoint.acts[act_index] {

@@ -57,3 +57,33 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 12m
         exp_samples: [{ labels: '{alertname="HoldfastDamageRepaired"}', value: 2 }]
+
+  - name: overload and full records are reported after five minutes, a switch after six hours, a rate limit never
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p1", reason="overload"}', values: "0+9x10 90x400" }
+      - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p2", reason="rate_limit"}', values: "0+9x400" }
+      - { series: 'holdfast_storage_limit_usage_ratio{job="holdfast", instance="n1"}', values: "0.95x10 0.5x400" }
+      - { series: 'holdfast_switches_off{job="holdfast", instance="n1", feature="tenant"}', values: "1x400" }
+      - { series: 'holdfast_idempotency_record_bytes{job="holdfast", instance="n1", kind="session"}', values: "90x10 10x400" }
+      - { series: 'holdfast_idempotency_record_max_bytes{job="holdfast", instance="n1"}', values: "100x400" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="HoldfastOverloaded"}', value: 1 }
+          - { labels: '{alertname="HoldfastTenantNearlyFull"}', value: 1 }
+          - { labels: '{alertname="HoldfastIdempotencyRecordsFull"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 370m
+        exp_samples: [{ labels: '{alertname="HoldfastSwitchOff"}', value: 1 }]
+
+  - name: a cluster without any usable voter has no quorum
+    interval: 15s
+    input_series:
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="n4"}', values: "1x10" }
+      - { series: 'holdfast_voters{job="holdfast", instance="n4"}', values: "3x10" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="HoldfastNoQuorum"}', value: 1 }]

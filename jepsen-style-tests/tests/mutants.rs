@@ -114,6 +114,11 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("unarchived-entries-purged" | "failed-upload-counted" | "restore-keeps-whole-entry") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, |trace| sim::archive_outage(trace, FAULTS)))
             }
+            Some("snapshot-without-outcomes" | "reused-key-answered") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::outcome_in_snapshot))
+            }
+            Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::late_write)),
+            Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::overload)),
             Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
             Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {

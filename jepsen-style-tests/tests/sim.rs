@@ -88,6 +88,54 @@ fn new_clusters_of_mixed_versions_under_many_seeds() {
     under_many_seeds(sim::initial_feature_level);
 }
 
+#[test]
+fn increments_with_keys_count_once_under_many_seeds() {
+    under_many_seeds(|trace| sim::exactly_once(trace, sim::Keys::With));
+}
+
+/// Proves that the test above can fail.
+#[test]
+fn increments_without_keys_count_twice() {
+    let first = number("HOLDFAST_SIM_SEED", 1);
+    let scenario = |trace| sim::exactly_once(trace, sim::Keys::Without);
+    let panics =
+        (first..first + 20).map(|seed| sim::try_run(seed, SCENARIO_TIMEOUT, ActiveMutant::default(), scenario));
+    assert!(panics.filter_map(|run| run.panic).any(|message| message.contains("counted twice")));
+}
+
+#[test]
+fn client_copes_under_many_seeds() {
+    under_many_seeds(sim::client_copes);
+}
+
+#[test]
+fn retry_storm_under_many_seeds() {
+    under_many_seeds(|trace| sim::retry_storm(trace, sim::Budget::Kept));
+}
+
+/// Proves that the test above can fail.
+#[test]
+fn ignored_retry_budget_is_found() {
+    let scenario = |trace| sim::retry_storm(trace, sim::Budget::Ignored);
+    let run = sim::try_run(number("HOLDFAST_SIM_SEED", 1), SCENARIO_TIMEOUT, ActiveMutant::default(), scenario);
+    assert!(run.panic.as_ref().is_some_and(|message| message.contains("exceed the budget")), "{:?}", run.panic);
+}
+
+#[test]
+fn outcomes_in_snapshots_under_many_seeds() {
+    under_many_seeds(sim::outcome_in_snapshot);
+}
+
+#[test]
+fn late_writes_under_many_seeds() {
+    under_many_seeds(sim::late_write);
+}
+
+#[test]
+fn overload_under_many_seeds() {
+    under_many_seeds(sim::overload);
+}
+
 /// Locks expire while their holders still write: nodes, links and clocks fail, and some clients are slow.
 fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
     let classes = vec![

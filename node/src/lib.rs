@@ -18,6 +18,7 @@
 //! `docs/ARCHITECTURE.md` follows a put through all layers.
 
 pub mod admin;
+mod admission;
 pub mod api;
 mod apply;
 pub mod archive;
@@ -33,6 +34,7 @@ pub mod metrics;
 pub mod mvcc;
 pub mod node;
 pub mod ops;
+pub mod policy;
 pub mod raft;
 pub mod rt;
 pub mod state;

@@ -1,4 +1,8 @@
-//! Names of the gRPC metadata that Holdfast adds to etcd's API. etcd ignores all of them. See docs/OVERLOAD.md.
+//! Names of the gRPC metadata that Holdfast adds to etcd's API. etcd ignores all of them but the first. See
+//! docs/OVERLOAD.md.
+
+/// Request: with the value `true`, a member without a leader rejects the call at once, and ends its stream.
+pub const REQUIRE_LEADER: &str = "hasleader";
 
 /// Request: a write with this key is executed at most once, and a repetition gets the first outcome. Free text of up to
 /// [`IDEMPOTENCY_KEY_BYTES_MAX`], or `<session>/<number>` together with [`IDEMPOTENCY_UNANSWERED`].

@@ -13,10 +13,10 @@ use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::call::ClientCore;
+use crate::client_core::ClientCore;
 use crate::endpoints::{Connection, Endpoint, Target};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
-use crate::{Error, rt};
+use crate::{Error, Priority, rt};
 
 /// Longest backoff between two attempts to reach a server.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -49,9 +49,9 @@ struct State {
 }
 
 impl KeepAlive {
-    pub(super) async fn begin(core: Arc<ClientCore>, id: i64) -> Result<Self, Error> {
+    pub(super) async fn begin(core: Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<Self, Error> {
         let sent = rt::Instant::now();
-        let last = renew_once(&core, id).await?;
+        let last = renew_once(&core, id, deadline).await?;
         let valid_until = sent + seconds(last.ttl);
         let shared = Arc::new(Shared {
             state: Mutex::new(State { renewals: 1, last, valid_until, end: None }),
@@ -61,6 +61,7 @@ impl KeepAlive {
         Ok(Self { id, shared, renewals_returned: 0, _task: rt::spawn(keeper.run()) })
     }
 
+    /// The lease ID.
     #[must_use]
     pub fn id(&self) -> i64 {
         self.id
@@ -171,9 +172,12 @@ impl KeepAliveTask {
     }
 }
 
-/// Renews within the request timeout, on as many endpoints as needed.
-pub(super) async fn renew_once(core: &Arc<ClientCore>, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-    let deadline = rt::Instant::now() + core.options.request_timeout;
+/// Renews before `deadline`, on as many endpoints as needed.
+pub(super) async fn renew_once(
+    core: &Arc<ClientCore>,
+    id: i64,
+    deadline: rt::Instant,
+) -> Result<LeaseKeepAliveResponse, Error> {
     let mut backoff = Backoff::new(BACKOFF_MAX);
     let mut session = None;
     loop {
@@ -230,7 +234,7 @@ async fn renew(
             Ok(answer)
         }
         Err(status) => {
-            core.record_failure(&current.slot, &current.connection, &status).await;
+            core.record_failure(&current.slot, &current.connection, &status);
             Err(status)
         }
     }
@@ -244,7 +248,9 @@ async fn open(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<
     let _ = requests.try_send(LeaseKeepAliveRequest { id });
     let mut stub = LeaseClient::new(connection.channel.clone());
     let left = deadline.saturating_duration_since(rt::Instant::now());
-    let opened = match rt::timeout(left, stub.lease_keep_alive(ReceiverStream::new(receiver))).await {
+    let mut request = tonic::Request::new(ReceiverStream::new(receiver));
+    Priority::P0.insert_into(request.metadata_mut());
+    let opened = match rt::timeout(left, stub.lease_keep_alive(request)).await {
         Ok(opened) => opened,
         Err(_) => Err(no_response_error(&slot)),
     };
@@ -255,7 +261,7 @@ async fn open(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<
             Err(Status::unavailable(format!("token rejected: {}: {}", slot.address, status.message())))
         }
         Err(status) => {
-            core.record_failure(&slot, &connection, &status).await;
+            core.record_failure(&slot, &connection, &status);
             Err(status)
         }
     }

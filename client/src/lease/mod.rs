@@ -17,7 +17,9 @@ use crate::{Client, Error};
 /// Whether to list a lease's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttachedKeys {
+    /// The response has the keys.
     List,
+    /// The response has no keys.
     Skip,
 }
 
@@ -37,7 +39,7 @@ impl Client {
     /// Rejected if the ID is in use.
     pub async fn lease_grant_with_id(&self, id: i64, ttl_s: i64) -> Result<LeaseGrantResponse, Error> {
         let send = |channel, request| async move { LeaseClient::new(channel).lease_grant(request).await };
-        self.core.unary(Route::write(), LeaseGrantRequest { ttl: ttl_s, id }, send).await
+        self.keyed_write(LeaseGrantRequest { ttl: ttl_s, id }, send).await
     }
 
     /// Revokes a lease and deletes its keys.
@@ -46,7 +48,7 @@ impl Client {
     /// Rejected if the lease does not exist.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
         let send = |channel, request| async move { LeaseClient::new(channel).lease_revoke(request).await };
-        self.core.unary(Route::write(), LeaseRevokeRequest { id }, send).await
+        self.keyed_write(LeaseRevokeRequest { id }, send).await
     }
 
     /// The remaining TTL of a lease; `ttl == -1` if the lease does not exist.
@@ -59,7 +61,7 @@ impl Client {
         let send = |channel, request| async move {
             LeaseClient::new(channel).max_decoding_message_size(limit).lease_time_to_live(request).await
         };
-        self.core.unary(Route::read(), request, send).await
+        self.unary(Route::read(), request, send).await
     }
 
     /// All leases.
@@ -68,7 +70,7 @@ impl Client {
         let send = |channel, request| async move {
             LeaseClient::new(channel).max_decoding_message_size(limit).lease_leases(request).await
         };
-        self.core.unary(Route::read(), LeaseLeasesRequest {}, send).await
+        self.unary(Route::read(), LeaseLeasesRequest {}, send).await
     }
 
     /// Renews a lease once.
@@ -76,7 +78,7 @@ impl Client {
     /// # Errors
     /// [`Error::LeaseGone`] if the lease does not exist.
     pub async fn lease_keep_alive_once(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        keep_alive::renew_once(&self.core, id).await
+        keep_alive::renew_once(&self.core, id, self.request_deadline()).await
     }
 
     /// Renews a lease now and then at every third of its TTL, until the handle is dropped or the lease is gone.
@@ -85,7 +87,7 @@ impl Client {
     /// # Errors
     /// Those of the first renewal: [`Error::LeaseGone`] if the lease does not exist.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
-        KeepAlive::begin(std::sync::Arc::clone(&self.core), id).await
+        KeepAlive::begin(std::sync::Arc::clone(&self.core), id, self.request_deadline()).await
     }
 
     /// Attaches a key to a lease without changing its value.

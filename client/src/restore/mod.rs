@@ -27,6 +27,7 @@ use crate::{Client, Error};
 pub struct PrefixRestore {
     /// Empty: all keys.
     pub prefix: Bytes,
+    /// The time or revision to go back to.
     pub target: RestoreTarget,
     /// Delete keys that did not exist at the target.
     pub deletes_newer: bool,
@@ -49,6 +50,7 @@ pub struct KeyDifference {
 }
 
 impl KeyDifference {
+    /// The key that differs.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.then.as_ref().or(self.now.as_ref()).map_or(&[], |kv| &kv.key)
@@ -58,8 +60,11 @@ impl KeyDifference {
 /// What became of a difference. In a dry run, what would.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyOutcome {
+    /// Written with its earlier value and lease.
     Restored,
+    /// Written with its earlier value, but without its lease, which has ended.
     RestoredWithoutLease,
+    /// Deleted, because it did not exist at the target.
     Deleted,
     /// Created after the target, and left alone.
     KeptNewer,
@@ -71,24 +76,30 @@ pub enum KeyOutcome {
     TooLarge,
 }
 
+/// What a running restore reports.
 #[derive(Clone, Debug)]
 pub enum RestoreEvent<'a> {
     /// Of the restore from the archive, before the first key.
     Progress(&'a BackupProgress),
     /// Before the first write. See [`RestoreSummary::compared_revision`].
     Comparing {
+        /// The revision with which the target is compared.
         revision: i64,
     },
+    /// A key that differs, and what became of it.
     Key(&'a KeyDifference, KeyOutcome),
 }
 
+/// The result of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreSummary {
     /// The revision of the target.
     pub revision: i64,
+    /// The target was read from the archive, not from the cluster's history.
     pub is_from_archive: bool,
     /// The revision with which the target was compared. Restoring to it undoes this restore.
     pub compared_revision: i64,
+    /// Keys that were the same as at the target.
     pub equal_keys: u64,
     /// Each is atomic. Other clients may read between them.
     pub transactions: u64,

@@ -127,7 +127,9 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
         let mut attempt = 1;
         let response = loop {
             match batch.iter().map(guarded_write).fold(self.client.txn(), Txn::then).await {
-                Err(Error::OutcomeUnknown { .. }) if attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(Error::OutcomeUnknown { .. } | Error::ResponseLost { .. }) if attempt < ATTEMPTS_MAX => {
+                    attempt += 1;
+                }
                 response => break response?,
             }
         };

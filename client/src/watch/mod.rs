@@ -32,30 +32,34 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::call::ClientCore;
+use crate::client_core::ClientCore;
 use crate::endpoints::{Connection, Endpoint, Target};
 use crate::kv::bytes;
 use crate::range::range_setters;
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
-use crate::{Client, Error, rt};
+use crate::{Client, Error, Priority, rt};
 use position::{Step, WatchPosition};
 
 /// Longest backoff between two attempts to resume.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Queue length for outgoing requests of one watch: its creation and progress requests.
 const REQUESTS_MAX: usize = 16;
-/// Metadata key that makes a server end the stream when its member loses the leader. Otherwise the watch would stay
-/// silent during a partition.
-const REQUIRE_LEADER: &str = "hasleader";
-
 /// An item of a watch.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Update {
     /// Events of one or more whole revisions, in order. `header.revision` is the server's at the time of sending, which
     /// may be later than that of the last event.
-    Events { header: ResponseHeader, events: Vec<Event> },
+    Events {
+        /// The header of the response.
+        header: ResponseHeader,
+        /// The changes.
+        events: Vec<Event>,
+    },
     /// All events up to `header.revision` have been delivered.
-    Progress { header: ResponseHeader },
+    Progress {
+        /// The header of the response.
+        header: ResponseHeader,
+    },
 }
 
 /// Options of a watch. Awaiting it returns once a server has created the watch.
@@ -107,8 +111,8 @@ impl IntoFuture for WatchBuilder {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let progress_requests = Arc::new(Mutex::new(None));
-            let mut driver = Driver::new(self.client.core, self.request, Arc::clone(&progress_requests));
-            driver.begin().await?;
+            let mut driver = Driver::new(&self.client, self.request, Arc::clone(&progress_requests));
+            driver.begin(self.client.request_deadline()).await?;
             let next_revision = driver.position.next_revision().unwrap_or_default();
             let updates = futures::stream::unfold(driver, |mut driver| async move {
                 let item = driver.next().await?;
@@ -181,6 +185,7 @@ struct Session {
 
 struct Driver {
     core: Arc<ClientCore>,
+    priority: Option<Priority>,
     request: WatchCreateRequest,
     position: WatchPosition,
     session: Option<Session>,
@@ -195,10 +200,11 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(core: Arc<ClientCore>, request: WatchCreateRequest, progress_requests: ProgressRequests) -> Self {
+    fn new(client: &Client, request: WatchCreateRequest, progress_requests: ProgressRequests) -> Self {
         let position = WatchPosition::new(request.start_revision);
         Self {
-            core,
+            core: Arc::clone(&client.core),
+            priority: client.settings.priority,
             request,
             position,
             session: None,
@@ -211,11 +217,10 @@ impl Driver {
         }
     }
 
-    /// Returns once a server has created or rejected the watch, or the request timeout has passed.
-    async fn begin(&mut self) -> Result<(), Error> {
-        let limit = self.core.options.request_timeout;
+    /// Returns once a server has created or rejected the watch, or `deadline` has passed.
+    async fn begin(&mut self, deadline: rt::Instant) -> Result<(), Error> {
         let mut last = Status::new(Code::DeadlineExceeded, "no endpoint answered in time");
-        let created = rt::timeout(limit, async {
+        let created = rt::timeout_at(deadline, async {
             while !self.session.as_ref().is_some_and(|session| session.created) && self.end.is_none() {
                 if let Err(status) = self.advance().await {
                     last = status;
@@ -315,7 +320,13 @@ impl Driver {
         // answer the call only once it has a request.
         let _ = sender.try_send(first);
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
-        request.metadata_mut().insert(REQUIRE_LEADER, tonic::metadata::MetadataValue::from_static("true"));
+        // Otherwise the watch would stay silent during a partition.
+        request
+            .metadata_mut()
+            .insert(holdfast_proto::metadata::REQUIRE_LEADER, tonic::metadata::MetadataValue::from_static("true"));
+        if let Some(priority) = self.priority {
+            priority.insert_into(request.metadata_mut());
+        }
         let mut stub = WatchClient::new(connection.channel.clone())
             .max_decoding_message_size(self.core.options.response_bytes_max);
         let opened = match rt::timeout(timeout, stub.watch(request)).await {
@@ -328,7 +339,7 @@ impl Driver {
                 Ok(Session { slot, connection, responses: response.into_inner(), created: false })
             }
             Err(status) => {
-                self.core.record_failure(&slot, &connection, &status).await;
+                self.core.record_failure(&slot, &connection, &status);
                 Err(status)
             }
         }
@@ -337,7 +348,7 @@ impl Driver {
     /// Ends the session and decides whether the watch resumes; if so, waits for the backoff.
     async fn handle_failure(&mut self, status: Status) -> Status {
         if let Some(session) = self.drop_session() {
-            self.core.record_failure(&session.slot, &session.connection, &status).await;
+            self.core.record_failure(&session.slot, &session.connection, &status);
         }
         if retry::classify(&status) == FailureKind::Rejected {
             self.end = Some(retry::into_error(RequestKind::Read, &status));

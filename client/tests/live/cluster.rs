@@ -1,16 +1,17 @@
 //! Clusters of real servers, one process per member.
 
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_client::{Client, Options};
+use holdfast_client::{Client, Options, Tls};
 
 use crate::command::command;
 
 /// How long a cluster may take to serve its first request.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+const CERTIFICATE_FILE: &str = "server.pem";
 
 pub struct Member {
     pub endpoint: String,
@@ -22,7 +23,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// False for a server named by `HOLDFAST_TEST_SERVER`, whose kind is unknown.
     pub is_holdfast: bool,
-    _folder: tempfile::TempDir,
+    has_tls: bool,
+    folder: tempfile::TempDir,
 }
 
 /// The start of the command line of the server to test against: the program in `HOLDFAST_TEST_SERVER`, which must take
@@ -37,7 +39,7 @@ fn server() -> Option<Vec<PathBuf>> {
 }
 
 /// A binary of the workspace, if it was built: target/debug/deps/live-0123 -> target/debug/holdfast
-fn built(program: &str) -> Option<PathBuf> {
+pub fn built(program: &str) -> Option<PathBuf> {
     let this_test = std::env::current_exe().expect("a running test has a file");
     this_test.ancestors().nth(2).map(|folder| folder.join(program)).filter(|file| file.is_file())
 }
@@ -56,10 +58,47 @@ fn bind_free_port() -> TcpListener {
     own.or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).expect("a free port")
 }
 
+/// Writes a self-signed certificate for the hosts of `urls`, and returns the server's flags for it.
+fn tls_flags(folder: &Path, urls: &[String]) -> Vec<PathBuf> {
+    let host = |url: &String| url.parse::<http::Uri>().expect("a URL").host().expect("a host").to_owned();
+    let signed = rcgen::generate_simple_self_signed(urls.iter().map(host).collect::<Vec<_>>()).expect("a certificate");
+    let (certificate, key) = (folder.join(CERTIFICATE_FILE), folder.join("server-key.pem"));
+    std::fs::write(&certificate, signed.cert.pem()).expect("written");
+    std::fs::write(&key, signed.signing_key.serialize_pem()).expect("written");
+    vec!["--cert-file".into(), certificate, "--key-file".into(), key]
+}
+
 impl Cluster {
     /// Starts `size` members and waits until they serve. Prints a message and returns `None` if there is no server to
     /// start.
     pub async fn start(size: usize) -> Option<Self> {
+        Self::start_with_scheme(size, "http").await
+    }
+
+    /// Like `start`, with TLS for clients.
+    pub async fn start_with_tls(size: usize) -> Option<Self> {
+        Self::start_with_scheme(size, "https").await
+    }
+
+    /// Like `start`, but skips other servers than Holdfast, and waits until idempotency keys and limits are enabled.
+    pub async fn start_holdfast(size: usize) -> Option<Self> {
+        let cluster = Self::start(size).await?;
+        if !cluster.is_holdfast {
+            eprintln!("SKIPPED: this test needs Holdfast");
+            return None;
+        }
+        let begun = Instant::now();
+        for member in &cluster.members {
+            let client = || Client::connect([&member.endpoint], Options::default()).expect("options");
+            while !client().supports_idempotency_keys().await.expect("the cluster serves") {
+                assert!(begun.elapsed() < START_TIMEOUT, "no idempotency keys");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+        Some(cluster)
+    }
+
+    async fn start_with_scheme(size: usize, scheme: &str) -> Option<Self> {
         let Some(server) = server() else {
             eprintln!(
                 "SKIPPED: no server; run `cargo build --workspace --bins`, install etcd or set HOLDFAST_TEST_SERVER"
@@ -75,6 +114,9 @@ impl Cluster {
             held.iter().map(|port| format!("http://{}", port.local_addr().expect("bound"))).collect();
         drop(held);
         let (clients, peers) = urls.split_at(size);
+        let clients: Vec<String> = clients.iter().map(|url| url.replacen("http", scheme, 1)).collect();
+        let has_tls = scheme == "https";
+        let tls_flags = if has_tls { tls_flags(folder.path(), &clients) } else { Vec::new() };
         let everyone: Vec<String> = peers.iter().enumerate().map(|(n, peer)| format!("m{n}={peer}")).collect();
         let everyone = everyone.join(",");
         let members = (0..size)
@@ -88,6 +130,7 @@ impl Cluster {
                     .arg("--data-dir")
                     .arg(folder.path().join(format!("m{n}")))
                     .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+                    .args(&tls_flags)
                     // Not a flag, which etcd would reject.
                     .env("HOLDFAST_ARCHIVE_URL", &archive)
                     .stdin(Stdio::null())
@@ -98,7 +141,7 @@ impl Cluster {
                 Member { endpoint: clients[n].trim_start_matches("http://").to_owned(), process: Some(process) }
             })
             .collect();
-        let cluster = Self { members, is_holdfast: server.len() > 1, _folder: folder };
+        let cluster = Self { members, is_holdfast: server.len() > 1, has_tls, folder };
         cluster.wait_until_serving().await;
         Some(cluster)
     }
@@ -106,7 +149,7 @@ impl Cluster {
     async fn wait_until_serving(&self) {
         let begun = Instant::now();
         for member in &self.members {
-            let client = Client::connect([&member.endpoint], Options::default()).expect("options");
+            let client = Client::connect([&member.endpoint], self.with_tls(Options::default())).expect("options");
             while let Err(error) = client.get("is anybody there").await {
                 assert!(begun.elapsed() < START_TIMEOUT, "{} does not serve: {error}", member.endpoint);
             }
@@ -128,7 +171,16 @@ impl Cluster {
     }
 
     pub fn client(&self, options: Options) -> Client {
-        Client::connect(self.endpoints(), options).expect("options")
+        Client::connect(self.endpoints(), self.with_tls(options)).expect("options")
+    }
+
+    /// The file that clients of a cluster with TLS must trust.
+    pub fn certificate(&self) -> PathBuf {
+        self.folder.path().join(CERTIFICATE_FILE)
+    }
+
+    fn with_tls(&self, options: Options) -> Options {
+        Options { tls: self.has_tls.then(|| Tls::new().ca_file(self.certificate())), ..options }
     }
 
     /// Index of the leader.

@@ -88,11 +88,7 @@ async fn follower(cluster: &Cluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_command_works_with_authentication_on() {
-    let Some(cluster) = Cluster::start(3).await else { return };
-    if !cluster.is_holdfast {
-        eprintln!("SKIPPED: an etcd has no topology");
-        return;
-    }
+    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let (mut lease, mut learner) = (String::new(), String::new());
     for line in COMMANDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {

@@ -30,6 +30,8 @@ pub enum BenchCommand {
     Kubernetes(kubernetes::KubernetesArgs),
     /// What the archive or the audit costs clients: many short runs with it and without, in turns
     Overhead(overhead::OverheadArgs),
+    /// Up to ten times the load that each server can serve: goodput, and the latency of locks and keep-alives
+    Overload(super::overload::OverloadArgs),
     /// Answers every request and stores nothing; exits when its standard input closes.
     #[command(hide = true)]
     NullServer { listen: SocketAddr },

@@ -17,6 +17,7 @@
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, or a running audit
+//!   overload   another benchmark: open-loop load beyond capacity
 //! ```
 //!
 //! What makes the numbers comparable:
@@ -43,6 +44,7 @@ mod load;
 mod machine;
 mod null_server;
 mod overhead;
+mod overload;
 mod proc_stat;
 mod process;
 mod report;
@@ -67,6 +69,7 @@ pub fn main() -> ExitCode {
     let setup = match &cli.command {
         Some(BenchCommand::Kubernetes(args)) => &args.setup,
         Some(BenchCommand::Overhead(args)) => &args.setup,
+        Some(BenchCommand::Overload(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
     let threads = setup.threads.unwrap_or_else(machine::cores);
@@ -79,6 +82,7 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::NullServer { listen }) => runtime.block_on(null_server::serve(listen)).map(|()| 0),
         Some(BenchCommand::Kubernetes(args)) => runtime.block_on(until_signalled(kubernetes::measure(args))),
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
+        Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
         None => runtime.block_on(until_signalled(measure(cli.args))),
     };
     match done {

@@ -117,7 +117,7 @@ async fn send(clients: Vec<Client>, every: Duration, shared: Arc<Shared>) {
             }
             let mut round = round.lock();
             match execution {
-                Ok(()) => round.acknowledged += 1,
+                Ok(()) | Err(ExecutionStatus::Executed) => round.acknowledged += 1,
                 Err(ExecutionStatus::NotExecuted) => round.failed += 1,
                 Err(ExecutionStatus::Unknown) => round.unknown += 1,
             }

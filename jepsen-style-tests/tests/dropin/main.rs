@@ -230,6 +230,11 @@ fn alerts_fire_when_they_should() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn dashboards_and_alerts_use_only_exported_metrics() {
+    metrics::queried_metrics_exist().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probes_answer_as_etcds() {
     metrics::probes().await;
 }

@@ -68,11 +68,59 @@ pub async fn sane_values() {
     }
 }
 
+fn deployed(file: &str) -> String {
+    format!("{}/../deploy/{file}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn deployed_text(file: &str) -> String {
+    std::fs::read_to_string(deployed(file)).expect("a file in deploy")
+}
+
 pub fn alerts() {
+    let cases = ["prometheus/alerts-each-test.yaml", "prometheus/alerts-test.yaml"];
+    let each = deployed_text(cases[0]);
+    for alert in deployed_text("prometheus/alerts.yaml").split("- alert: ").skip(1) {
+        let name = alert.lines().next().unwrap_or_default();
+        let has_severity = ["severity: page", "severity: ticket"].iter().any(|label| alert.contains(label));
+        let is_complete = ["summary: ", "command: ", "runbook: docs/"].iter().all(|field| alert.contains(field));
+        assert!(has_severity && is_complete, "{name} needs a severity, a summary, a command and a runbook");
+        assert!(each.contains(&format!("- name: {name}\n")), "{name} has no case in {}", cases[0]);
+    }
     let Some(promtool) = find(Program::Promtool) else { return println!("SKIPPED: promtool is not installed") };
-    let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus/alerts-test.yaml");
-    let ran = run(&promtool, &words(&["test", "rules", cases]), "", Duration::from_secs(60));
-    assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
+    for file in cases {
+        let ran = run(&promtool, &words(&["test", "rules", &deployed(file)]), "", Duration::from_secs(60));
+        assert_eq!(ran.code, Some(0), "{}", ran.combined_output());
+    }
+}
+
+pub async fn queried_metrics_exist() {
+    /// They have no series without TLS. The tests of TLS read them.
+    const OF_TLS: &str = "holdfast_tls_";
+    let archive = tempfile::tempdir().expect("a temporary folder");
+    let spec = ProcessClusterSpec::holdfast(3).flag("--archive-url", format!("file://{}", archive.path().display()));
+    let cluster = ProcessCluster::start(&spec).await;
+    cluster.client().put("key", "value").await.expect("a write");
+    let rules = deployed_text("prometheus/alerts.yaml");
+    let dashboards = ["executive", "on-call", "debug"].map(|name| deployed_text(&format!("grafana/{name}.json")));
+    for dashboard in &dashboards {
+        serde_json::from_str::<serde_json::Value>(dashboard).expect("a dashboard is JSON");
+    }
+    let queries = dashboards.concat() + &rules;
+    let names: Vec<&str> = queries.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | ':')).collect();
+    for recorded in names.iter().filter(|name| name.starts_with("holdfast:")) {
+        assert!(rules.contains(&format!("record: {recorded}\n")), "no rule records {recorded}");
+    }
+    let is_metric =
+        |name: &&str| ["etcd_", "holdfast_", "grpc_server_", "process_"].iter().any(|it| name.starts_with(it));
+    let names: Vec<&str> = names.into_iter().filter(is_metric).filter(|name| !name.starts_with(OF_TLS)).collect();
+    until(WAIT_TIMEOUT, "all metrics", || async {
+        let text: String = cluster.endpoints().iter().map(|endpoint| get(endpoint, "/metrics").1).collect();
+        assert!(text.contains(r#"le="0.2048""#), "the bucket of the latency objective is gone");
+        let is_exported = |name: &str| [' ', '{'].iter().any(|end| text.contains(&format!("\n{name}{end}")));
+        let missing: Vec<_> = names.iter().filter(|name| !is_exported(name)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(format!("not exported: {missing:?}")) }
+    })
+    .await;
 }
 
 /// As in etcd 3.7.4.

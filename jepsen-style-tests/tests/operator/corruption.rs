@@ -184,6 +184,24 @@ pub async fn entry_of_each_member() {
     }
 }
 
+/// Two members lack the same entry. The third has it, but has lost its vote, and needs a leader to be replaced.
+pub async fn only_copy_on_a_member_without_a_vote() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    write_values(&cluster).await;
+    cluster.wait_equal_hashes().await;
+    (0..3).for_each(|index| cluster.kill9(index));
+    VOTES.into_iter().for_each(|copy| flip_vote(cluster.data_dir(0), copy));
+    for index in [1, 2] {
+        cluster.flip_logged_value(index, b"value-05");
+    }
+    (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_for_log(0, "member replaced").await;
+    for index in [1, 2] {
+        assert!(cluster.log_text(index).contains("raft log corrupt"), "the state had the entry already");
+        expect_values(&cluster, index).await;
+    }
+}
+
 /// Each of two members has an entry that no other one has, and it is corrupt. So neither can lead, and the third, whose
 /// log is older, gets no votes.
 pub async fn uncommitted_entries() {

@@ -23,6 +23,7 @@ mod quota;
 mod self_repair;
 mod stale_disk;
 mod state_merge;
+mod status;
 mod survivor;
 mod tools;
 
@@ -145,6 +146,11 @@ async fn one_damaged_vote_is_rebuilt() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_without_a_vote_replaces_itself() {
     corruption::both_votes_in_a_cluster().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_without_a_vote_serves_the_only_copy_of_an_entry() {
+    corruption::only_copy_on_a_member_without_a_vote().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,6 +32,7 @@ pub struct Pair {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     Now,
+    For(Duration),
     Over,
 }
 
@@ -95,6 +96,7 @@ impl Authority {
         params.not_before = in_days!(-3);
         params.not_after = match validity {
             Validity::Now => in_days!(90),
+            Validity::For(time) => in_days!(0) + time,
             Validity::Over => in_days!(-1),
         };
         let key = KeyPair::generate().expect("a key");

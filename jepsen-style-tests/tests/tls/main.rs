@@ -4,6 +4,7 @@
 
 mod authority;
 mod clients;
+mod expiry;
 mod fixture;
 mod invalid_start;
 mod peers;

@@ -1,8 +1,13 @@
 //! Collects the gauges for a scrape.
 
+use holdfast_proto::log::Policy;
+use holdfast_proto::v1::LimitStatus;
+use holdfast_proto::v1::switch::Feature;
+
 use crate::metrics::GaugeValues;
-use crate::mvcc;
 use crate::ops::{NodeState, Ops, OpsError};
+use crate::state::{self, RECORDS_BYTES_MAX, RecordUsage};
+use crate::{mvcc, policy};
 
 pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
     let status = ops.status();
@@ -13,6 +18,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
     let engine = ops.store().engine();
     let (revision, compact_revision) = {
         let view = engine.view();
+        set_admission_gauges(ops, state::record_usage(&*view)?, &policy::load_with_usage(&*view)?);
         (mvcc::revision(&*view)?, mvcc::compacted(&*view)?)
     };
     Ok(GaugeValues {
@@ -49,4 +55,23 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         disk_free_bytes: space.free_bytes,
         disk_missing_bytes: space.missing_bytes,
     })
+}
+
+fn set_admission_gauges(ops: &Ops, records: RecordUsage, policy: &Policy) {
+    let metrics = &ops.state_metrics().admission;
+    metrics.storage_limit_ratio.set(policy.limits.iter().map(usage_ratio).fold(0.0, f64::max));
+    metrics.record_bytes.with_label_values(&["free_text"]).set(records.free_text_bytes as i64);
+    metrics.record_bytes.with_label_values(&["session"]).set(records.session_bytes as i64);
+    metrics.record_bytes_max.set(RECORDS_BYTES_MAX as i64);
+    for feature in (1..).map_while(|number| Feature::try_from(number).ok()) {
+        let off = policy.switches_off.iter().filter(|switch| switch.feature() == feature).count();
+        metrics.switches_off.with_label_values(&[policy::feature_name(feature)]).set(off as i64);
+    }
+}
+
+/// Of keys or bytes, whichever is higher. 0 without a limit of storage.
+fn usage_ratio(status: &LimitStatus) -> f64 {
+    let ratio = |used: u64, most: u64| if most == 0 { 0.0 } else { used as f64 / most as f64 };
+    let Some(limit) = &status.limit else { return 0.0 };
+    ratio(status.used_keys, limit.keys).max(ratio(status.used_bytes, limit.stored_bytes))
 }

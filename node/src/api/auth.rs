@@ -212,7 +212,7 @@ impl AuthService {
             authorize_in(view, &call.caller, &[RequiredAccess::Root])?;
             answer(view, Some(context.ops().header()?))
         };
-        self.context.ops().read(None, call.deadline, read).await
+        self.context.ops().read(None, call.class, call.deadline, read).await
     }
 
     async fn answer_authenticate(

@@ -136,10 +136,11 @@ impl BackupService {
     {
         let (call_record, request, _call) = rpc.open_response_stream(LearnerPolicy::Served, request).await?;
         let no_archive = || Status::failed_precondition("holdfast: this member has no --archive-url");
-        let admitted =
-            self.archiver.clone().ok_or_else(no_archive).and_then(|archiver| {
-                Ok((archiver.request_permit().ok_or_else(grpc_status::too_many_requests)?, archiver))
-            });
+        let admitted = self
+            .archiver
+            .clone()
+            .ok_or_else(no_archive)
+            .and_then(|archiver| Ok((archiver.request_permit().ok_or_else(grpc_status::overloaded)?, archiver)));
         let (permit, archiver) = match admitted {
             Ok(admitted) => admitted,
             Err(status) => {

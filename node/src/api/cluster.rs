@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::grpc_status;
 use super::large_response::Reply;
-use super::rpc::{CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcContext, RpcMethod};
+use super::rpc::{CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcContext, RpcMethod, Subject};
 use crate::metrics::RpcKind::Unary;
 use crate::raft::{Member, MemberChange, MemberEntry, MemberList};
 use crate::rt;
@@ -190,7 +190,7 @@ impl Cluster for ClusterService {
             if request.get_ref().linearizable { LearnerPolicy::Rejected } else { LearnerPolicy::Served };
         let (head, request) = RequestHead::split(request);
         let answer = |list, call| self.answer_list(list, call);
-        self.list.serve(learner_policy, String::new(), &head, request, answer).await.map(Reply::into_response)
+        self.list.serve(learner_policy, Subject::None, &head, request, answer).await.map(Reply::into_response)
     }
 
     async fn member_promote(

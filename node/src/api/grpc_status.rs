@@ -5,20 +5,26 @@
 //!
 //! A write with unknown outcome never gets a status that means it failed.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use holdfast_proto::log::Rejection;
 use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::metadata::{NOT_PROPOSED, RETRY_AFTER_MS};
 use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::auth::AccessError;
 use crate::mvcc::ReadError;
-use crate::ops::{NO_SPACE, NOT_PROPOSED, OpsError};
+use crate::ops::{NO_SPACE, OpsError};
 use crate::raft::MemberChangeError;
 use crate::state::ReadTxnError;
 use crate::state::validate::InvalidRequest;
 use crate::storage::{CheckpointError, EngineError};
 use crate::watch::WatchError;
+
+/// About the time for which a full queue has work.
+const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
 
 macro_rules! texts {
     ($($name:ident = $code:ident, $text:literal;)*) => {
@@ -52,12 +58,15 @@ texts! {
     permission_not_given = InvalidArgument, "etcdserver: permission not given";
     invalid_auth_management = InvalidArgument, "etcdserver: invalid auth management";
     password_too_long = InvalidArgument, "holdfast: password longer than 72 bytes";
+    key_reused = InvalidArgument, "holdfast: idempotency key reused with another request";
     compacted = OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     future_revision = OutOfRange, "etcdserver: mvcc: required revision is a future revision";
     lease_ttl_too_large = OutOfRange, "etcdserver: too large lease TTL";
     no_space = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     too_many_requests = ResourceExhausted, "etcdserver: too many requests";
     response_too_large = ResourceExhausted, "holdfast: response too large; request fewer keys";
+    records_full = ResourceExhausted, "holdfast: too many idempotency records";
+    storage_limit = ResourceExhausted, "holdfast: storage limit reached";
     lease_not_found = NotFound, "etcdserver: requested lease not found";
     member_not_found = NotFound, "etcdserver: member not found";
     unknown_service = NotFound, "holdfast: unknown service";
@@ -75,6 +84,13 @@ texts! {
     unknown_method = Unknown, "etcdserver: unknown method";
     fenced = FailedPrecondition, "holdfast: fencing token rejected";
     feature_level_unsupported = FailedPrecondition, "holdfast: feature level not supported by all members";
+    keys_need_upgrade = FailedPrecondition,
+        "holdfast: idempotency keys need feature level 3; start all members, then run `holdfastctl upgrade finish`";
+    policy_needs_upgrade = FailedPrecondition,
+        "holdfast: limits and switches need feature level 3; start all members, then run `holdfastctl upgrade finish`";
+    outcome_no_longer_known = FailedPrecondition, "holdfast: outcome no longer known";
+    policy_rejected = FailedPrecondition, "holdfast: policy not changed";
+    switched_off = FailedPrecondition, "holdfast: switched off";
     root_user_missing = FailedPrecondition, "etcdserver: root user does not exist";
     root_role_missing = FailedPrecondition, "etcdserver: root user does not have root role";
     user_exists = FailedPrecondition, "etcdserver: user name already exists";
@@ -164,6 +180,11 @@ pub fn from_rejection(rejection: &Rejection) -> Status {
         Reason::AuthPermissionNotGiven => permission_not_given(),
         Reason::AuthInvalidManagement => invalid_auth_management(),
         Reason::FeatureLevelUnsupported => with_detail(&feature_level_unsupported(), &rejection.detail),
+        Reason::KeyReused => with_detail(&key_reused(), &rejection.detail),
+        Reason::OutcomeNoLongerKnown => with_detail(&outcome_no_longer_known(), &rejection.detail),
+        Reason::RecordsFull => with_detail(&records_full(), &rejection.detail),
+        Reason::StorageLimit => with_detail(&storage_limit(), &rejection.detail),
+        Reason::PolicyRejected => with_detail(&policy_rejected(), &rejection.detail),
         Reason::Unspecified => Status::internal(format!("holdfast: rejected: {}", rejection.detail)),
     }
 }
@@ -278,7 +299,11 @@ impl From<OpsError> for Status {
         match error {
             // Clients do not retry `not leader`, so only MoveLeader returns it.
             OpsError::NoLeader | OpsError::NotLeader { .. } => no_leader(),
-            OpsError::Overloaded => too_many_requests(),
+            OpsError::Overloaded => overloaded(),
+            OpsError::RateLimited { limit, retry_after } => {
+                with_retry_hint(&with_detail(&too_many_requests(), &limit), retry_after)
+            }
+            OpsError::SwitchedOff { switch } => with_detail(&switched_off(), &switch),
             OpsError::NoSpace { disks } => with_detail(&no_space(), &disks),
             OpsError::DeadlineExceeded => timed_out(),
             OpsError::OutcomeUnknown => outcome_unknown(),
@@ -292,6 +317,26 @@ impl From<OpsError> for Status {
     }
 }
 
+/// For a request that was rejected because too many others run or wait.
+pub fn overloaded() -> Status {
+    static STATUS: LazyLock<Status> = LazyLock::new(|| with_retry_hint(&too_many_requests(), OVERLOAD_RETRY_AFTER));
+    STATUS.clone()
+}
+
+/// Whether the status is that of [`overloaded`], and not of a tenant's limit.
+pub fn is_overloaded(status: &Status) -> bool {
+    static TEXT: LazyLock<String> = LazyLock::new(|| too_many_requests().message().to_owned());
+    status.message() == *TEXT
+}
+
+/// Adds `google.rpc.RetryInfo`, and the same as metadata for clients that cannot decode it.
+fn with_retry_hint(status: &Status, retry_after: Duration) -> Status {
+    let details = ErrorDetails::with_retry_info(Some(retry_after));
+    let mut status = Status::with_error_details(status.code(), status.message(), details);
+    status.metadata_mut().insert(RETRY_AFTER_MS, (retry_after.as_micros().div_ceil(1000) as u64).into());
+    as_not_proposed(status)
+}
+
 /// Status for a member that forwarded a proposal. Marks errors after which it may forward again, because nothing was
 /// proposed.
 pub fn from_proposal_error(error: OpsError) -> Status {
@@ -299,6 +344,8 @@ pub fn from_proposal_error(error: OpsError) -> Status {
         OpsError::NoLeader
         | OpsError::NotLeader { .. }
         | OpsError::Overloaded
+        | OpsError::RateLimited { .. }
+        | OpsError::SwitchedOff { .. }
         | OpsError::NoSpace { .. }
         | OpsError::DeadlineExceeded => true,
         OpsError::OutcomeUnknown

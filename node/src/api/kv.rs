@@ -2,21 +2,25 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use holdfast_proto::etcdserverpb::kv_server::Kv;
+use holdfast_proto::etcdserverpb::request_op::Request as Operation;
 use holdfast_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use holdfast_proto::log::Guard;
 use holdfast_proto::log::outcome::Result as Outcome;
+use holdfast_proto::v1::switch::Feature;
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::authenticator::authorize_in;
 use super::fencing::metadata;
 use super::large_response::Reply;
 use super::proxy::Proxy;
-use super::rpc::{CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcContext, RpcMethod};
+use super::rpc::{CallContext, LearnerPolicy, RequestHead, RpcContext, RpcMethod, Subject, staleness_max};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, range_stream, transport};
 use crate::auth::{self, Caller, KeyRequest};
@@ -52,23 +56,28 @@ impl KvService {
             proxy: Arc::clone(proxy),
             page_counts: Arc::default(),
             stopping: TerminationSignal::new(context, options),
-            range: context.rpc(Unary, SERVICE, "Range").require_role(RequiredRole::User),
-            range_stream: context.rpc(ServerStream, SERVICE, "RangeStream").require_role(RequiredRole::User),
-            put: context.rpc(Unary, SERVICE, "Put").require_role(RequiredRole::User),
-            delete_range: context.rpc(Unary, SERVICE, "DeleteRange").require_role(RequiredRole::User),
-            txn: context.rpc(Unary, SERVICE, "Txn").require_role(RequiredRole::User),
+            range: context.rpc(Unary, SERVICE, "Range").data_read(),
+            range_stream: context.rpc(ServerStream, SERVICE, "RangeStream").data_read(),
+            put: context.rpc(Unary, SERVICE, "Put").data_write(),
+            delete_range: context.rpc(Unary, SERVICE, "DeleteRange").data_write(),
+            txn: context.rpc(Unary, SERVICE, "Txn").data_write(),
             compact: context.rpc(Unary, SERVICE, "Compact"),
         }
     }
 
     pub async fn serve_range(&self, head: &RequestHead, request: RangeRequest) -> Result<Reply<RangeResponse>, Status> {
-        let read = |range, call| self.read_range(range, call, Reply::of_read);
-        self.range.serve(learner_policy(&request), String::new(), head, request, read).await
+        let read = async |mut range: RangeRequest, call| {
+            // A given revision may be newer than the local state.
+            let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
+            range.serializable |= age_max.is_some_and(|age_max| self.context.ops().is_current_within(age_max));
+            self.read_range(range, call, Reply::of_read).await
+        };
+        self.range.serve(learner_policy(&request), Subject::Key(request.key.clone()), head, request, read).await
     }
 
     pub async fn serve_put(&self, head: &RequestHead, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
         let put = |put, call| self.answer_put(put, metadata::from_metadata(&head.metadata), call);
-        self.put.serve(LearnerPolicy::Rejected, String::new(), head, request, put).await
+        self.put.serve(LearnerPolicy::Rejected, Subject::Key(request.key.clone()), head, request, put).await
     }
 
     pub async fn serve_delete_range(
@@ -77,12 +86,14 @@ impl KvService {
         request: DeleteRangeRequest,
     ) -> Result<Reply<DeleteRangeResponse>, Status> {
         let delete = |delete, call| self.reply_delete_range(delete, metadata::from_metadata(&head.metadata), call);
-        self.delete_range.serve(LearnerPolicy::Rejected, String::new(), head, request, delete).await
+        self.delete_range.serve(LearnerPolicy::Rejected, Subject::Key(request.key.clone()), head, request, delete).await
     }
 
     pub async fn serve_txn(&self, head: &RequestHead, request: TxnRequest) -> Result<Reply<TxnResponse>, Status> {
         let txn = |txn, call| self.reply_txn(txn, metadata::from_metadata(&head.metadata), call);
-        self.txn.serve(LearnerPolicy::Rejected, String::new(), head, request, txn).await
+        self.txn
+            .serve(LearnerPolicy::Rejected, first_key(&request).map_or(Subject::None, Subject::Key), head, request, txn)
+            .await
     }
 
     pub async fn answer_range(&self, request: RangeRequest, call: CallContext) -> Result<RangeResponse, Status> {
@@ -98,6 +109,7 @@ impl KvService {
     ) -> Result<T, Status> {
         validate::range(&request)?;
         let ops = self.context.ops();
+        let tenants = ops.admit_tenants(call.requester(), || auth::required_access(KeyRequest::Range(&request)))?;
         ops.state_metrics().ranges.inc();
         if !request.serializable {
             self.context.read_barrier(&call).await?;
@@ -111,6 +123,7 @@ impl KvService {
             let engine = ops.store().engine();
             let mut response = read_range(&*engine.view(), &self.page_counts, state_id, &request, caller_to_authorize)?;
             self.context.complete_header(&mut response.header);
+            tenants.count_response(|| response.encoded_len());
             return Ok(response.into());
         }
         // Pages of one range differ in their first key.
@@ -119,10 +132,10 @@ impl KvService {
         let read = move |view: &CountedView<'_>| {
             let mut response = read_range(view, &page_counts, state_id, &request, Some(&caller))?;
             context.complete_header(&mut response.header);
-            convert(response, view)
+            tenants.count_response_if_ok(response, |response| convert(response, view))
         };
         // Boxed, to keep the future small for reads of one key.
-        Box::pin(ops.read(kind, start_by, read)).await
+        Box::pin(ops.read(kind, call.class, start_by, read)).await
     }
 
     pub async fn answer_put(
@@ -208,6 +221,9 @@ impl KvService {
         guard: Option<Guard>,
         call: CallContext,
     ) -> Result<TxnResponse, Status> {
+        if self.context.ops().switched_off(Feature::LargeRanges).is_some() {
+            Box::pin(self.require_small_ranges(&request, &call)).await?;
+        }
         let command = command::guarded(command::txn(request), guard);
         let mut response = self
             .context
@@ -220,6 +236,23 @@ impl KvService {
         Ok(response)
     }
 
+    /// Tries the ranges of a write on the local state, because apply must not stop a command for its size.
+    async fn require_small_ranges(&self, request: &TxnRequest, call: &CallContext) -> Result<(), Status> {
+        let mut ranges = Vec::new();
+        collect_ranges(request, &mut ranges);
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let (ops, page_counts, caller) = (self.context.ops(), Arc::clone(&self.page_counts), call.caller.clone());
+        let state_id = ops.store().installs();
+        let read = move |view: &CountedView<'_>| {
+            // Apply reports other errors, if it takes the branch.
+            ranges.iter().for_each(|range| drop(read_range(view, &page_counts, state_id, range, Some(&caller))));
+            Ok::<_, Status>(())
+        };
+        ops.read(None, call.class, call.deadline, read).await
+    }
+
     /// `convert` runs on the thread that read.
     async fn read_txn<T: Send + 'static>(
         &self,
@@ -227,6 +260,8 @@ impl KvService {
         call: CallContext,
         convert: Convert<TxnResponse, T>,
     ) -> Result<T, Status> {
+        let needs = || auth::required_access(KeyRequest::Txn(&request));
+        let tenants = self.context.ops().admit_tenants(call.requester(), needs)?;
         if !validate::is_serializable(&request) {
             self.context.read_barrier(&call).await?;
         }
@@ -235,9 +270,9 @@ impl KvService {
             authorize_in(view, &call.caller, &auth::required_access(KeyRequest::Txn(&request)))?;
             let mut response = read_txn(view, &request)?;
             context.complete_header(&mut response.header);
-            convert(response, view)
+            tenants.count_response_if_ok(response, |response| convert(response, view))
         };
-        self.context.ops().read(None, call.deadline, read).await
+        self.context.ops().read(None, call.class, call.deadline, read).await
     }
 
     async fn answer_compact(
@@ -276,6 +311,26 @@ fn read_range(
     Ok(page_counts.range(view, state_id, request)?)
 }
 
+fn first_key(txn: &TxnRequest) -> Option<Bytes> {
+    txn.compare.first().map(|compare| compare.key.clone()).or_else(|| match txn.success.first()?.request.as_ref()? {
+        Operation::RequestRange(range) => Some(range.key.clone()),
+        Operation::RequestPut(put) => Some(put.key.clone()),
+        Operation::RequestDeleteRange(delete) => Some(delete.key.clone()),
+        Operation::RequestTxn(inner) => first_key(inner),
+    })
+}
+
+/// The reads of more than one key, in both branches.
+fn collect_ranges(txn: &TxnRequest, ranges: &mut Vec<RangeRequest>) {
+    for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
+        match operation {
+            Operation::RequestRange(range) if !range.range_end.is_empty() => ranges.push(range.clone()),
+            Operation::RequestTxn(inner) => collect_ranges(inner, ranges),
+            _ => {}
+        }
+    }
+}
+
 /// Read-only transactions are not replicated. Guards can be checked only in apply.
 fn is_local_read(request: &TxnRequest, guard: Option<&Guard>) -> bool {
     guard.is_none() && validate::is_read_only(request)
@@ -300,7 +355,7 @@ impl Kv for KvService {
         let (call_record, request, call) =
             self.range_stream.open_response_stream(learner_policy(request.get_ref()), request).await?;
         let (context, stopping) = (self.context.clone(), self.stopping.clone());
-        let reader = range_stream::RangeStreamReader { context, request, call, stopping, client };
+        let mut reader = range_stream::RangeStreamReader::new(context, request, call, stopping, client);
         // Before the response begins, so that `proxy/` can still pass the whole call on.
         if let Err(status) = reader.begin().await {
             call_record.finish(Some(&status));

@@ -19,6 +19,8 @@ use futures::{StreamExt as _, stream};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse, TxnResponse, response_op,
 };
+use holdfast_proto::log::Replay;
+use holdfast_proto::metadata::{REPLAYED, REPLAYED_HEADER, REPLAYED_WHOLE};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
@@ -27,7 +29,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Status;
-use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
 use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
 use crate::ops::OpsError;
@@ -43,29 +45,51 @@ const PROGRESS_PIECES: usize = 16;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response of a unary call.
-pub enum Reply<A> {
+pub struct Reply<A> {
+    body: ReplyBody<A>,
+    /// Whether it is the stored outcome of an earlier write.
+    pub replay: Replay,
+}
+
+enum ReplyBody<A> {
     Message(A),
     Encoded(EncodedResponse),
 }
 
 impl<A> From<A> for Reply<A> {
     fn from(message: A) -> Self {
-        Reply::Message(message)
+        Self { body: ReplyBody::Message(message), replay: Replay::First }
+    }
+}
+
+impl<A> Reply<A> {
+    fn of_encoded(encoded: EncodedResponse) -> Self {
+        Self { body: ReplyBody::Encoded(encoded), replay: Replay::First }
+    }
+
+    /// The value of the metadata [`REPLAYED`].
+    fn replayed(&self) -> Option<&'static str> {
+        match self.replay {
+            Replay::First => None,
+            Replay::Whole => Some(REPLAYED_WHOLE),
+            Replay::Header => Some(REPLAYED_HEADER),
+        }
     }
 }
 
 impl<A: Message + Default> Reply<A> {
     pub fn message_bytes(&self) -> usize {
-        match self {
-            Reply::Message(message) => message.encoded_len(),
-            Reply::Encoded(encoded) => encoded.message_bytes,
+        match &self.body {
+            ReplyBody::Message(message) => message.encoded_len(),
+            ReplyBody::Encoded(encoded) => encoded.message_bytes,
         }
     }
 
     /// See [`with_encoded_body`].
     pub fn into_response(self) -> tonic::Response<A> {
-        match self {
-            Reply::Message(message) => {
+        let replayed = self.replayed();
+        let mut response = match self.body {
+            ReplyBody::Message(message) => {
                 let is_large = message.encoded_len() > COMPRESSED_BYTES_MAX;
                 let mut response = tonic::Response::new(message);
                 if is_large {
@@ -73,18 +97,23 @@ impl<A: Message + Default> Reply<A> {
                 }
                 response
             }
-            Reply::Encoded(encoded) => {
+            ReplyBody::Encoded(encoded) => {
                 let mut response = tonic::Response::new(A::default());
                 response.extensions_mut().insert(encoded);
                 response
             }
+        };
+        if let Some(replayed) = replayed {
+            response.metadata_mut().insert(REPLAYED, MetadataValue::from_static(replayed));
         }
+        response
     }
 
     /// The whole gRPC response, not compressed.
     pub fn into_http(self) -> Result<Response<tonic::body::Body>, Status> {
-        let body = match self {
-            Reply::Message(message) => {
+        let replayed = self.replayed();
+        let body = match self.body {
+            ReplyBody::Message(message) => {
                 let message_bytes = message.encoded_len();
                 let mut encoded = Vec::with_capacity(PREFIX_BYTES + message_bytes);
                 encoded.extend_from_slice(&message_prefix(message_bytes)?);
@@ -92,10 +121,13 @@ impl<A: Message + Default> Reply<A> {
                 let frames = [Frame::data(Bytes::from(encoded)), Frame::trailers(ok_trailers())];
                 tonic::body::Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Status>)))
             }
-            Reply::Encoded(encoded) => tonic::body::Body::new(encoded.into_body()),
+            ReplyBody::Encoded(encoded) => tonic::body::Body::new(encoded.into_body()),
         };
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+        if let Some(replayed) = replayed {
+            response.headers_mut().insert(REPLAYED, HeaderValue::from_static(replayed));
+        }
         Ok(response)
     }
 }
@@ -120,20 +152,20 @@ impl<A: LargeResponse> Reply<A> {
     /// For the response of a read, on the thread of the read.
     pub fn of_read(response: A, view: &CountedView<'_>) -> Result<Self, Status> {
         if is_small(&response) {
-            return Ok(Reply::Message(response));
+            return Ok(response.into());
         }
         let pieces = response.into_pieces(&mut || Ok(view.count_bytes(PIECE_BYTES)?))?;
-        EncodedResponse::new(pieces).map(Reply::Encoded)
+        EncodedResponse::new(pieces).map(Self::of_encoded)
     }
 
     /// For the response of a write.
     pub async fn of_write(response: A) -> Result<Self, Status> {
         if is_small(&response) {
-            return Ok(Reply::Message(response));
+            return Ok(response.into());
         }
         let encode = move || EncodedResponse::new(response.into_pieces(&mut || Ok(()))?);
         match rt::conversions().run_step(encode).await {
-            Ok(Ok(encoded)) => Ok(Reply::Encoded(encoded)),
+            Ok(Ok(encoded)) => Ok(Self::of_encoded(encoded)),
             // The write was executed, and clients repeat one that was rejected for overload.
             Ok(Err(_)) | Err(_) => Err(OpsError::OutcomeUnknown.into()),
         }
@@ -349,7 +381,7 @@ mod tests {
     async fn large_response_is_sent_as_one_grpc_message() {
         let expected = response(5000);
         let reply = Reply::of_write(expected.clone()).await.unwrap();
-        assert!(matches!(reply, Reply::Encoded(_)));
+        assert!(matches!(reply.body, ReplyBody::Encoded(_)));
         assert_eq!(reply.message_bytes(), expected.encoded_len());
         let (sent, trailers) = body_of(reply).await;
         assert_eq!(sent[..5], [&[0][..], &(expected.encoded_len() as u32).to_be_bytes()].concat());
@@ -360,7 +392,7 @@ mod tests {
     #[tokio::test]
     async fn small_response_is_left_to_the_library() {
         let reply = Reply::of_write(response(10)).await.unwrap();
-        assert!(matches!(&reply, Reply::Message(message) if message.kvs.len() == 10));
+        assert!(matches!(&reply.body, ReplyBody::Message(message) if message.kvs.len() == 10));
         assert_eq!(body_of(reply).await, (Bytes::new(), None));
     }
 

@@ -62,11 +62,11 @@ impl LeaseService {
             context: context.clone(),
             ttl_min: ttl_min(context.ops().timing()),
             stopping: TerminationSignal::new(context, options),
-            grant: context.rpc(Unary, SERVICE, "LeaseGrant").require_role(RequiredRole::User),
-            revoke: context.rpc(Unary, SERVICE, "LeaseRevoke").require_role(RequiredRole::User),
+            grant: context.rpc(Unary, SERVICE, "LeaseGrant").data_write(),
+            revoke: context.rpc(Unary, SERVICE, "LeaseRevoke").data_write(),
             keep_alive: context.rpc(BidiStream, SERVICE, "LeaseKeepAlive").require_role(RequiredRole::User),
-            time_to_live: context.rpc(Unary, SERVICE, "LeaseTimeToLive").require_role(RequiredRole::User),
-            leases: context.rpc(Unary, SERVICE, "LeaseLeases").require_role(RequiredRole::User),
+            time_to_live: context.rpc(Unary, SERVICE, "LeaseTimeToLive").data_read(),
+            leases: context.rpc(Unary, SERVICE, "LeaseLeases").data_read(),
         }
     }
 
@@ -113,6 +113,7 @@ impl LeaseService {
         call: CallContext,
     ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
         let ops = self.context.ops();
+        ops.admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
         let term = ops.lease_remaining(id, call.deadline).await?;
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
@@ -130,7 +131,7 @@ impl LeaseService {
                     let header = Some(context.ops().header()?);
                     Reply::of_read(LeaseTimeToLiveResponse { header, keys, ..response.clone() }, view)
                 };
-                return ops.read(None, call.deadline, read).await;
+                return ops.read(None, call.class, call.deadline, read).await;
             }
         }
         response.header = Some(ops.header()?);
@@ -138,6 +139,7 @@ impl LeaseService {
     }
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
+        self.context.ops().admit_tenants(call.requester(), Vec::new)?;
         self.context.read_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
@@ -145,7 +147,7 @@ impl LeaseService {
             let header = Some(context.ops().header()?);
             Reply::of_read(LeaseLeasesResponse { header, leases }, view)
         };
-        self.context.ops().read(read_kind("leases"), call.deadline, read).await
+        self.context.ops().read(read_kind("leases"), call.class, call.deadline, read).await
     }
 }
 

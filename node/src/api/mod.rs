@@ -3,7 +3,7 @@
 //! ```text
 //!   client port                                             peer port
 //!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
-//!   upgrade, state_audit, backup; lock, election and guarded_kv: over kv and lease
+//!   upgrade, policy, state_audit, backup; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
@@ -35,6 +35,7 @@ mod leader_monitor;
 mod lease;
 mod maintenance;
 mod peer;
+mod policy;
 mod propose;
 mod proxy;
 mod range_stream;
@@ -68,6 +69,7 @@ use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::v1::audit_server::AuditServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
+use holdfast_proto::v1::policy_server::PolicyServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
 use holdfast_proto::v1::upgrade_server::UpgradeServer;
 use holdfast_proto::v3electionpb::election_server::ElectionServer;
@@ -154,8 +156,9 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let cluster = ClusterServer::new(cluster::ClusterService::new(&context));
     let maintenance = MaintenanceServer::new(maintenance::MaintenanceService::new(&context, options));
     let auth = AuthServer::new(auth::AuthService::new(&context));
-    let topology = TopologyServer::new(topology::TopologyService::new(&context));
+    let topology = TopologyServer::new(topology::TopologyService::new(&context, options.metrics.tls.clone()));
     let upgrade = UpgradeServer::new(upgrade::UpgradeService::new(&context));
+    let policy = PolicyServer::new(policy::PolicyService::new(&context));
     let state_audit = AuditServer::new(state_audit::StateAuditService::new(&context, options));
     let backup = BackupServer::new(backup::BackupService::new(&context, options));
     let health = HealthServer::new(health::HealthService::new(&context, options));
@@ -180,6 +183,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(auth))
         .add_service(configured!(topology))
         .add_service(configured!(upgrade))
+        .add_service(configured!(policy))
         .add_service(configured!(state_audit))
         .add_service(configured!(backup))
         .add_service(configured!(health));

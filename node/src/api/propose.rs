@@ -1,13 +1,19 @@
 //! Proposes commands and converts their results to responses.
 
 use holdfast_proto::etcdserverpb::ResponseHeader;
-use holdfast_proto::log::Command;
+use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
+use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::log::{Command, Replay};
+use prost::Message as _;
 use tonic::Status;
 
 use super::grpc_status;
 use super::rpc::{CallContext, RpcContext};
-use crate::types::Revision;
+use crate::auth;
+use crate::metrics::RejectionReason;
+use crate::ops::Tenants;
+use crate::types::{FeatureLevel, RequestClass, Revision};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
@@ -21,16 +27,61 @@ impl RpcContext {
             return Err(grpc_status::request_too_large());
         }
         command.caller = call.caller.to_wire();
-        let outcome = self.ops().propose(command, call.deadline).await.map_err(|error| {
+        let tenants = match &command.request {
+            // Releasing a lock frees it for other tenants.
+            Some(Request::DeleteRange(_) | Request::Txn(_))
+                if call.class == RequestClass::Essential && command.value_checksums.is_empty() =>
+            {
+                Some(Tenants::default())
+            }
+            Some(request @ (Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) | Request::LeaseGrant(_))) => {
+                Some(self.ops().admit_tenants(call.requester(), || auth::required_access_of_command(request, None))?)
+            }
+            Some(Request::LeaseRevoke(_)) => Some(Tenants::default()),
+            // Administration waits behind no client, because it is how an overload ends.
+            _ => None,
+        };
+        if let Some(keyed) = &call.idempotency {
+            self.require_level(call, grpc_status::keys_need_upgrade).await?;
+            command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
+        }
+        let class = tenants.as_ref().map(|_| call.class);
+        let outcome = self.ops().propose_in_turn(command, class, call.deadline).await.map_err(|error| {
             self.raft_metrics().proposals_failed.inc();
             Status::from(error)
         })?;
+        tenants.unwrap_or_default().count_response(|| outcome.encoded_len());
+        if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
+            self.ops().state_metrics().admission.replays.inc();
+            keyed.replay.get_or_init(|| outcome.replay());
+        }
         match outcome.result {
-            Some(Outcome::Rejection(rejection)) => Err(grpc_status::from_rejection(&rejection)),
+            Some(Outcome::Rejection(rejection)) => {
+                if rejection.reason() == Reason::StorageLimit {
+                    let metrics = &self.ops().state_metrics().admission;
+                    metrics.count_rejection(call.class.priority(), RejectionReason::StorageLimit);
+                }
+                Err(grpc_status::from_rejection(&rejection))
+            }
             Some(result) => answer_of(result).ok_or_else(grpc_status::unexpected_outcome),
             // Executed, but the response is too large. Clients would repeat a write that was rejected.
             None => Err(grpc_status::outcome_unknown()),
         }
+    }
+
+    /// Fails unless the cluster has limits and switches.
+    pub async fn require_overload_control(&self, call: &CallContext) -> Result<(), Status> {
+        self.require_level(call, grpc_status::policy_needs_upgrade).await
+    }
+
+    async fn require_level(&self, call: &CallContext, error: fn() -> Status) -> Result<(), Status> {
+        let has_level = || self.ops().feature_level().map(|level| level >= FeatureLevel::OVERLOAD_CONTROL);
+        if has_level()? {
+            return Ok(());
+        }
+        // Another member may have reported the level already.
+        Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;
+        if has_level()? { Ok(()) } else { Err(error()) }
     }
 
     /// Fills in the header of a response, keeping its revision.

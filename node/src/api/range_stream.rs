@@ -5,6 +5,8 @@
 use futures::Stream;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+use holdfast_proto::v1::switch::Feature;
+use prost::Message as _;
 use tonic::{Status, Streaming};
 
 use super::authenticator::authorize_in;
@@ -14,18 +16,24 @@ use super::rpc::{CallContext, CallRecord, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use crate::auth::{self, KeyRequest};
 use crate::mvcc::RangeChunks;
-use crate::ops::read_kind;
+use crate::ops::{Tenants, read_kind};
 use crate::rt;
 use crate::state::validate;
+use crate::types::{Priority, RequestClass};
 
 type Chunks = Streaming<RangeStreamResponse>;
 
+/// Keys of one stream while large ranges are switched off.
+const SMALL_RANGE_KEYS_MAX: usize = 10_000;
+
 pub struct RangeStreamReader {
-    pub context: RpcContext,
-    pub request: RangeRequest,
-    pub call: CallContext,
-    pub stopping: TerminationSignal,
-    pub client: Option<ProxyClient>,
+    context: RpcContext,
+    request: RangeRequest,
+    call: CallContext,
+    stopping: TerminationSignal,
+    client: Option<ProxyClient>,
+    tenants: Tenants,
+    keys_read: usize,
 }
 
 /// The chunks. The last one has the header, the count and the `more` flag.
@@ -61,9 +69,21 @@ pub fn chunks(
 }
 
 impl RangeStreamReader {
-    /// Validates the request, and waits until the state is new enough for it.
-    pub async fn begin(&self) -> Result<(), Status> {
+    pub fn new(
+        context: RpcContext,
+        request: RangeRequest,
+        call: CallContext,
+        stopping: TerminationSignal,
+        client: Option<ProxyClient>,
+    ) -> Self {
+        Self { context, request, call, stopping, client, tenants: Tenants::default(), keys_read: 0 }
+    }
+
+    /// Validates and admits the request, and waits until the state is new enough for it.
+    pub async fn begin(&mut self) -> Result<(), Status> {
         validate::range_stream(&self.request)?;
+        let needs = || auth::required_access(KeyRequest::Range(&self.request));
+        self.tenants = self.context.ops().admit_tenants(self.call.requester(), needs)?;
         self.context.ops().state_metrics().ranges.inc();
         if !self.request.serializable {
             self.context.read_barrier(&self.call).await?;
@@ -108,9 +128,14 @@ impl RangeStreamReader {
 
     /// Leaves `position` unchanged on an error.
     async fn read(&mut self, position: &mut RangeChunks) -> Result<RangeResponse, Status> {
+        let ops = self.context.ops();
+        if let Some(switch) = ops.switched_off(Feature::LargeRanges).filter(|_| self.keys_read > SMALL_RANGE_KEYS_MAX) {
+            return Err(ops.reject_by_switch(&switch, Priority::P2).into());
+        }
+        let class = if self.keys_read == 0 { self.call.class } else { RequestClass::Continuation };
         let (request, caller, before) = (self.request.clone(), self.call.caller.clone(), position.clone());
         let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
-        let read = self.context.ops().read(kind, self.call.long_deadline, move |view| {
+        let read = ops.read(kind, class, self.call.long_deadline, move |view| {
             authorize_in(view, &caller, &auth::required_access(KeyRequest::Range(&request)))?;
             let mut after = before.clone();
             let chunk = after.next(view)?;
@@ -118,6 +143,8 @@ impl RangeStreamReader {
         });
         let (after, mut chunk) = read.await?;
         *position = after;
+        self.keys_read += chunk.kvs.len();
+        self.tenants.count_response(|| chunk.encoded_len());
         // Check the token only once, permissions for every chunk.
         self.call.caller = self.call.caller.at_any_revision();
         if chunk.header.is_some() {

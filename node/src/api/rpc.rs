@@ -4,7 +4,11 @@
 //! Checks for all requests belong here only.
 
 mod call_record;
+mod idempotency;
+mod options;
+mod overload_sample;
 mod request_head;
+mod stream_caller;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -12,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_proto::metadata::REQUIRE_LEADER;
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
@@ -24,11 +30,16 @@ use super::leader_monitor::LeaderMonitor;
 use super::{grpc_status, proxy, shutdown};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, Metrics, ReplicationMetrics, RpcKind};
-use crate::ops::{Deadline, Ops};
+use crate::ops::{Deadline, Ops, Requester};
 use crate::rt;
+use crate::types::RequestClass;
 
-pub use call_record::CallRecord;
+pub use call_record::{CallRecord, Subject};
+use idempotency::KeyedCall;
+pub use options::staleness_max;
+use overload_sample::OverloadSample;
 pub use request_head::RequestHead;
+pub use stream_caller::StreamCaller;
 
 /// Maximum deadline of a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -37,9 +48,6 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Minimum interval between log lines about failed requests.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Metadata key of clients that require a leader.
-pub const REQUIRE_LEADER: &str = "hasleader";
 
 /// Context shared by all services. Cheap to clone.
 #[derive(Clone)]
@@ -57,6 +65,7 @@ struct Inner {
     /// Request counter, for request IDs in the log.
     request_count: AtomicU64,
     failure_log_limit: rt::LogLimit,
+    overload_sample: Mutex<OverloadSample>,
 }
 
 /// Whether learners, whose state may lag far behind, serve the method.
@@ -77,6 +86,17 @@ pub enum RequiredRole {
     Root,
 }
 
+/// Which of Holdfast's metadata a method reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MethodClass {
+    /// None: it always has P0.
+    Essential,
+    /// The priority.
+    Read,
+    /// The priority and the idempotency key.
+    Write,
+}
+
 #[derive(Clone)]
 pub struct RpcMethod {
     context: RpcContext,
@@ -84,6 +104,7 @@ pub struct RpcMethod {
     method: &'static str,
     learner_policy: LearnerPolicy,
     required_role: RequiredRole,
+    class: MethodClass,
     /// Whether every call is written to the audit log.
     is_audited: bool,
     /// Shared, because each call has a copy of the method.
@@ -100,6 +121,8 @@ pub struct CallContext {
     /// Deadline of slow operations.
     pub long_deadline: Deadline,
     pub request_bytes: usize,
+    pub class: RequestClass,
+    pub idempotency: Option<Arc<KeyedCall>>,
 }
 
 impl CallContext {
@@ -117,7 +140,13 @@ impl CallContext {
             has_client_deadline: client_timeout.is_some(),
             long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
             request_bytes,
+            class: RequestClass::Essential,
+            idempotency: None,
         }
+    }
+
+    pub fn requester(&self) -> Requester<'_> {
+        Requester { caller: &self.caller, class: self.class, request_bytes: self.request_bytes }
     }
 
     /// The deadline, if the client set one.
@@ -145,6 +174,7 @@ impl RpcContext {
             raft_metrics: raft,
             request_count: requests,
             failure_log_limit: failure_lines,
+            overload_sample: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -174,6 +204,7 @@ impl RpcContext {
             method,
             learner_policy: LearnerPolicy::Rejected,
             required_role: RequiredRole::Root,
+            class: MethodClass::Essential,
             is_audited: true,
             metrics,
         }
@@ -192,6 +223,18 @@ impl RpcMethod {
     #[must_use]
     pub fn require_role(self, required_role: RequiredRole) -> Self {
         Self { required_role, is_audited: false, ..self }
+    }
+
+    /// A read of data, for any user, which is rejected under overload.
+    #[must_use]
+    pub fn data_read(self) -> Self {
+        Self { class: MethodClass::Read, ..self.require_role(RequiredRole::User) }
+    }
+
+    /// The same for a write, which may have an idempotency key.
+    #[must_use]
+    pub fn data_write(self) -> Self {
+        Self { class: MethodClass::Write, ..self.data_read() }
     }
 
     /// Writes every call to the audit log.
@@ -228,14 +271,14 @@ impl RpcMethod {
         F: Future<Output = Result<R, Status>>,
     {
         let (head, request) = RequestHead::split(request);
-        self.serve(self.learner_policy, about, &head, request, work).await.map(Reply::into_response)
+        self.serve(self.learner_policy, Subject::Resource(about), &head, request, work).await.map(Reply::into_response)
     }
 
-    /// Admits a unary call, runs `work`, and records the result. `about` is for the audit log.
+    /// Admits a unary call, runs `work`, and records the result.
     pub async fn serve<Q, R, A, F>(
         &self,
         learner_policy: LearnerPolicy,
-        about: String,
+        subject: Subject,
         head: &RequestHead,
         request: Q,
         work: impl FnOnce(Q, CallContext) -> F,
@@ -246,13 +289,14 @@ impl RpcMethod {
         A: Message + Default,
         F: Future<Output = Result<R, Status>>,
     {
-        let (call_record, call) = self.admit_request(learner_policy, about, head, request.encoded_len()).await?;
-        let callers_end = call.client_deadline();
+        let (call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
+        let (callers_end, keyed) = (call.client_deadline(), call.idempotency.clone());
         let mut result = work(request, call).instrument(call_record.span.clone()).await.map(R::into);
         if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
             result = result.map_err(grpc_status::as_deadline_exceeded);
         }
-        if let Ok(reply) = &result {
+        if let Ok(reply) = &mut result {
+            reply.replay = keyed.and_then(|keyed| keyed.replay.get().copied()).unwrap_or_default();
             self.record_response_bytes(reply.message_bytes());
         }
         call_record.finish(result.as_ref().err());
@@ -266,8 +310,7 @@ impl RpcMethod {
         request: Request<Q>,
     ) -> Result<(CallRecord, Q, CallContext), Status> {
         let (head, request) = RequestHead::split(request);
-        let (call_record, call) =
-            self.admit_request(learner_policy, String::new(), &head, request.encoded_len()).await?;
+        let (call_record, call) = self.admit_request(learner_policy, Subject::None, &head, &request).await?;
         Ok((call_record, request, call))
     }
 
@@ -275,20 +318,20 @@ impl RpcMethod {
     async fn admit_request(
         &self,
         learner_policy: LearnerPolicy,
-        about: String,
+        subject: Subject,
         head: &RequestHead,
-        request_bytes: usize,
+        request: &impl Message,
     ) -> Result<(CallRecord, CallContext), Status> {
         let RequestHead { metadata, extensions, received_at } = head;
-        let mut call_record = self.start(about, proxy::client_address(extensions));
-        let call = self.call(metadata, *received_at, request_bytes);
-        self.record_request_bytes(request_bytes);
+        let mut call_record = self.start(subject, proxy::client_address(extensions));
+        let call = self.call(metadata, *received_at, request.encoded_len());
+        self.record_request_bytes(call.request_bytes);
         let credentials = Credentials::from_request(metadata, extensions);
-        let admitted = match self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(metadata))
-        {
-            Ok(()) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
+        let checked = self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(metadata));
+        let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
+            Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
             // Boxed, because its future is larger than all the rest of a call.
-            Ok(()) => Box::pin(self.authenticate(credentials, call, &mut call_record)).await,
+            Ok(call) => Box::pin(self.authenticate(credentials, call, &mut call_record)).await,
             Err(status) => Err(status),
         };
         match admitted {
@@ -300,12 +343,27 @@ impl RpcMethod {
         }
     }
 
+    fn with_options(
+        &self,
+        mut call: CallContext,
+        metadata: &MetadataMap,
+        request: &impl Message,
+    ) -> Result<CallContext, Status> {
+        if self.class != MethodClass::Essential {
+            call.class = RequestClass::Data(options::priority(metadata)?);
+        }
+        if self.class == MethodClass::Write {
+            call.idempotency = KeyedCall::parse(metadata, self.method, request)?.map(Arc::new);
+        }
+        Ok(call)
+    }
+
     /// Opens a stream. Finish the record when the stream ends. Use the [`StreamCaller`] to authorize the requests on
     /// the stream.
     pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
         let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());
         let remote = proxy::client_address(extensions);
-        let mut call_record = self.start(String::new(), remote);
+        let mut call_record = self.start(Subject::None, remote);
         let credentials = Credentials::from_request(metadata, extensions);
         shutdown::delay_if_removed(self.context.ops()).await;
         let admitted = self.check_learner_policy(self.learner_policy).and_then(|()| {
@@ -379,12 +437,12 @@ impl RpcMethod {
         self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
     }
 
-    fn start(&self, about: String, remote: Option<SocketAddr>) -> CallRecord {
+    fn start(&self, subject: Subject, remote: Option<SocketAddr>) -> CallRecord {
         self.metrics.start();
         let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
         let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
         let (rpc, caller) = (self.clone(), Caller::Anonymous);
-        CallRecord { rpc, id, resource: about, remote, caller, span, started: rt::now(), is_finished: false }
+        CallRecord { rpc, id, subject, remote, caller, span, started: rt::now(), is_finished: false }
     }
 
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
@@ -415,49 +473,6 @@ impl RpcMethod {
 /// Whether the client requires a leader.
 pub fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.get(REQUIRE_LEADER).is_some_and(|value| value.as_encoded_bytes() == b"true")
-}
-
-/// The client of a stream. Each request is authorized again, because tokens expire and permissions change.
-#[derive(Clone)]
-pub struct StreamCaller {
-    rpc: RpcMethod,
-    credentials: Credentials,
-    remote: Option<SocketAddr>,
-}
-
-impl StreamCaller {
-    /// Authorizes a request on the stream. Denials go to the audit log.
-    pub async fn authorize(&self, needs: &[RequiredAccess], deadline: Deadline) -> Result<Caller, Status> {
-        let authenticator = &self.rpc.context.inner.authenticator;
-        if !self.rpc.context.ops().auth_cache().is_enabled() {
-            return Ok(Caller::Anonymous);
-        }
-        let mut caller = Caller::Anonymous;
-        let permitted = match authenticator.identify(&self.credentials, deadline).await {
-            Ok(found) => {
-                caller = found;
-                authenticator.authorize(&caller, needs, deadline).await
-            }
-            Err(status) => Err(status),
-        };
-        if let Err(status) = &permitted {
-            let mut call_record = self.rpc.start(String::new(), self.remote);
-            call_record.caller = caller.clone();
-            call_record.finish(Some(status));
-        }
-        permitted.map(|()| caller)
-    }
-
-    /// Checks that a caller authorized earlier still has access.
-    pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
-        let permitted = self.rpc.context.inner.authenticator.authorize_locally(&caller.at_any_revision(), needs);
-        if let Err(status) = &permitted {
-            let mut call_record = self.rpc.start(String::new(), self.remote);
-            call_record.caller = caller.clone();
-            call_record.finish(Some(status));
-        }
-        permitted
-    }
 }
 
 #[cfg(test)]

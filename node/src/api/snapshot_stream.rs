@@ -210,7 +210,7 @@ impl SnapshotFile {
         let checkpoint = made?;
         let engine = open_engine(&checkpoint)?;
         let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), attempt));
-        let info = ReadInfo { kind: None, start_by: Deadline::after(PLAN_TIMEOUT).instant() };
+        let info = ReadInfo::essential(None, Deadline::after(PLAN_TIMEOUT).instant());
         let layout = rt::reads().read(info, plan).await.map_err(OpsError::from)??;
         Ok(Self { checkpoint, layout })
     }

@@ -1,53 +1,86 @@
-//! Topology: members, zones and fault tolerance of the cluster, for `holdfastctl topology`.
+//! Topology: members, zones and fault tolerance of the cluster, for `holdfastctl topology` and `status`.
 
+use std::time::Duration;
+
+use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
 use holdfast_proto::v1::{
-    Availability, DescribeRequest, DescribeResponse, TopologyMember, TopologyRequest, TopologyResponse, ZoneQuorum,
+    Availability, DescribeRequest, DescribeResponse, Problem, TopologyMember, TopologyRequest, TopologyResponse,
+    ZoneQuorum,
 };
 use tonic::{Request, Response, Status};
 
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::RpcKind::Unary;
-use crate::ops;
-use crate::ops::MemberHealth;
+use crate::metrics::TlsMetrics;
+use crate::ops::{Deadline, MemberHealth, Remedy};
+use crate::{ops, rt};
+
+/// As for the alert `HoldfastCertificateExpires`.
+const CERTIFICATE_WARNING_S: i64 = 7 * 86_400;
 
 pub struct TopologyService {
     context: RpcContext,
     topology: RpcMethod,
     describe: RpcMethod,
+    tls: TlsMetrics,
 }
 
 impl TopologyService {
-    pub fn new(context: &RpcContext) -> Self {
+    pub fn new(context: &RpcContext, tls: TlsMetrics) -> Self {
         // Useful for diagnosis also on learners and partitioned members.
         let method = |name| {
             context.rpc(Unary, "holdfast.v1.Topology", name).require_role(RequiredRole::Nothing).served_by_learners()
         };
-        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe") }
+        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe"), tls }
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
         let ops = self.context.ops();
-        let zone = ops.members().get(ops.member_id()).map(|member| member.zone.clone()).unwrap_or_default();
+        let zone = ops.members().get(ops.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
         Ok(DescribeResponse { header: Some(ops.header()?), zone, feature_level: ops.feature_level()?.0 })
+    }
+
+    /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.
+    fn certificate_problems(&self) -> Vec<ops::Problem> {
+        let (ops, now_unix_s) = (self.context.ops(), (rt::wall_unix_ms() / 1000) as i64);
+        let name = ops.members().get(ops.member_id()).map(|entry| entry.member.name.clone()).unwrap_or_default();
+        let expiring = self.tls.expiries().into_iter().filter(|(_, at)| *at < now_unix_s + CERTIFICATE_WARNING_S);
+        let problem = |(port, at): (String, i64)| {
+            let age = u64::try_from(now_unix_s - at).ok().map(Duration::from_secs);
+            let (verb, at) =
+                (if age.is_some() { "expired" } else { "expires soon" }, utc_text(at.max(0) as u64 * 1000));
+            let text = format!("certificate {verb}: member {name}, {port} port, {at}; replace its files");
+            ops::Problem { text, member: Some(ops.member_id()), age, remedy: Remedy::CERTIFICATE }
+        };
+        expiring.map(problem).collect()
     }
 
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
-    async fn answer(&self, call: CallContext) -> Result<TopologyResponse, Status> {
+    async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
         let ops = self.context.ops();
         if ops.replica().live_leader().is_some() && !matches!(call.caller, Caller::User(_)) {
             self.context.authenticator().authorize(&call.caller, &[RequiredAccess::User], call.deadline).await?;
         }
-        let found = ops.topology(call.deadline).await;
-        let assessment = found.assessment;
+        let deadline = match request.peer_wait_ms {
+            0 => call.deadline,
+            wait_ms => call.deadline.min(Deadline::after_ms(wait_ms.into())),
+        };
+        let found = ops.topology(deadline).await;
+        let (assessment, local) = (found.assessment, self.certificate_problems());
+        let shared = assessment.outage().into_iter().chain(found.warnings.clone());
+        let problems =
+            shared.map(|it| problem_to_wire(it, false)).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
         Ok(TopologyResponse {
             header: Some(ops.header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
             tolerates_any_zone_loss: assessment.tolerates_any_zone_loss(),
-            warnings: found.warnings,
+            warnings: found.warnings.iter().chain(&local).map(ops::Problem::warning).collect(),
+            problems: problems.collect(),
+            spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
             summary: assessment.summary(),
             voters: to_u32(assessment.voters),
@@ -56,6 +89,17 @@ impl TopologyService {
             feature_level: ops.feature_level()?.0,
             zones: assessment.zones.into_iter().map(zone_to_wire).collect(),
         })
+    }
+}
+
+fn problem_to_wire(problem: ops::Problem, is_local: bool) -> Problem {
+    Problem {
+        text: problem.text,
+        member_id: problem.member.map_or(0, |member| member.0),
+        age_ms: problem.age.map_or(0, |age| age.as_millis() as u64),
+        command: problem.remedy.command.to_owned(),
+        doc: problem.remedy.doc.to_owned(),
+        is_local,
     }
 }
 
@@ -118,7 +162,7 @@ impl TopologyApi for TopologyService {
     }
 
     async fn topology(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyResponse>, Status> {
-        self.topology.unary(request, |TopologyRequest {}, call| self.answer(call)).await
+        self.topology.unary(request, |request, call| self.answer(request, call)).await
     }
 }
 
@@ -136,6 +180,7 @@ mod tests {
                 entry: MemberEntry { id: MemberId(4), member, is_voter },
                 is_leader: false,
                 health: MemberHealth::Unreachable,
+                health_age: None,
                 space: None,
                 version: String::new(),
                 applied_index: 0,

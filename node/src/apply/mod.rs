@@ -23,10 +23,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use holdfast_proto::log;
 use parking_lot::Mutex;
 
+use crate::admission::BusyTime;
 use crate::auth::{AuthCache, AuthState};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::{Halt, mutant_active, sometimes};
 use crate::lease::LeaseTable;
+use crate::policy::{self, PolicyCache};
 use crate::rt;
 use crate::rt::watch::WatchSender;
 use crate::state::{self, CommittedEntry, CommittedPayload};
@@ -49,6 +51,7 @@ pub struct Applier {
     pub hub: Arc<WatchHub>,
     /// Updated before watchers and callers see later events.
     pub auth_cache: Arc<AuthCache>,
+    pub policy: Arc<PolicyCache>,
     pub halt: Halt,
     /// The member that owns this state.
     pub member: MemberId,
@@ -58,6 +61,8 @@ pub struct Applier {
     pub state_lock: Arc<Mutex<()>>,
     pub lease_epoch: rt::Instant,
     pub metrics: ApplyMetrics,
+    /// For the limit of concurrent writes.
+    pub busy_time: BusyTime,
     /// The last applied entry, for readers.
     pub applied: rt::watch::Sender<LogId>,
     /// What this member has proposed, and waits for.
@@ -113,6 +118,7 @@ impl Applier {
 
     /// Applies consecutive entries. The caller holds `state_lock`. After an error, none of them is applied.
     pub fn apply(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
+        let _busy = self.busy_time.begin();
         if entries.len() > 1 {
             sometimes!(EntriesGrouped);
         }
@@ -141,6 +147,9 @@ impl Applier {
         if let Some(auth) = &effects.auth {
             self.auth_cache.update(auth);
         }
+        if let Some(policy) = &effects.policy {
+            self.policy.update(policy.clone());
+        }
         self.hub.publish(&effects.events);
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return };
         self.publish_applied(last);
@@ -160,6 +169,7 @@ impl Applier {
         let revision = crate::mvcc::revision(view.as_ref()).map_err(io::Error::other)?;
         let applied = state::applied(view.as_ref()).map_err(io::Error::other)?;
         let auth = AuthState::load(view.as_ref()).map_err(io::Error::other)?;
+        let policy = policy::load(view.as_ref()).map_err(io::Error::other)?;
         drop(view);
         if !mutant_active!(CacheOutlivesSnapshot) {
             self.row_cache.clear();
@@ -167,6 +177,7 @@ impl Applier {
         self.metrics.count_keys(&self.store, &self.state_lock);
         self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.update(&auth);
+        self.policy.update(policy);
         self.leases.lock().replace(leases, rt::elapsed_since(self.lease_epoch));
         self.hub.reset(revision);
         if let Some(applied) = applied {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_proto::log;
 
-use super::permissions::{Gap, KeyPermissions};
+use super::permissions::{Gap, Interval, KeyPermissions};
 use super::required_access::RequiredAccess;
 use super::rows::{self, AuthState, ROOT, User};
 use crate::lease;
@@ -109,6 +109,15 @@ pub fn check(view: &dyn View, state: &AuthState, caller: &Caller, needs: &[Requi
         }
     }
     Ok(())
+}
+
+/// The keys that a user may write. `None` if there is no such user.
+pub fn writable_ranges(view: &dyn View, name: &str) -> Result<Option<Vec<Interval>>, EngineError> {
+    match rows::user(view, name)? {
+        None => Ok(None),
+        Some(user) if user.is_root() => Ok(Some(vec![Interval::default()])),
+        Some(user) => Ok(Some(permissions_of(view, &user)?.into_writable())),
+    }
 }
 
 /// Union of the permissions of all roles. Deleted roles grant nothing.

@@ -38,6 +38,10 @@ impl KeyPermissions {
         self.write.covers(keys)
     }
 
+    pub fn into_writable(self) -> Vec<Interval> {
+        self.write.intervals
+    }
+
     /// Intervals without read access.
     pub fn unreadable_gaps(&self) -> impl Iterator<Item = Gap<'_>> {
         self.read.gaps()
@@ -53,7 +57,7 @@ impl KeyPermissions {
 pub type Gap<'k> = (&'k [u8], Option<&'k [u8]>);
 
 /// Start inclusive, end exclusive, `None` for unbounded.
-type Interval = (Bytes, Option<Bytes>);
+pub type Interval = (Bytes, Option<Bytes>);
 
 /// Sorted and merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -28,6 +28,16 @@ pub enum RequiredAccess {
     Root,
 }
 
+impl RequiredAccess {
+    /// The keys that the request names.
+    pub fn keys(&self) -> Option<&KeyRange> {
+        match self {
+            Self::Read(keys) | Self::Write(keys) => Some(keys),
+            Self::WriteKeysOf(_) | Self::ReadKeysOf(_) | Self::User | Self::Root => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub enum KeyRequest<'r> {
     Range(&'r RangeRequest),
@@ -76,6 +86,7 @@ fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {
         | Request::Alarm(_)
         | Request::AuthChange(_)
         | Request::LeaseExpire(_)
+        | Request::PolicyChange(_)
         | Request::RaiseFeatureLevel(_) => vec![RequiredAccess::Root],
     }
 }

@@ -1,5 +1,5 @@
-//! Imports a snapshot: history, leases, users and roles. Not alarms, members or the log position, which belong to the
-//! old cluster.
+//! Imports a snapshot: history, leases, users, roles, idempotency records, limits and switches. Not alarms, members or
+//! the log position, which belong to the old cluster.
 //!
 //! Snapshots have no token secret. The first authentication creates one (`api/auth.rs`).
 
@@ -9,11 +9,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::snapshot_reader::{SnapshotError, SnapshotEvent, SnapshotReader};
+use super::snapshot_writer::{IDEMPOTENCY_BUCKET, POLICY_BUCKET, SAVED_AT};
 use crate::auth::{self, User};
-use crate::lease;
 use crate::mvcc::{self, EventKind, Overlay, ReadError, RevisionBounds};
-use crate::storage::{Column, Engine, EngineError};
-use crate::types::{KeyRange, LeaseId, RangeEnd, Revision};
+use crate::storage::{Batch, Column, Engine, EngineError, feature_level_row};
+use crate::types::{FeatureLevel, KeyRange, LeaseId, RangeEnd, Revision};
+use crate::{lease, policy};
 
 /// Maximum events or bytes per write.
 const STEP_EVENTS: usize = 5_000;
@@ -62,6 +63,7 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
     write_events(engine, &leases, &pending)?;
     let mut compacted = file.compacted()?;
     newest = newest.max(compacted.unwrap_or(newest));
+    let saved_at = newest;
     if let Some(by) = bump {
         let bumped = i64::try_from(by).ok().and_then(|by| newest.0.checked_add(by));
         newest = Revision(bumped.ok_or(ImportError::BumpTooFar { newest, by })?);
@@ -78,6 +80,7 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
     let batch = overlay.into_batch();
     drop(view);
     engine.write(batch)?;
+    import_own_rows(file, engine, saved_at)?;
     engine.flush()?;
     Ok(ImportSummary { revision: newest.0, keys: count(engine)?, leases: leases.len() as u64 })
 }
@@ -105,6 +108,35 @@ fn write_events(
     let batch = overlay.into_batch();
     drop(view);
     Ok(engine.write(batch)?)
+}
+
+/// Idempotency records, limits and switches. A file with any of them is from a cluster at their feature level.
+fn import_own_rows(file: &SnapshotReader, engine: &dyn Engine, newest: Revision) -> Result<(), ImportError> {
+    let (mut batch, mut has_rows) = (Batch::default(), false);
+    for (bucket, column) in [(IDEMPOTENCY_BUCKET, Column::Idempotency), (POLICY_BUCKET, Column::Meta)] {
+        let mut is_current = false;
+        file.entries::<ImportError>(bucket, &mut |key, row| {
+            if key == SAVED_AT {
+                is_current = row == newest.0.to_be_bytes();
+                if !is_current {
+                    tracing::warn!(bucket, "outdated bucket ignored");
+                }
+            } else if is_current && (column != Column::Meta || policy::is_own_row(key)) {
+                batch.put(column, key.to_vec(), row.to_vec());
+                has_rows = true;
+            }
+            if batch.ops().len() >= STEP_EVENTS {
+                engine.write(std::mem::take(&mut batch))?;
+            }
+            Ok(())
+        })?;
+    }
+    if has_rows {
+        let (key, row) = feature_level_row(FeatureLevel::OVERLOAD_CONTROL, env!("CARGO_PKG_VERSION"));
+        batch.put(Column::Meta, key, row);
+        engine.write(batch)?;
+    }
+    Ok(())
 }
 
 fn import_auth(file: &SnapshotReader, overlay: &mut Overlay<'_>) -> Result<(), ImportError> {

@@ -198,7 +198,11 @@ impl SnapshotReader {
     }
 
     /// Missing buckets are empty, as older etcd versions lack some.
-    fn entries<E: From<SnapshotError>>(&self, bucket: &'static str, visit: &mut Visit<'_, E>) -> Result<(), E> {
+    pub(super) fn entries<E: From<SnapshotError>>(
+        &self,
+        bucket: &'static str,
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
         let Some(top) = self.buckets.get(bucket.as_bytes()) else { return Ok(()) };
         let mut failed = None;
         let walked = self.bolt.entries::<Stopped>(top, &mut |key, value| {

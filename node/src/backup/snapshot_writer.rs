@@ -14,9 +14,11 @@
 //! meta            consistent_index, term                      u64 BE, of the last applied entry
 //! meta            confState                                   JSON: the voters
 //! meta            scheduledCompactRev, finishedCompactRev     as in bucket key
+//! holdfastIdempotency, holdfastPolicy                         rows of the state; only if there are any
 //! ```
 //!
-//! Revisions have the same meaning in both formats. Token secrets are not exported.
+//! Revisions have the same meaning in both formats. Token secrets are not exported. etcd ignores the last two
+//! buckets.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -29,9 +31,14 @@ use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BY
 use crate::auth::{self, AuthState};
 use crate::lease;
 use crate::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};
-use crate::state;
-use crate::storage::View;
+use crate::storage::{Column, Scan, View};
 use crate::types::Revision;
+use crate::{policy, state};
+
+pub(super) const IDEMPOTENCY_BUCKET: &str = "holdfastIdempotency";
+pub(super) const POLICY_BUCKET: &str = "holdfastPolicy";
+/// The first key of both: the newest revision. etcd keeps the buckets while it goes on, and then they are outdated.
+pub(super) const SAVED_AT: &[u8] = b"\0revision";
 
 /// The oldest etcd release that can restore the file. Later ones migrate it.
 pub const STORAGE_VERSION: &str = "3.5.0";
@@ -159,7 +166,7 @@ pub struct LeaseRow {
 }
 
 /// All except history.
-fn small_buckets(view: &dyn View) -> Result<[(&'static str, Vec<BboltEntry>); 9], ReadError> {
+fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>, ReadError> {
     let entry = |key: &[u8], value: Vec<u8>| BboltEntry { key: key.to_vec(), value };
     let leases = lease::leases(view)?
         .into_iter()
@@ -173,7 +180,7 @@ fn small_buckets(view: &dyn View) -> Result<[(&'static str, Vec<BboltEntry>); 9]
     let roles = auth::roles(view)?.into_iter().map(|role| entry(&role.name, role.encode_to_vec()));
     let alarms = state::alarms(view)?.into_iter().map(|alarm| entry(&alarm.encode_to_vec(), Vec::new()));
     let version = vec![entry(b"clusterVersion", STORAGE_VERSION.into())];
-    Ok([
+    let mut buckets = vec![
         ("alarm", sorted(alarms.collect())),
         ("auth", auth),
         ("authRoles", sorted(roles.collect())),
@@ -183,7 +190,19 @@ fn small_buckets(view: &dyn View) -> Result<[(&'static str, Vec<BboltEntry>); 9]
         ("members", sorted(members(view)?)),
         ("members_removed", Vec::new()),
         ("meta", meta(view)?),
-    ])
+    ];
+    let (mut records, mut policy_rows) = (Vec::new(), Vec::new());
+    view.scan(Column::Idempotency, Scan { from: b"", to: None, backwards: false }, &mut |key, row| {
+        records.push(entry(key, row.to_vec()));
+        ControlFlow::Continue(())
+    })?;
+    policy::scan_rows(view, &mut |key, row| policy_rows.push(entry(key, row.to_vec())))?;
+    let own = [(IDEMPOTENCY_BUCKET, records), (POLICY_BUCKET, policy_rows)];
+    for (name, mut entries) in own.into_iter().filter(|(_, entries)| !entries.is_empty()) {
+        entries.insert(0, entry(SAVED_AT, mvcc::revision(view)?.0.to_be_bytes().to_vec()));
+        buckets.push((name, entries));
+    }
+    Ok(buckets)
 }
 
 fn sorted(mut entries: Vec<BboltEntry>) -> Vec<BboltEntry> {

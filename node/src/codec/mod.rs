@@ -11,7 +11,10 @@
 pub mod checksum;
 pub mod memcomparable;
 pub mod message;
+mod numbers;
 pub mod record;
+
+pub use numbers::{decode_numbers, encode_numbers};
 
 /// Two lower-case digits for each byte.
 pub fn hex(bytes: &[u8]) -> String {

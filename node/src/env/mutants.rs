@@ -118,6 +118,15 @@ mutants! {
         "a write that may have been executed is passed to another member, like a read" "linearizability"
     AnswersSwapped "answers-swapped"
         "callers whose commands share an entry get each other's results" "linearizability"
+    // ---- overload and repeated writes ----
+    SnapshotWithoutOutcomes "snapshot-without-outcomes"
+        "a snapshot lacks the outcomes of writes with idempotency keys" "scenario"
+    ReusedKeyAnswered "reused-key-answered"
+        "another request with the same idempotency key gets the first one's outcome" "scenario"
+    LateWriteProposed "late-write-proposed"
+        "the leader proposes a forwarded write after its deadline" "scenario"
+    PriorityIgnored "priority-ignored"
+        "locks wait in the queue of ordinary writes" "scenario"
     // ---- watch ----
     WatchResumesLate "watch-resumes-late"
         "a resumed watch starts one revision too late" "watch"

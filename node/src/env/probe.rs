@@ -82,6 +82,10 @@ probes! {
     WriteNotCommitted "an entry of a later term showed that a write was not committed"
     OldLeaderCallAbandoned "a call to a deposed leader was given up"
     SlotReleased "a batch at a deposed leader gave its slot up"
+    WriteRejectedEarly "a write was rejected because it would have waited too long"
+    WriteArrivedLate "a forwarded write reached the leader after its deadline"
+    OutcomeReplayed "a repeated write got its stored outcome"
+    SessionExpired "the records of an idempotency key or session expired"
     CallProxied "a client's call was passed to another member"
     // ---- leases ----
     LeaseExtended "leases got their full time from a new leader"

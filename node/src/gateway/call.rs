@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::{Stream, StreamExt};
+use holdfast_proto::metadata::REPLAYED;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use prost::Message;
@@ -108,9 +109,11 @@ async fn call_grpc(
         StreamingKind::Unary => {
             let message = timeout.run(read_message(body, &types.input, limits)).await?;
             let call = client.unary(Request::from_parts(metadata, extensions, message), path, codec);
-            let answer = timeout.run(call).await?.into_inner();
+            let (metadata, answer, _) = timeout.run(call).await?.into_parts();
             let body = timeout.run(json_body(&types.output, answer)).await?;
-            Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
+            let replayed = metadata.into_headers().remove(REPLAYED);
+            let replayed = replayed.map(|value| [(format!("{METADATA_PREFIX}{REPLAYED}"), value)]);
+            Ok(([(header::CONTENT_TYPE, "application/json")], replayed, body).into_response())
         }
         StreamingKind::ServerStream => {
             let message = timeout.run(read_message(body, &types.input, limits)).await?;

@@ -4,6 +4,7 @@
 //! format, also etcd's.
 
 use axum::response::{IntoResponse, Response};
+use holdfast_proto::metadata::RETRY_AFTER_MS;
 use http::{StatusCode, header};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -14,11 +15,12 @@ use super::json::JsonError;
 pub struct HttpError {
     pub code: Code,
     pub message: String,
+    retry_after_s: Option<u64>,
 }
 
 impl HttpError {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), retry_after_s: None }
     }
 
     pub fn http_status(&self) -> StatusCode {
@@ -30,7 +32,8 @@ impl HttpError {
         // To keep etcd's field order.
         let message = json!(self.message);
         let body = format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code as i32);
-        (self.http_status(), [(header::CONTENT_TYPE, "application/json")], body).into_response()
+        let retry_after = self.retry_after_s.map(|seconds| [(header::RETRY_AFTER, seconds)]);
+        (self.http_status(), retry_after, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 
     /// For the end of a stream.
@@ -48,7 +51,11 @@ impl HttpError {
 
 impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
-        Self::new(status.code(), status.message())
+        let retry_after_ms = status.metadata().get(RETRY_AFTER_MS).and_then(|ms| ms.to_str().ok()?.parse().ok());
+        Self {
+            retry_after_s: retry_after_ms.map(|ms: u64| ms.div_ceil(1000)),
+            ..Self::new(status.code(), status.message())
+        }
     }
 }
 
@@ -95,5 +102,12 @@ mod tests {
             "{\"error\":{\"grpc_code\":14,\"http_code\":503,\"message\":\"etcdserver: no \\\"leader\\\"\",\
              \"http_status\":\"Service Unavailable\",\"code\":14}}\n"
         );
+    }
+
+    #[test]
+    fn retry_hint_becomes_retry_after() {
+        let mut status = Status::resource_exhausted("etcdserver: too many requests");
+        status.metadata_mut().insert(RETRY_AFTER_MS, 1500.into());
+        assert_eq!(HttpError::from(status).into_http_response().headers()[header::RETRY_AFTER], "2");
     }
 }

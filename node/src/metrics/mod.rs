@@ -12,6 +12,7 @@
 //! - Names are etcd's where etcd has the metric, so that its dashboards and alerts work; all others are `holdfast_*`.
 //! - Each node has its own registry. There is no static one, so two nodes in one process are counted separately.
 
+mod admission;
 mod archive;
 mod audit;
 mod connections;
@@ -30,6 +31,7 @@ mod tls;
 use prometheus::core::Collector;
 use prometheus::{Registry, TextEncoder};
 
+pub use admission::{AdmissionMetrics, RejectionReason};
 pub use archive::ArchiveMetrics;
 pub use audit::AuditMetrics;
 pub use connections::{ConnectionMetrics, PortMetrics};
@@ -78,6 +80,7 @@ pub struct Metrics {
     pub space: SpaceMetrics,
     pub state: StateMetrics,
     pub peers: PeerMetrics,
+    pub tls: TlsMetrics,
     node_gauges: NodeGauges,
 }
 
@@ -93,6 +96,7 @@ impl Metrics {
             space: SpaceMetrics::register(&registry),
             state: StateMetrics::register(&registry),
             peers: PeerMetrics::register(&registry),
+            tls: TlsMetrics::default(),
             node_gauges: NodeGauges::register(&registry, identity),
             registry,
         }
@@ -103,7 +107,8 @@ impl Metrics {
         ArchiveMetrics::register(&self.registry)
     }
 
-    pub fn add_early(&self, early: &EarlyMetrics) {
+    pub fn add_early(&mut self, early: &EarlyMetrics) {
+        self.tls = early.tls.clone();
         early.connections.register_in(&self.registry);
         early.tls.register_in(&self.registry);
         self.repair.add(&early.repair);

@@ -4,7 +4,7 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, exponential_buckets,
 };
 
-use super::{AuditMetrics, register};
+use super::{AdmissionMetrics, AuditMetrics, register};
 
 #[derive(Clone, Debug)]
 pub struct StateMetrics {
@@ -28,6 +28,7 @@ pub struct StateMetrics {
     /// Unix time of the last pass over the whole state that found no damage, in seconds.
     pub verified_at: IntGauge,
     pub audit: AuditMetrics,
+    pub admission: AdmissionMetrics,
     /// Duration of client requests for the whole state, in seconds: defragmentation, hash, snapshot.
     pub defragmentation: Histogram,
     pub hashing: Histogram,
@@ -88,6 +89,7 @@ impl StateMetrics {
                     "Last time that all data of the state was verified; 0 if not since the start.",
                 ),
             ),
+            admission: AdmissionMetrics::register(registry),
             audit: AuditMetrics::register(registry),
             health_successes: counter("etcd_server_health_success", "Successful /health checks."),
             health_failures: counter("etcd_server_health_failures", "Failed /health checks."),

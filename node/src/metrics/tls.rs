@@ -1,5 +1,6 @@
 //! Certificates: expiry, reloads and failed handshakes.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use prometheus::core::Collector;
@@ -53,6 +54,18 @@ impl TlsMetrics {
     /// The earliest expiry of all certificates in `file`.
     pub fn set_expiry(&self, port: &str, file: &Path, at_unix_s: i64) {
         self.expiry.with_label_values(&[port, &file.display().to_string()]).set(at_unix_s);
+    }
+
+    /// The ports, each with the earliest expiry of its certificates in Unix seconds.
+    pub fn expiries(&self) -> BTreeMap<String, i64> {
+        let mut earliest = BTreeMap::new();
+        for metric in self.expiry.collect().iter().flat_map(|family| family.get_metric()) {
+            let port = metric.get_label().iter().find(|label| label.name() == "port").map_or("", |label| label.value());
+            let (at, known) =
+                (metric.get_gauge().get_value() as i64, earliest.entry(port.to_owned()).or_insert(i64::MAX));
+            *known = at.min(*known);
+        }
+        earliest
     }
 
     pub fn forget_expiry(&self, port: &str, file: &Path) {

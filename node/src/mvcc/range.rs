@@ -8,7 +8,7 @@ use holdfast_proto::mvccpb;
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::scan::scan_keys;
-use super::select::{KeySelector, MatchingKey};
+use super::select::{KeySelector, MatchingKey, SelectedKeys};
 use super::value::read_value;
 use crate::storage::View;
 use crate::types::{KeyRange, Revision};
@@ -29,6 +29,43 @@ pub fn range_within(
     select(view, bounds, request, i64::MAX)
 }
 
+#[derive(Clone, Copy, Debug)]
+pub struct RangeLimits {
+    /// Of the returned keys and values.
+    pub bytes_max: usize,
+    /// Of the keys in the range.
+    pub keys_max: i64,
+}
+
+/// Like [`range_within`], but `None` beyond the limits. Reads little more than they allow.
+pub fn range_up_to(
+    view: &dyn View,
+    bounds: &RevisionBounds,
+    request: &RangeRequest,
+    RangeLimits { bytes_max, keys_max }: RangeLimits,
+) -> Result<Option<RangeResponse>, ReadError> {
+    // Every key has a byte, so a response that this limit changes is too large anyway.
+    let limit = match i64::try_from(bytes_max) {
+        Ok(most) if !(1..=most).contains(&request.limit) => most + 1,
+        Ok(_) | Err(_) => request.limit,
+    };
+    let request = RangeRequest { limit, ..request.clone() };
+    let selected = select_keys(view, bounds, &request, keys_max.saturating_add(1))?;
+    if selected.count as i64 > keys_max {
+        return Ok(None);
+    }
+    let (mut kvs, mut bytes) = (Vec::with_capacity(selected.keys.len()), 0);
+    for candidate in selected.keys {
+        let kv = answer(view, &request, candidate)?;
+        bytes += kv.key.len() + kv.value.len();
+        if bytes > bytes_max {
+            return Ok(None);
+        }
+        kvs.push(kv);
+    }
+    Ok(Some(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 }))
+}
+
 /// The response if the range ended after `keys_max` keys.
 pub(super) fn select(
     view: &dyn View,
@@ -36,6 +73,21 @@ pub(super) fn select(
     request: &RangeRequest,
     keys_max: i64,
 ) -> Result<RangeResponse, ReadError> {
+    let selected = select_keys(view, bounds, request, keys_max)?;
+    let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate)).collect::<Result<_, _>>()?;
+    Ok(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 })
+}
+
+fn header(bounds: &RevisionBounds) -> Option<ResponseHeader> {
+    Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() })
+}
+
+fn select_keys(
+    view: &dyn View,
+    bounds: &RevisionBounds,
+    request: &RangeRequest,
+    keys_max: i64,
+) -> Result<SelectedKeys, ReadError> {
     let at = bounds.resolve(Revision(request.revision))?;
     let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
     let (mut selection, mut keys_left) = (KeySelector::new(request), keys_max);
@@ -44,14 +96,7 @@ pub(super) fn select(
         keys_left -= 1;
         Ok::<_, ReadError>(if keys_left > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    let selected = selection.finish();
-    let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate));
-    Ok(RangeResponse {
-        header: Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() }),
-        kvs: kvs.collect::<Result<_, _>>()?,
-        more: selected.more,
-        count: selected.count as i64,
-    })
+    Ok(selection.finish())
 }
 
 fn answer(view: &dyn View, request: &RangeRequest, candidate: MatchingKey) -> Result<mvccpb::KeyValue, ReadError> {

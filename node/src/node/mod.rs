@@ -95,7 +95,7 @@ const ROW_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// All metrics, with those that counted before the member's id was known.
 fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetrics) -> Metrics {
-    let metrics = Metrics::new(&metrics::NodeLabels {
+    let mut metrics = Metrics::new(&metrics::NodeLabels {
         member_id: identity.member.to_string(),
         zone: settings.zone.clone(),
         etcd_version: api::ETCD_VERSION,
@@ -103,6 +103,28 @@ fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetri
     });
     metrics.add_early(early);
     metrics
+}
+
+/// Determines the identity, opens log and state, and compares them with what the other members know.
+async fn open_member(
+    settings: &Settings,
+    io: &Io,
+    (dial, router): (&rt::PeerTls, &SwappableRouter),
+    startup: &StartupPorts,
+    early_metrics: &EarlyMetrics,
+) -> Result<(ResolvedIdentity, OpenedData, PeerPool), StartError> {
+    let acknowledged = open::read_acknowledged(settings, io).await?;
+    let resolved = resolve_identity(settings, io, dial, (router, &acknowledged), startup.status()).await?;
+    let (network, status) = ((dial, &acknowledged), startup.status());
+    let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
+    let opened = open_all(settings, io, context).await?;
+    let peers = PeerPool::new(resolved.identity.cluster, resolved.identity.member, dial.clone(), acknowledged);
+    peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
+    resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));
+    if resolved.ran_before {
+        rejoin::confirm_with_peers(settings, dial, &resolved, &peers, &opened).await?;
+    }
+    Ok((resolved, opened, peers))
 }
 
 pub struct Node {
@@ -123,21 +145,6 @@ impl Node {
     /// Opens all data, binds the ports, and joins the cluster. Returns when requests are accepted; there may be no
     /// leader yet. A member that has lost its vote or log replaces itself, if the settings allow it.
     pub async fn start(settings: Settings, io: Io) -> Result<Self, StartError> {
-        match Self::start_on_data(settings.clone(), io.clone()).await {
-            Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
-                let tls =
-                    NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
-                let _locks = open::lock_directories(&settings, &io).await?;
-                let settings = open::with_known_peers(settings, &io).await?;
-                self_replacement::run(&settings, &io, &tls.dial(), error).await?;
-                io.halt.restart("member replaced");
-                std::future::pending().await
-            }
-            started => started,
-        }
-    }
-
-    async fn start_on_data(settings: Settings, io: Io) -> Result<Self, StartError> {
         // Certificates first: if they are invalid, no directory has been created yet.
         let tls = NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
         let locks = open::lock_directories(&settings, &io).await?;
@@ -161,18 +168,16 @@ impl Node {
         let router = SwappableRouter::closed();
         let mut peer_port = ServerBuilder::new(&io.halt);
         peer_port.add_all(listeners.peer, &options.peer, &router.routes());
-        let acknowledged = open::read_acknowledged(&settings, &io).await?;
-        let resolved = resolve_identity(&settings, &io, &dial, (&router, &acknowledged), startup.status()).await?;
         let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
-        let (network, status) = ((&dial, &acknowledged), startup.status());
-        let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
-        let opened = open_all(&settings, &io, context).await?;
-        let peers = PeerPool::new(resolved.identity.cluster, resolved.identity.member, dial.clone(), acknowledged);
-        peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
-        resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));
-        if resolved.ran_before {
-            rejoin::confirm_with_peers(&settings, &dial, &resolved, &peers, &opened).await?;
-        }
+        let opening = open_member(&settings, &io, (&dial, &router), &startup, &early_metrics);
+        let (resolved, opened, peers) = match opening.await {
+            Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
+                self_replacement::run(&settings, &io, (&dial, &router), error).await?;
+                io.halt.restart("member replaced");
+                std::future::pending().await
+            }
+            opened => opened?,
+        };
         let store = Arc::clone(&opened.store);
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
@@ -301,11 +306,13 @@ fn new_applier(
         leases,
         hub: WatchHub::new(opened.revision, settings.limits.clone()),
         auth_cache: Arc::clone(&opened.auth),
+        policy: Arc::clone(&opened.policy),
         halt: io.halt.clone(),
         member,
         corrupt_entries: opened.corrupt_entries.clone(),
         state_lock: Arc::default(),
         metrics: ApplyMetrics::new(metrics.state.clone()),
+        busy_time: Default::default(),
         lease_epoch,
         applied: applied_seen,
         pending_parts: PendingParts::new(member),
@@ -354,6 +361,8 @@ async fn build(
         lease_epoch: applier.lease_epoch,
         hub: Arc::clone(&applier.hub),
         auth_cache: opened.auth,
+        policy: opened.policy,
+        apply_time: applier.busy_time.clone(),
         limits: settings.limits.clone(),
         timing: settings.timing.clone(),
         auto_compaction: settings.auto_compaction,

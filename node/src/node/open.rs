@@ -24,6 +24,7 @@ use crate::mvcc;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
 use crate::ops::start_reserve;
+use crate::policy::{self, PolicyCache};
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
 use crate::rt;
 use crate::state;
@@ -123,7 +124,7 @@ pub async fn apply_markers(settings: Settings, io: &Io) -> Result<Settings, Star
     with_known_peers(spawn_disk_work(move || marker::apply_marker(settings, disk.as_ref())).await?, io).await
 }
 
-pub async fn with_known_peers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
+async fn with_known_peers(settings: Settings, io: &Io) -> Result<Settings, StartError> {
     let disk = Arc::clone(&io.disk);
     spawn_disk_work(move || Ok(Settings { known_peer_urls: known_peers::load(&*disk, &settings.data_dir), ..settings }))
         .await
@@ -236,6 +237,7 @@ pub struct OpenedData {
     pub leases: LeaseTable,
     pub revision: Revision,
     pub auth: Arc<auth::AuthCache>,
+    pub policy: Arc<PolicyCache>,
     pub applied: Option<LogId>,
     /// Recovery has seen damage, which may also have taken entries without a trace.
     pub is_log_damaged: bool,
@@ -438,6 +440,7 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let leases = LeaseTable::load(view.as_ref()).map_err(in_state)?;
         let revision = mvcc::revision(view.as_ref()).map_err(in_reading)?;
         let auth = Arc::new(auth::AuthCache::new(&auth::AuthState::load(view.as_ref()).map_err(in_state)?));
+        let policy = Arc::new(PolicyCache::new(policy::load(view.as_ref()).map_err(in_state)?));
         drop(view);
         let (applied_index, took_ms) = (applied.map_or(0, |last| last.index), rt::elapsed_since(started).as_millis());
         tracing::info!(applied_index, revision = revision.0, took_ms, "state opened");
@@ -450,7 +453,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         }
         log_corrupt_entries(&covered, &corrupt_entries);
         let (log, corrupt_entries) = (Arc::new(log), CorruptEntries::new(corrupt_entries));
-        Ok(OpenedData { log, corrupt_entries, store: Arc::new(store), leases, revision, auth, applied, is_log_damaged })
+        let store = Arc::new(store);
+        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, is_log_damaged })
     })
     .await
 }

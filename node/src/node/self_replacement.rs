@@ -25,6 +25,8 @@ use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloRe
 
 use super::identity::{IdentityError, NodeIdentity};
 use super::open::spawn_disk_work;
+use super::startup::router::{SwappableRouter, reject_early_request};
+use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
 use crate::env::{Disk, OpenMode, sometimes};
 use crate::node::io::Io;
@@ -65,7 +67,13 @@ pub fn is_needed(error: &StartError) -> bool {
 }
 
 /// Returns `error` if there are no other members, if they have no healthy leader, or if that rejects the change.
-pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartError) -> Result<(), StartError> {
+/// Meanwhile `router` serves what is left of the log.
+pub async fn run(
+    settings: &Settings,
+    io: &Io,
+    (tls, router): (&rt::PeerTls, &SwappableRouter),
+    error: StartError,
+) -> Result<(), StartError> {
     if bootstrap::other_urls(settings).is_empty() {
         return Err(error);
     }
@@ -73,6 +81,9 @@ pub async fn run(settings: &Settings, io: &Io, tls: &rt::PeerTls, error: StartEr
     tracing::error!(%error, doc, "data lost, replacing this member");
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir).ok().flatten())).await?;
+    let closed = || axum::Router::new().fallback(reject_early_request);
+    let salvage = |known| salvage_routes(Arc::clone(&io.disk), settings.wal_dir.clone(), known);
+    router.replace(known.as_ref().map_or_else(closed, salvage));
     let replacing = async {
         let mut reported = String::new();
         loop {

@@ -12,9 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::NodeState;
+use holdfast_proto::etcdserverpb::AlarmType;
+
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::topology::{MemberHealth, TopologyMember};
+use super::{NodeState, Problem, Remedy};
 use crate::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub struct Assessment {
     pub voters_up: usize,
     /// Voters needed for a write.
     pub quorum: usize,
+    /// Voters that may still fail, whichever they are.
+    pub spare_voters: usize,
     pub zones: Vec<ZoneStatus>,
     /// Voters that cannot acknowledge until there is space, with their disks.
     pub full_disks: Vec<String>,
@@ -111,6 +115,15 @@ fn is_quorum<'a>(up: impl Iterator<Item = &'a Voter<'a>>, sets: &[BTreeSet<Membe
     up.iter().any(|voter| voter.can_lead) && sets.iter().all(is_majority)
 }
 
+fn spare_voters(voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> usize {
+    let spare_in = |set: &BTreeSet<MemberId>| {
+        let up = voters.iter().filter(|voter| voter.acknowledges && set.contains(&voter.id));
+        up.count().saturating_sub(set.len() / 2 + 1)
+    };
+    let spare_leaders = voters.iter().filter(|voter| voter.can_lead).count().saturating_sub(1);
+    sets.iter().map(spare_in).fold(spare_leaders, usize::min)
+}
+
 /// `sets` are Raft's voter sets; `alarm` is the one that rejects writes.
 pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Option<&'static str>) -> Assessment {
     let voters: Vec<Voter<'_>> = members.iter().filter(|member| member.entry.is_voter).map(Voter::of).collect();
@@ -138,6 +151,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         voters: voters.len(),
         voters_up: voters.iter().filter(|voter| voter.acknowledges).count(),
         quorum: sets.iter().map(|set| set.len() / 2 + 1).max().unwrap_or(0),
+        spare_voters: spare_voters(&voters, sets),
         zones: zones.collect(),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
         quota_excess: None,
@@ -148,6 +162,19 @@ impl Assessment {
     /// Whether writes work now and would without any one zone.
     pub fn tolerates_any_zone_loss(&self) -> bool {
         self.availability == Availability::Available && self.zones.iter().all(|zone| zone.has_quorum_without_zone)
+    }
+
+    /// Why writes fail, if they do.
+    pub fn outage(&self) -> Option<Problem> {
+        let remedy = match self.availability {
+            Availability::Available => return None,
+            Availability::ReadOnly(alarm) if alarm == AlarmType::Corrupt.as_str_name() => Remedy::CORRUPT_ALARM,
+            Availability::ReadOnly(_) => Remedy::SPACE_ALARM,
+            Availability::NoLeader => Remedy::NO_LEADER,
+            Availability::NoSpace => Remedy::DISK_FULL,
+            Availability::NoQuorum => Remedy::NO_QUORUM,
+        };
+        Some(Problem::new(self.summary(), remedy))
     }
 
     pub fn summary(&self) -> String {
@@ -208,6 +235,7 @@ mod tests {
                 version: String::new(),
                 applied_index: 0,
                 lag_entries: 0,
+                health_age: None,
                 space: None,
             }
         };
@@ -294,5 +322,15 @@ mod tests {
         assert!(found.summary().contains("NOSPACE"), "{}", found.summary());
         let found = Assessment { quota_excess: Some("quota exceeded: 2 GB used".to_owned()), ..found };
         assert!(found.summary().ends_with("(quota exceeded: 2 GB used)"), "{}", found.summary());
+    }
+
+    #[test]
+    fn spare_voters_leave_a_majority_and_a_leader() {
+        let spare = |layout| {
+            let members = members(layout);
+            assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).spare_voters
+        };
+        assert_eq!(["a:ok* b:ok c:ok", "a:ok* b:ok c:?", "a:ok* b:? c:?"].map(spare), [1, 0, 0]);
+        assert_eq!(["a:ok* a:ok b:ok b:ok c:ok", "a:ok* b:state-corrupt c:state-corrupt"].map(spare), [2, 0]);
     }
 }

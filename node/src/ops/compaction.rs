@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::CompactionRequest;
+use holdfast_proto::v1::switch::Feature;
 use tokio::sync::Notify;
 
 use super::{AutoCompaction, Deadline, Ops, OpsError};
@@ -167,7 +168,7 @@ pub async fn run_auto(ops: Ops) {
         let Ok(newest) = ops.revision() else { continue };
         // Followers sample too, in case they become leader.
         let Some(upto) = keep.next_compaction(newest) else { continue };
-        if !ops.replica().is_leader() {
+        if !ops.replica().is_leader() || ops.switched_off(Feature::AutoCompaction).is_some() {
             continue;
         }
         match compact(&ops, upto).await {

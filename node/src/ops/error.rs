@@ -1,5 +1,7 @@
 //! Errors of operations, and whether the operation may have been executed.
 
+use std::time::Duration;
+
 use crate::mvcc::ReadError;
 use crate::raft::{MemberChangeError, RaftStopped, ReadIndexError, WriteError};
 use crate::storage::{EngineError, is_no_space};
@@ -16,6 +18,12 @@ pub enum OpsError {
     /// Too many requests are queued. Not executed.
     #[error("too many requests; retry later")]
     Overloaded,
+    /// A tenant of the request is over a rate. Not executed.
+    #[error("{limit}")]
+    RateLimited { limit: String, retry_after: Duration },
+    /// An operator has turned off what the request needs. Not executed.
+    #[error("switched off: {switch}")]
+    SwitchedOff { switch: String },
     /// The leader's disk is full, or those of others that the quorum needs. Not executed.
     #[error("{disks}")]
     NoSpace { disks: String },

@@ -21,7 +21,7 @@ use super::internal_watch::InternalWatch;
 use super::{Deadline, Ops, OpsError, read_kind};
 use crate::lock::{self, QueuePosition, QueuedKey};
 use crate::rt;
-use crate::types::Revision;
+use crate::types::{RequestClass, Revision};
 
 /// Timeout of a read barrier.
 const CATCH_UP_MS: u64 = 5_000;
@@ -83,6 +83,8 @@ impl Ops {
                     OpsError::NoLeader
                     | OpsError::NotLeader { .. }
                     | OpsError::Overloaded
+                    | OpsError::RateLimited { .. }
+                    | OpsError::SwitchedOff { .. }
                     | OpsError::NoSpace { .. }
                     | OpsError::DeadlineExceeded
                     | OpsError::OutcomeUnknown
@@ -96,7 +98,10 @@ impl Ops {
     async fn position(&self, waiter: &LockWaiter) -> Result<QueuePosition, OpsError> {
         let LockWaiter { prefix: queue, key, created } = waiter.clone();
         let (kind, key) = (read_kind(&queue), QueuedKey { key, created });
-        self.read(kind, Deadline::after(POSITION_TIMEOUT), move |view| Ok(lock::position(view, &queue, &key)?)).await
+        self.read(kind, RequestClass::Essential, Deadline::after(POSITION_TIMEOUT), move |view| {
+            Ok(lock::position(view, &queue, &key)?)
+        })
+        .await
     }
 }
 

@@ -12,6 +12,7 @@
 //! Every operation has a deadline, and errors show whether it may have been executed: [`OpsError::is_outcome_unknown`].
 //! Also runs background tasks: lease expiry, GC, disk space monitoring.
 
+mod admission;
 mod apply_lag;
 mod archiver;
 mod audit;
@@ -23,8 +24,10 @@ mod disk_space;
 mod disk_stall;
 mod error;
 mod feature_level;
+mod forwarded;
 mod internal_watch;
 mod leader_call;
+mod leader_clock;
 mod leader_log;
 mod leader_reachability;
 mod leader_transfer;
@@ -33,6 +36,7 @@ mod leases;
 mod lock_wait;
 mod membership;
 mod outcome_lookup;
+mod problem;
 mod proposal_queue;
 mod propose;
 mod read_index;
@@ -45,12 +49,14 @@ mod wire_names_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+pub use admission::{Requester, Tenants};
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
 pub use audit::{AuditPass, Pace, answer_to_wire, request_from_wire};
 pub use availability::{Assessment, Availability, ZoneStatus};
@@ -62,18 +68,21 @@ pub use leader_transfer::LEADER_CAPABLE_STATES;
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};
 pub use membership::{STALE_INCARNATION, STILL_RUNNING, change_error_name, change_from_wire, publish_change};
-pub use proposal_queue::{CommandBatch, ProposalResult};
-pub use propose::{NO_SPACE, NOT_PROPOSED};
+pub use problem::{Problem, Remedy};
+pub use proposal_queue::CommandBatch;
+pub use propose::NO_SPACE;
 pub use reads::{ReadKind, read_kind};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::ProposalOrigin;
+use crate::admission::BusyTime;
 use crate::apply::{CorruptEntries, Markers, PendingParts};
 use crate::auth::AuthCache;
 use crate::env::{Disk, DiskLock, Halt};
 use crate::lease::LeaseTable;
 use crate::metrics::{ReplicationMetrics, SpaceMetrics, StateMetrics};
 use crate::mvcc;
+use crate::policy::PolicyCache;
 use crate::raft::{AdmissionMode, BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Timing};
 use crate::rt;
 use crate::storage::{EngineError, Store, Usage};
@@ -160,6 +169,8 @@ pub struct OpsDeps {
     pub lease_epoch: rt::Instant,
     pub hub: Arc<WatchHub>,
     pub auth_cache: Arc<AuthCache>,
+    pub policy: Arc<PolicyCache>,
+    pub apply_time: BusyTime,
     pub limits: Limits,
     pub timing: Timing,
     pub auto_compaction: AutoCompaction,
@@ -207,7 +218,9 @@ struct Inner {
     metrics: ReplicationMetrics,
     space_metrics: SpaceMetrics,
     space: disk_space::DiskSpace,
+    admission: admission::Admission,
     proposals: proposal_queue::ProposalQueue,
+    leader_clock: leader_clock::LeaderClock,
     state_metrics: StateMetrics,
     read_index_queue: read_index::ReadIndexQueue,
     gc_trigger: compaction::GcTrigger,
@@ -215,6 +228,8 @@ struct Inner {
     removal: removal::Removal,
     audit: audit::AuditState,
     apply_lag: apply_lag::ApplyLag,
+    /// The state last reported to a peer, and since when.
+    reported_state: Mutex<(&'static str, rt::Instant)>,
     upstreams: upstreams::Upstreams,
 }
 
@@ -225,6 +240,8 @@ impl Ops {
         let (reads, readers) = read_index::ReadIndexQueue::new();
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
         let inner = Arc::new(Inner {
+            admission: admission::Admission::new(&deps.limits, deps.policy, deps.apply_time, &deps.state_metrics),
+            leader_clock: leader_clock::LeaderClock::new(),
             replica: deps.replica,
             peers: deps.peers,
             store: deps.store,
@@ -256,6 +273,7 @@ impl Ops {
             removal: removal::Removal::default(),
             audit: audit::AuditState::new(deps.markers),
             apply_lag: apply_lag::ApplyLag::default(),
+            reported_state: Mutex::new(("", rt::now())),
             upstreams: upstreams::Upstreams::new(),
         });
         let ops = Self { inner };
@@ -350,7 +368,7 @@ impl Ops {
     }
 
     pub fn proposals_waiting(&self) -> usize {
-        self.inner.proposals.waiting()
+        self.inner.proposals.waiting() + self.inner.admission.gate.waiting()
     }
 
     pub fn timing(&self) -> &Timing {
@@ -423,27 +441,21 @@ impl Ops {
     pub async fn propose(&self, command: Command, deadline: Deadline) -> Result<Outcome, OpsError> {
         self.check_write_stop()?;
         if let Some(rejection) = self.rejection_for_space(&command, deadline).await {
-            return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)) });
+            return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
         let batch =
             self.inner.proposals.submit(CommandBatch::of(vec![command]), deadline, ProposalOrigin::Local).await?;
         batch.outcomes.into_iter().next().ok_or(OpsError::OutcomeUnknown)
     }
 
-    /// Proposes forwarded commands. Fails if this member is not the leader of `term`.
-    pub async fn propose_as_leader(
-        &self,
-        commands: CommandBatch,
-        term: u64,
-        deadline: Deadline,
-    ) -> Result<ProposalResult, OpsError> {
-        self.check_write_stop()?;
-        self.inner.proposals.submit(commands, deadline, ProposalOrigin::Forwarded { term }).await
-    }
-
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, deadline: Deadline) -> Result<(), OpsError> {
         self.inner.read_index_queue.wait(deadline).await.map_err(|error| self.explain_timeout(error))
+    }
+
+    /// Whether the local state has all writes that were acknowledged more than `age_max` ago.
+    pub fn is_current_within(&self, age_max: Duration) -> bool {
+        self.inner.read_index_queue.confirmed_at().is_some_and(|at| rt::elapsed_since(at) < age_max)
     }
 
     /// Names the missing leader as the reason for a timeout.

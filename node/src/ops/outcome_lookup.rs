@@ -20,7 +20,8 @@ impl Ops {
     /// For another member. `None` if the part is not applied here, was applied long ago, or this state is not right.
     pub fn recent_outcomes(&self, part: &Part) -> Option<peer::ProposeResponse> {
         let (log_id, outcomes) = self.inner.pending_parts.recent(part).filter(|_| !self.store().is_different())?;
-        Some(peer::ProposeResponse { outcomes, raft_term: log_id.term, index: log_id.index })
+        let outcomes = super::forwarded::without_large(outcomes);
+        Some(peer::ProposeResponse { outcomes, raft_term: log_id.term, index: log_id.index, ..Default::default() })
     }
 
     /// The outcome of the leader's own part of an entry, from whichever state has it first.

@@ -13,12 +13,12 @@ use crate::rt;
 use crate::types::Limits;
 
 /// Who sent the commands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub enum ProposalOrigin {
     /// A client of this member, or the member itself.
     Local,
     /// Another member, to the leader of this term. Forwarding is limited to one hop.
-    Forwarded { term: u64 },
+    Forwarded { term: u64, propose_by: Deadline },
 }
 
 #[derive(Clone, Debug)]
@@ -44,6 +44,20 @@ pub struct PendingProposal {
     pub deadline: Deadline,
     pub origin: ProposalOrigin,
     pub answer: oneshot::Sender<Answer>,
+}
+
+impl PendingProposal {
+    pub fn is_local(&self) -> bool {
+        matches!(self.origin, ProposalOrigin::Local)
+    }
+
+    /// The earliest deadline of its commands.
+    pub fn propose_by(&self) -> Deadline {
+        match self.origin {
+            ProposalOrigin::Local => self.deadline,
+            ProposalOrigin::Forwarded { propose_by, .. } => propose_by,
+        }
+    }
 }
 
 pub struct ProposalQueue {

@@ -13,6 +13,8 @@
 //! entry of a later term proves that a batch was not committed ([`PartOutcome::NotCommitted`]). Then, or if it was
 //! never proposed, the batch is proposed again until its deadline. It is never repeated if its outcome is unknown.
 //!
+//! No command is proposed after its deadline, also not by the leader for another member (`forwarded.rs`).
+//!
 //! A batch releases its slot early if it only waits for its outcome.
 
 use std::pin::pin;
@@ -21,6 +23,7 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use holdfast_proto::log::Batch;
+use holdfast_proto::metadata::NOT_PROPOSED;
 use holdfast_proto::peer;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
@@ -66,17 +69,15 @@ async fn propose_batch(ops: &Ops, proposals: Vec<PendingProposal>) {
     let mut status_watcher = ops.replica().watch_status();
     let mut units = without_expired(proposals);
     // The leader's own commands are the first part of an entry.
-    units.sort_by_key(|unit| unit.origin != ProposalOrigin::Local);
+    units.sort_by_key(|unit| !unit.is_local());
     ops.inner
         .metrics
         .proposal_batch_size
         .observe(units.iter().map(|proposal| proposal.commands.count).sum::<usize>() as f64);
-    while let Some(deadline) = latest_deadline(&units) {
+    loop {
         let now = ops.replica().leadership();
-        units = reject_forwarded(ops, units, &now);
-        if units.is_empty() {
-            return;
-        }
+        units = reject_forwarded(ops, without_expired(units), &now);
+        let Some(deadline) = latest_deadline(&units) else { return };
         let result = if now.is_leader {
             write_as_leader(ops, &units, now.term, deadline).await
         } else if ops.is_cut_off_from_leader() {
@@ -86,6 +87,10 @@ async fn propose_batch(ops: &Ops, proposals: Vec<PendingProposal>) {
         } else {
             Err(OpsError::NoLeader)
         };
+        if matches!(result, Err(OpsError::DeadlineExceeded)) {
+            // One unit was too late for the leader. The others may still be in time.
+            continue;
+        }
         if !matches!(result, Err(OpsError::NotLeader { .. } | OpsError::NoLeader)) {
             return answer(ops, units, result);
         }
@@ -101,9 +106,11 @@ async fn propose_batch(ops: &Ops, proposals: Vec<PendingProposal>) {
     }
 }
 
-/// The callers of expired units have probably given up.
+/// A caller that has given up may rely on its write not being proposed any more. It has also returned its
+/// permit (`admission/`), so callers that cancel could otherwise fill the log.
 fn without_expired(proposals: Vec<PendingProposal>) -> Vec<PendingProposal> {
-    let (expired, live): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|proposal| proposal.deadline.is_expired());
+    let (expired, live): (Vec<_>, Vec<_>) =
+        proposals.into_iter().partition(|unit| unit.propose_by().is_expired() || unit.answer.is_closed());
     for unit in expired {
         let _gone = unit.answer.send(Err(OpsError::DeadlineExceeded));
     }
@@ -118,7 +125,7 @@ fn latest_deadline(proposals: &[PendingProposal]) -> Option<Deadline> {
 fn reject_forwarded(ops: &Ops, proposals: Vec<PendingProposal>, now: &Leadership) -> Vec<PendingProposal> {
     let (accepted, rejected): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|proposal| match proposal.origin {
         ProposalOrigin::Local => true,
-        ProposalOrigin::Forwarded { term } => now.is_leader && now.term == term,
+        ProposalOrigin::Forwarded { term, .. } => now.is_leader && now.term == term,
     });
     ops.inner.metrics.proposals_failed.inc_by(rejected.len() as u64);
     for unit in rejected {
@@ -179,7 +186,7 @@ fn copy_error(error: &OpsError) -> OpsError {
 }
 
 async fn write_as_leader(ops: &Ops, units: &[PendingProposal], term: u64, deadline: Deadline) -> Answer {
-    let own = units.iter().filter(|unit| unit.origin == ProposalOrigin::Local);
+    let own = units.iter().filter(|unit| unit.is_local());
     let own_count = own.map(|unit| unit.commands.count).sum();
     let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
     write_entry(ops, &commands, own_count, term, deadline).await
@@ -235,12 +242,14 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
     let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
     let header = Batch { parts: vec![part.header(commands.count)], ..Batch::default() };
     let commands = CommandBatch { encoded: commands.with_header(&header), count: commands.count };
+    let propose_by = units.iter().map(PendingProposal::propose_by).fold(deadline, Deadline::min);
     let request = peer::ProposeRequest {
         envelope: Some(ops.peers().envelope(leader.0)),
         count: commands.count as u32,
         checksum: commands.checksum(),
         commands: commands.encoded,
         term,
+        propose_by_ms: ops.inner.leader_clock.to_leader_ms(term, propose_by),
     };
     let mut client = ops.client_of(leader)?;
     let call = rt::timeout(deadline.remaining(), client.propose(with_timeout(request, deadline)));
@@ -261,9 +270,15 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
     let (answer, wait) = match called {
         Some(Ok(Ok(response))) => {
             let response = response.into_inner();
+            ops.inner.leader_clock.record(term, response.leader_clock_ms);
+            if response.is_late {
+                return Err(OpsError::DeadlineExceeded);
+            }
             let (term, index) = (response.raft_term, response.index);
             // Gives up before the deadline, because the write is committed and must not be reported as unknown.
-            let wait = if is_applying(ops) { CATCH_UP_MAX.min(deadline.remaining() / 2) } else { Duration::ZERO };
+            let is_unknown = response.outcomes.iter().all(|outcome| outcome.result.is_none());
+            let wait = if is_unknown { deadline.remaining() } else { CATCH_UP_MAX.min(deadline.remaining() / 2) };
+            let wait = if is_applying(ops) { wait } else { Duration::ZERO };
             (Ok(ProposalResult { outcomes: response.outcomes, term, index }), wait)
         }
         Some(Ok(Err(status))) => {
@@ -307,9 +322,7 @@ pub fn with_timeout<T>(message: T, deadline: Deadline) -> tonic::Request<T> {
     request
 }
 
-/// Metadata key of errors after which nothing was proposed.
-pub const NOT_PROPOSED: &str = "holdfast-not-proposed";
-/// Its value for a full disk.
+/// The value of [`NOT_PROPOSED`] for a full disk.
 pub const NO_SPACE: &str = "no-space";
 
 /// The outcome is unknown, unless the leader reports otherwise or was not reached.

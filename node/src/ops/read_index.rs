@@ -3,6 +3,7 @@
 //! The leader confirms its leadership with a round of heartbeats and returns its commit index; the reader waits until
 //! its own state has applied it. Reads that arrive during a round share the next one.
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
 
@@ -27,6 +28,8 @@ struct PendingRead {
 
 pub struct ReadIndexQueue {
     sender: mpsc::Sender<PendingRead>,
+    /// The start of the last round that succeeded.
+    confirmed_at: Mutex<Option<rt::Instant>>,
 }
 
 /// The receiving side of [`ReadIndexQueue`].
@@ -37,7 +40,11 @@ pub struct ReadIndexReceiver {
 impl ReadIndexQueue {
     pub fn new() -> (Self, ReadIndexReceiver) {
         let (sender, receiver) = mpsc::channel(QUEUED_READS_MAX);
-        (Self { sender }, ReadIndexReceiver { receiver })
+        (Self { sender, confirmed_at: Mutex::default() }, ReadIndexReceiver { receiver })
+    }
+
+    pub fn confirmed_at(&self) -> Option<rt::Instant> {
+        *self.confirmed_at.lock()
     }
 
     pub async fn wait(&self, deadline: Deadline) -> Result<(), OpsError> {
@@ -140,7 +147,7 @@ async fn run_round(ops: &Ops, until: Deadline) -> Result<(), OpsError> {
     if !ops.inner.corrupt_entries.is_empty() {
         return Err(OpsError::LogCorrupt);
     }
-    let deadline = Deadline::after_ms(ROUND_TIMEOUT_MS);
+    let (started_at, deadline) = (rt::now(), Deadline::after_ms(ROUND_TIMEOUT_MS));
     let position = if ops.replica().is_leader() {
         index_as_leader(ops, deadline).await?
     } else if mutant_active!(FollowerReadsUnasked) {
@@ -153,10 +160,10 @@ async fn run_round(ops: &Ops, until: Deadline) -> Result<(), OpsError> {
         return Err(OpsError::Paused);
     }
     // Do not request a new index on timeout: it would only be higher.
-    match rt::timeout(until.remaining(), ops.replica().wait_applied(position.index)).await {
-        Ok(result) => Ok(result?),
-        Err(_elapsed) => Err(OpsError::DeadlineExceeded),
-    }
+    let applied = rt::timeout(until.remaining(), ops.replica().wait_applied(position.index)).await;
+    applied.map_err(|_elapsed| OpsError::DeadlineExceeded)??;
+    *ops.inner.read_index_queue.confirmed_at.lock() = Some(started_at);
+    Ok(())
 }
 
 /// Fails unless a confirmed leader accepts this member. The local state does not show a removal during downtime.

@@ -1,20 +1,22 @@
 //! Members of the cluster with zones, roles and lag, and warnings for operators.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
+use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
 
 use super::availability::{self, Assessment};
 use super::disk_space::is_above_quota;
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
-use super::{Deadline, NodeState, Ops, SpaceLevel, SpaceStatus};
-use crate::raft::{Incarnation, MemberEntry, MemberList, member_to_wire};
-use crate::rt;
+use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus};
+use crate::raft::{Incarnation, Member, MemberEntry, MemberList, member_to_wire};
 use crate::types::{ByteSize, MemberId};
+use crate::{policy, rt};
 
 /// Then a member counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,6 +35,8 @@ pub struct TopologyMember {
     pub entry: MemberEntry,
     pub is_leader: bool,
     pub health: MemberHealth,
+    /// For how long at least.
+    pub health_age: Option<Duration>,
     pub space: Option<SpaceStatus>,
     /// Empty for an unreachable member.
     pub version: String,
@@ -44,7 +48,7 @@ pub struct TopologyMember {
 pub struct Topology {
     pub members: Vec<TopologyMember>,
     pub assessment: Assessment,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
 }
 
 impl Ops {
@@ -84,8 +88,17 @@ impl Ops {
         leads && !has_member(&self.members()) && self.applied_members().is_ok_and(|agreed| !has_member(&agreed))
     }
 
+    /// Peers query the state every second, so its age is about that exact.
+    fn state_with_age(&self) -> (&'static str, Duration) {
+        let (state, mut reported) = (self.node_state().name(), self.inner.reported_state.lock());
+        if reported.0 != state {
+            *reported = (state, rt::now());
+        }
+        (state, rt::elapsed_since(reported.1))
+    }
+
     fn hello(&self, members: &MemberList) -> peer::HelloResponse {
-        let status = self.status();
+        let (status, (state, state_age)) = (self.status(), self.state_with_age());
         peer::HelloResponse {
             cluster_id: self.peers().cluster().0,
             member_id: self.member_id().0,
@@ -94,7 +107,8 @@ impl Ops {
             voters: members.voters().map(|voter| voter.id.0).collect(),
             applied_index: status.applied_index,
             last_index: status.last_log_index,
-            state: self.node_state().name().to_owned(),
+            state: state.to_owned(),
+            state_age_ms: state_age.as_millis() as u64,
             raft_term: status.term,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             disk_wait_ms: u64::try_from(self.replica().fsync_monitor().recent_max(rt::now()).as_millis())
@@ -120,7 +134,9 @@ impl Ops {
             .filter(|(view, _)| Some(view.id) == leader)
             .find_map(|(_, answer)| answer.as_ref().map(|hello| hello.last_index))
             .unwrap_or_else(|| self.status().last_log_index);
-        let (broken_links, damage) = (link_warnings(&members, &answers), damage_warnings(&members, &answers));
+        let broken_links = link_warnings(&members, &answers);
+        let damage: Vec<_> =
+            answers.iter().map(|it| it.as_ref().map(|it| it.damage.clone()).unwrap_or_default()).collect();
         let rows = members.members.iter().zip(answers).map(|(view, answer)| {
             let applied_index = answer.as_ref().map_or(0, |hello| hello.applied_index);
             TopologyMember {
@@ -129,6 +145,10 @@ impl Ops {
                 version: answer.as_ref().map_or_else(String::new, |hello| hello.version.clone()),
                 space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
                 lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
+                health_age: match &answer {
+                    Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
+                    None => self.peers().failing_for(view.id),
+                },
                 health: self.health_of(view.id, answer),
                 applied_index,
             }
@@ -138,14 +158,16 @@ impl Ops {
         assessment.quota_excess = self.quota_excess();
         let mut warnings = Vec::new();
         if self.is_removed() {
-            warnings.push(format!(
-                "member removed from cluster: {}; its topology is outdated: query another member, and stop this one",
-                self.member_id()
-            ));
+            let id = self.member_id();
+            let text = format!(
+                "member removed from cluster: {id}; its topology is outdated: query another member, and stop this one"
+            );
+            warnings.push(Problem { member: Some(id), ..Problem::new(text, Remedy::REMOVED) });
         }
-        warnings.extend(zone_warnings(&members));
-        warnings.extend(member_warnings(&rows));
-        warnings.extend(damage.into_iter().chain(broken_links));
+        warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
+        warnings.extend(member_warnings(&rows, &damage));
+        warnings.extend(broken_links);
+        warnings.extend(self.policy().as_deref().and_then(switch_warning));
         Topology { members: rows, assessment, warnings }
     }
 
@@ -233,81 +255,97 @@ fn spread_advice(zone: &str, inside: usize, voters: usize) -> String {
     )
 }
 
-fn damage_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<String> {
-    let warning = |(view, answer): (&MemberEntry, &Option<peer::HelloResponse>)| {
-        let (name, damage) = (&view.member.name, answer.as_ref().map(|it| &it.damage).filter(|it| !it.is_empty())?);
-        Some(format!("member damaged: {name}: {damage}; it repairs itself, see docs/OPERATIONS.md#state-corrupt"))
-    };
-    members.members.iter().zip(answers).filter_map(warning).collect()
+/// Without tenants and reasons, because the topology does not need the role root.
+fn switch_warning(policy: &Policy) -> Option<Problem> {
+    let names: BTreeSet<_> = policy.switches_off.iter().map(|switch| policy::feature_name(switch.feature())).collect();
+    let since_unix_s = policy.switches_off.iter().map(|switch| switch.since_unix_s).min()?;
+    let age = Duration::from_millis(rt::wall_unix_ms().saturating_sub(since_unix_s as u64 * 1000));
+    let text = format!("switched off: {}", Vec::from_iter(names).join(", "));
+    Some(Problem { age: Some(age), ..Problem::new(text, Remedy::SWITCH) })
 }
 
 /// Names members that run, but that others cannot connect to.
-fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<String> {
+fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
     let running = || members.members.iter().zip(answers).filter_map(|(view, answer)| Some((view, answer.as_ref()?)));
     let warning = |view: &MemberEntry| {
         let cut_off = running().filter(|(_, answer)| answer.unreachable.contains(&view.id.0));
         let cut_off: Vec<&str> = cut_off.map(|(other, _)| other.member.name.as_str()).collect();
         (!cut_off.is_empty()).then(|| {
-            format!(
-                "peer port unreachable: {} at {} from {}; see docs/OPERATIONS.md#peer-unreachable",
-                view.member.name,
-                view.member.peer_urls.join(", "),
-                cut_off.join(", ")
-            )
+            let (name, urls) = (&view.member.name, view.member.peer_urls.join(", "));
+            let text = format!("peer port unreachable: {name} at {urls} from {}", cut_off.join(", "));
+            Problem { member: Some(view.id), ..Problem::new(text, Remedy::PEER_PORT) }
         })
     };
     running().filter_map(|(view, _)| warning(view)).collect()
 }
 
-fn member_warnings(rows: &[TopologyMember]) -> Vec<String> {
-    let warn = |row: &TopologyMember| {
-        let (id, name) = (row.entry.id, row.entry.member.name.as_str());
-        let member = if name.is_empty() { id.to_string() } else { format!("{name} ({id})") };
-        match &row.health {
-            MemberHealth::Reported(state) if state == STALE_DISK => Some(format!(
-                "stale data directory: member {member}; remove it, and add it again with an empty one, see \
-                 docs/OPERATIONS.md#stale-data-directory"
-            )),
-            // The member that it replaces has a warning.
-            MemberHealth::Unreachable if rows.iter().any(|old| row.entry.replaces(&old.entry)) => None,
-            // Members publish their name when they start.
-            MemberHealth::Unreachable if name.is_empty() => Some(format!(
-                "member not started: {member}, {}; start it with an empty data directory and --initial-cluster-state \
-                 existing",
-                row.entry.member.peer_urls.join(", ")
-            )),
-            MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => Some(format!(
-                "member being replaced: {member} has lost its data, and leaves when its successor has caught up"
-            )),
-            MemberHealth::Unreachable => Some(format!("member unreachable: {member}")),
-            // Listed only in its own topology, which has a separate warning.
-            MemberHealth::Reported(state) if state == NodeState::Removed.name() => None,
-            // The alarm is the cluster's, and in the summary.
-            MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => None,
-            MemberHealth::Reported(state) if state != NodeState::Ok.name() && state != NodeState::Lagging.name() => {
-                Some(format!("member unhealthy: {member}, {state}"))
-            }
-            MemberHealth::Reported(state) if state != NodeState::Ok.name() || row.lag_entries > LAG_ENTRIES_MAX => {
-                Some(format!(
-                    "member lagging: {member}, {} entries; until it catches up, losing another member may stop writes",
-                    row.lag_entries
-                ))
-            }
-            MemberHealth::Reported(_) => None,
+/// `damage` has one text for each row, empty for a whole member.
+fn member_warnings(rows: &[TopologyMember], damage: &[String]) -> Vec<Problem> {
+    let of_member = |(row, damage): (&TopologyMember, &String)| {
+        let Member { name, zone, .. } = &row.entry.member;
+        let zone = if zone.is_empty() { "none" } else { zone };
+        let health = health_warning(row, rows);
+        let remedy = health.as_ref().map_or(Remedy::STATE_CORRUPT, |(_, remedy)| *remedy);
+        let space = row.space.as_ref().filter(|space| space.level != SpaceLevel::Enough);
+        let space = space.map(|space| format!("disk space low: member {name}, zone {zone}, {space}"));
+        let damage = (!damage.is_empty()).then(|| format!("member damaged: {name}: {damage}; it repairs itself"));
+        // The details of space and damage replace the name of the state.
+        let detailed = [space.map(|text| (text, Remedy::DISK_FULL)), damage.map(|text| (text, remedy))];
+        let health = health.filter(|(_, remedy)| detailed.iter().flatten().all(|(_, other)| other != remedy));
+        let (member, age) = (Some(row.entry.id), row.health_age.filter(|_| !is_ok(&row.health)));
+        std::iter::once(health).chain(detailed).flatten().map(move |(text, remedy)| Problem {
+            text,
+            member,
+            age,
+            remedy,
+        })
+    };
+    rows.iter().zip(damage).flat_map(of_member).collect()
+}
+
+fn is_ok(health: &MemberHealth) -> bool {
+    matches!(health, MemberHealth::Reported(state) if state == NodeState::Ok.name())
+}
+
+fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(String, Remedy)> {
+    let (id, name) = (row.entry.id, row.entry.member.name.as_str());
+    let member = if name.is_empty() { id.to_string() } else { format!("{name} ({id})") };
+    Some(match &row.health {
+        MemberHealth::Reported(state) if state == STALE_DISK => (
+            format!("stale data directory: member {member}; remove it, and add it again with an empty one"),
+            Remedy::STALE_DISK,
+        ),
+        // The member that it replaces has a warning.
+        MemberHealth::Unreachable if rows.iter().any(|old| row.entry.replaces(&old.entry)) => return None,
+        // Members publish their name when they start.
+        MemberHealth::Unreachable if name.is_empty() => {
+            let urls = row.entry.member.peer_urls.join(", ");
+            let advice = "start it with an empty data directory and --initial-cluster-state existing";
+            (format!("member not started: {member}, {urls}; {advice}"), Remedy::MEMBERSHIP)
         }
-    };
-    let short_of_space = |row: &TopologyMember| {
-        let space = row.space.as_ref().filter(|space| space.level != SpaceLevel::Enough)?;
-        let zone = if row.entry.member.zone.is_empty() { "none" } else { &row.entry.member.zone };
-        Some(format!("disk space low: member {}, zone {zone}, {space}", row.entry.member.name))
-    };
-    rows.iter().flat_map(|row| [warn(row), short_of_space(row)]).flatten().collect()
+        MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
+            format!("member being replaced: {member} has lost its data, and leaves when its successor has caught up"),
+            Remedy::REJOIN,
+        ),
+        MemberHealth::Unreachable => (format!("member unreachable: {member}"), Remedy::MEMBER_DOWN),
+        // Listed only in its own topology, which has a separate warning.
+        MemberHealth::Reported(state) if state == NodeState::Removed.name() => return None,
+        // The alarm is the cluster's, and in the summary.
+        MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => return None,
+        MemberHealth::Reported(state) if !is_ok(&row.health) && state != NodeState::Lagging.name() => {
+            (format!("member unhealthy: {member}, {state}"), Remedy::of_state(state))
+        }
+        MemberHealth::Reported(_) if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX => {
+            let risk = "until it catches up, losing another member may stop writes";
+            (format!("member lagging: {member}, {} entries; {risk}", row.lag_entries), Remedy::LAGGING)
+        }
+        MemberHealth::Reported(_) => return None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Member;
 
     fn voter(id: u64, zone: &str, client_urls: &[&str]) -> MemberEntry {
         let client_urls = client_urls.iter().map(|url| (*url).to_owned()).collect();
@@ -353,6 +391,6 @@ mod tests {
         // The last member is down, which has a separate warning.
         let warnings = link_warnings(&members, &[answer(&[4]), answer(&[1, 4]), answer(&[1, 4]), None]);
         let is_named = |warning: &str| warning.contains("unreachable: n1 at") && warning.contains("from n2, n3;");
-        assert!(warnings.len() == 1 && is_named(&warnings[0]), "{warnings:?}");
+        assert!(warnings.len() == 1 && is_named(&warnings[0].warning()), "{warnings:?}");
     }
 }

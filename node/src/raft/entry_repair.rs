@@ -3,6 +3,8 @@
 //! Needs no leader, because term and index identify the content of an entry, committed or not. So members whose logs
 //! are corrupt in different places repair one another, and can then elect a leader.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +15,11 @@ use tonic::Status;
 use super::convert;
 use super::peers::{PeerPool, Purpose};
 use crate::apply::CorruptEntries;
-use crate::env::sometimes;
+use crate::env::{Disk, sometimes};
 use crate::metrics::RepairMetrics;
 use crate::rt;
 use crate::types::{LogId, MemberId};
-use crate::wal::{RawEntry, RestoreEntryError, Wal};
+use crate::wal::{self, RawEntry, RestoreEntryError, Wal};
 
 /// Entries in one request.
 const ENTRIES_MAX: usize = 256;
@@ -103,20 +105,25 @@ fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &[RawEntry]) -
 
 /// Those of the wanted entries that this member's log has.
 pub fn read_wanted(log: &Wal, wanted: &[peer::LogId]) -> peer::FetchEntriesResponse {
-    let mut entries = Vec::new();
-    let mut bytes = 0;
-    for id in wanted.iter().take(ENTRIES_MAX) {
-        // An entry that is purged or corrupt here too is left out.
-        let Ok(mut found) = log.read(id.index..id.index + 1, BYTES_MAX) else { continue };
-        let Some(entry) = found.pop() else { continue };
-        if entry.log_id.term != id.term {
-            continue;
-        }
-        bytes += entry.payload.len();
+    // An entry that is purged or corrupt here too is left out.
+    let read = |id: &peer::LogId| log.read(id.index..id.index + 1, BYTES_MAX).ok()?.pop();
+    response_of(wanted.iter().take(ENTRIES_MAX).filter_map(|id| read(id).filter(|entry| entry.log_id.term == id.term)))
+}
+
+/// The same from the files of a log that cannot be opened.
+pub fn salvage_wanted(disk: &dyn Disk, dir: &Path, wanted: &[peer::LogId]) -> io::Result<peer::FetchEntriesResponse> {
+    let wanted: Vec<_> = wanted.iter().take(ENTRIES_MAX).map(|id| LogId { term: id.term, index: id.index }).collect();
+    Ok(response_of(wal::salvage_entries(disk, dir, &wanted)?))
+}
+
+fn response_of(found: impl IntoIterator<Item = RawEntry>) -> peer::FetchEntriesResponse {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for RawEntry { log_id, kind, payload } in found {
+        bytes += payload.len();
         if bytes > BYTES_MAX && !entries.is_empty() {
             break;
         }
-        entries.push(to_wire(*id, entry.kind, entry.payload));
+        entries.push(to_wire(peer::LogId { term: log_id.term, index: log_id.index }, kind, payload));
     }
     peer::FetchEntriesResponse { entries }
 }

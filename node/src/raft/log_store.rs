@@ -583,7 +583,7 @@ mod tests {
 
     /// A client's read of endless rows.
     async fn scan_until(is_ended: Arc<AtomicBool>) -> bool {
-        let info = rt::ReadInfo { kind: Some(1), start_by: rt::now() + Duration::from_secs(60) };
+        let info = rt::ReadInfo::essential(Some(1), rt::now() + Duration::from_secs(60));
         let scan = move |attempt: &rt::ReadAttempt<'_>| {
             while !is_ended.load(Ordering::Relaxed) && attempt.count_rows(1).is_ok() {}
         };

@@ -72,6 +72,7 @@ pub use bootstrap_record::{BootstrapRecord, Incarnation};
 pub use convert::{member_from_wire, member_to_wire};
 pub use entry_admission::{AdmissionMode, EntryAdmission};
 pub use entry_copies::{EntryCopy, is_uncommitted};
+pub use entry_repair::salvage_wanted;
 pub use fsync_monitor::FsyncMonitor;
 pub use leadership::Leadership;
 pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};

@@ -152,6 +152,11 @@ impl PeerUrls {
         }
     }
 
+    /// The first failed probe of a member since its last answer.
+    pub fn failing_since(&self, member: u64) -> Option<rt::Instant> {
+        self.members.get(&member)?.failed_probes.map(|(first, _)| first)
+    }
+
     /// Members whose peer port cannot be reached.
     pub fn unreachable(&self) -> Vec<u64> {
         let has_failed =

@@ -240,6 +240,11 @@ impl PeerPool {
     pub fn unreachable(&self) -> Vec<u64> {
         self.inner.urls.lock().unreachable()
     }
+
+    /// For how long the probes of a member have failed.
+    pub fn failing_for(&self, member: MemberId) -> Option<std::time::Duration> {
+        self.inner.urls.lock().failing_since(member.0).map(rt::elapsed_since)
+    }
 }
 
 /// Methods for `keep_connected.rs`.

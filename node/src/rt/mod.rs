@@ -19,6 +19,7 @@ use std::time::Duration;
 mod client_pool;
 pub mod net;
 mod panics;
+mod queue_delay;
 mod test_rng;
 
 #[cfg(not(madsim))]
@@ -55,6 +56,7 @@ pub use net::{
     connect, connect_for, is_grpc, parse_timeout, serve, set_call_under_way, timeout_of,
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
+pub use queue_delay::{QueueDelay, Wait};
 pub use test_rng::TestRng;
 
 use openraft_rt::{AsyncRuntime, Instant as _};

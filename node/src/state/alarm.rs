@@ -17,9 +17,9 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Rejection};
 
-use super::command;
 use super::command_error::CommandError;
 use super::meta::corrupt_row;
+use super::{command, idempotency};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
 use crate::types::MemberId;
@@ -68,6 +68,7 @@ pub fn alarms_raised(view: &dyn View, kind: AlarmType) -> Result<Vec<(MemberId, 
 pub fn rejection_by_alarm(view: &dyn View, command: &Command) -> Result<Option<Rejection>, EngineError> {
     let Some(request) = &command.request else { return Ok(None) };
     match Alarms::load(view)?.check_alarms(request) {
+        Err(CommandError::Rejected(_)) if idempotency::is_repetition(view, command)? => Ok(None),
         Err(CommandError::Rejected(rejection)) => Ok(Some(rejection)),
         Err(CommandError::Read(_) | CommandError::Unknown | CommandError::UnsupportedLevel(_)) | Ok(()) => Ok(None),
     }
@@ -103,10 +104,10 @@ impl Alarms {
         failed.map_or(Ok(Self { active }), Err)
     }
 
-    /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users changed, to lock out a
-    /// client that fills the disk.
+    /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users and limits changed, to lock
+    /// out a client that fills the disk.
     pub fn check_alarms(&self, request: &Request) -> Result<(), CommandError> {
-        if matches!(request, Request::Alarm(_) | Request::AuthChange(_)) {
+        if matches!(request, Request::Alarm(_) | Request::AuthChange(_) | Request::PolicyChange(_)) {
             return Ok(());
         }
         if self.is_active(AlarmType::Corrupt) {
@@ -124,6 +125,7 @@ impl Alarms {
             | Request::LeaseExpire(_)
             | Request::AuthChange(_)
             | Request::RaiseFeatureLevel(_)
+            | Request::PolicyChange(_)
             | Request::Alarm(_) => false,
         };
         if grows && self.is_active(AlarmType::Nospace) {

@@ -12,7 +12,7 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
-use holdfast_proto::log::{AuthChange, Command, Guard, LeaseExpire, RaiseFeatureLevel};
+use holdfast_proto::log::{AuthChange, Command, Guard, LeaseExpire, PolicyChange, RaiseFeatureLevel, policy_change};
 
 use crate::auth::Caller;
 use crate::types::{FeatureLevel, LeaseId, value_checksum};
@@ -70,6 +70,10 @@ pub fn raise_feature_level(level: FeatureLevel) -> Command {
     of(Request::RaiseFeatureLevel(RaiseFeatureLevel { level: level.0, version }))
 }
 
+pub fn policy_change(change: policy_change::Change) -> Command {
+    of(Request::PolicyChange(PolicyChange { change: Some(change) }))
+}
+
 /// Marks a command as internal.
 pub fn as_internal(command: Command) -> Command {
     Command { caller: Caller::Internal.to_wire(), ..command }
@@ -102,6 +106,7 @@ pub(super) fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest))
         | Request::LeaseExpire(_)
         | Request::AuthChange(_)
         | Request::RaiseFeatureLevel(_)
+        | Request::PolicyChange(_)
         | Request::Alarm(_) => {}
     }
 }

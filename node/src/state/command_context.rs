@@ -1,9 +1,11 @@
 //! Reads and writes of one command.
 
+use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::mvccpb::KeyValue;
 
 use super::command_error::CommandError;
 use super::read_budget::ReadBudget;
@@ -18,22 +20,12 @@ pub(super) struct CommandContext<'s, 'v> {
     /// From before the command.
     revision_bounds: RevisionBounds,
     writer: RevisionWriter,
-    /// Whether a caller on this member waits for the response. Otherwise, what only the response needs is not read.
-    is_awaited: bool,
     reads: &'s ReadBudget,
 }
 
 impl<'s, 'v> CommandContext<'s, 'v> {
-    pub fn new(overlay: &'s mut Overlay<'v>, bounds: RevisionBounds, is_awaited: bool, reads: &'s ReadBudget) -> Self {
-        Self { overlay, revision_bounds: bounds, writer: RevisionWriter::new(bounds.revision), is_awaited, reads }
-    }
-
-    /// Whether to read what only the response needs. If not, the response is dropped.
-    fn reads_for_response(&self) -> bool {
-        if !self.is_awaited {
-            self.reads.skip();
-        }
-        self.is_awaited
+    pub fn new(overlay: &'s mut Overlay<'v>, bounds: RevisionBounds, reads: &'s ReadBudget) -> Self {
+        Self { overlay, revision_bounds: bounds, writer: RevisionWriter::new(bounds.revision), reads }
     }
 
     /// Includes this command's writes.
@@ -60,14 +52,11 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         if previous.is_none() && (request.ignore_value || request.ignore_lease) {
             return Err(previous_value_missing());
         }
-        let answers_old = request.prev_kv && self.reads_for_response();
-        let old = match &previous {
-            Some(meta) if answers_old || request.ignore_value => {
-                Some(mvcc::read_value(self.overlay, &request.key, meta)?)
-            }
-            _ => None,
-        };
-        let kept = old.as_ref().filter(|_| request.ignore_value);
+        let replaced = previous.filter(|_| request.prev_kv).map(|meta| (request.key.clone(), meta));
+        let prev_kv = self.previous_values(replaced.as_slice())?.pop();
+        let kept = previous.filter(|_| request.ignore_value);
+        let kept = kept.map(|meta| mvcc::read_value(self.overlay, &request.key, &meta)).transpose()?;
+        let kept = kept.as_ref();
         let new = NewValue {
             value: kept.map_or(&request.value, |old| &old.value),
             checksum: kept.map_or(checksum, |old| old.checksum),
@@ -75,26 +64,37 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         };
         self.writer.put(self.overlay, &request.key, new, previous.as_ref());
         self.move_to_lease(&request.key, previous.and_then(|head| head.lease), new.lease);
-
-        let prev_kv = previous.zip(old).filter(|_| answers_old);
-        let prev_kv = prev_kv.map(|(head, old)| head.to_key_value(request.key.clone(), old.value));
         Ok(PutResponse { header: self.header(), prev_kv })
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, CommandError> {
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
         let found = mvcc::list_keys(self.overlay, &keys)?;
-        let mut prev_kvs = Vec::new();
-        if request.prev_kv && self.reads_for_response() {
-            for (key, meta) in &found {
-                let old = mvcc::read_value(self.overlay, key, meta)?;
-                prev_kvs.push(meta.to_key_value(key.clone(), old.value));
-            }
-        }
+        let prev_kvs = self.previous_values(if request.prev_kv { &found } else { &[] })?;
         for (key, head) in &found {
             self.delete(key, head);
         }
         Ok(DeleteRangeResponse { header: self.header(), deleted: found.len() as i64, prev_kvs })
+    }
+
+    /// Only the response needs them. Empty if it is incomplete.
+    fn previous_values(&self, keys: &[(Bytes, KeyMeta)]) -> Result<Vec<KeyValue>, ReadError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let read = |mut bytes_left: usize| {
+            let mut kvs = Vec::new();
+            for (key, meta) in keys {
+                let value = mvcc::read_value(self.overlay, key, meta)?.value;
+                let Some(left) = bytes_left.checked_sub(key.len() + value.len()) else { return Ok(None) };
+                bytes_left = left;
+                kvs.push(meta.to_key_value(key.clone(), value));
+            }
+            Ok::<_, ReadError>(Some(kvs))
+        };
+        let kvs = self.reads.read_previous(read)?.unwrap_or_default();
+        self.reads.count(&kvs);
+        Ok(kvs)
     }
 
     /// For puts in transactions. As in etcd, checks the key before the lease.
@@ -120,11 +120,9 @@ impl<'s, 'v> CommandContext<'s, 'v> {
     /// Includes this command's writes. A requested revision must be older.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, CommandError> {
         self.revision_bounds.resolve(Revision(request.revision))?;
-        if !self.reads_for_response() {
-            return Ok(RangeResponse::default());
-        }
         let bounds = RevisionBounds { revision: self.writer.revision(), ..self.revision_bounds };
-        Ok(self.reads.read(|| mvcc::range_within(self.overlay, &bounds, request))?)
+        let read = |limits| mvcc::range_up_to(self.overlay, &bounds, request, limits);
+        Ok(self.reads.read_range(request, read)?.unwrap_or_default())
     }
 
     /// Deletes the lease and its keys, sorted so that all members number the deletions alike.

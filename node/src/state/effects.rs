@@ -35,6 +35,8 @@ pub struct Effects {
     pub alarms_changed: bool,
     /// Set if users, roles or the auth status changed.
     pub auth: Option<AuthState>,
+    /// Set if limits or switches changed.
+    pub policy: Option<log::Policy>,
     /// The last membership and its log position.
     pub membership: Option<(LogId, peer::Membership)>,
     /// The last compacted revision.

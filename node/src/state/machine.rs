@@ -11,22 +11,28 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
-    AuthChange, AuthChanged, Batch, Command, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome, RaiseFeatureLevel,
-    Rejection,
+    AuthChange, AuthChanged, Batch, Command, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome, Policy,
+    PolicyChange, RaiseFeatureLevel, Rejection,
 };
+use prost::Message as _;
 
 use super::alarm::{Alarms, RaisedBy};
 use super::command_context::{CommandContext, lease_id};
 use super::command_error::CommandError;
 use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
-use super::read_budget::ReadBudget;
-use super::{auth as users, command, feature_level, fencing, meta, times, txn};
+use super::idempotency::{self, KeyedWrite};
+use super::read_budget::{ReadBudget, ResponseUse};
+use super::{auth as users, command, feature_level, fencing, meta, policy as tenants, times, txn};
 use crate::auth::{self, AuthState, Caller};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::{self, LeaseChange};
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
+use crate::policy;
 use crate::storage::{Column, EngineError, View};
 use crate::types::{FeatureLevel, LeaseId, LogId, Revision};
+
+/// Larger outcomes of keyed writes stay in memory only for a caller.
+const UNAWAITED_OUTCOME_BYTES_MAX: usize = 1024;
 
 /// Without settings that change a result, and without state of its own, so that members cannot differ.
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +101,9 @@ struct ApplyRun<'v> {
     leader_unix_ms: u64,
     alarms: Alarms,
     auth: AuthState,
+    policy: Policy,
+    /// The time in the current entry. It may be earlier than `leader_unix_ms`.
+    stamp_unix_ms: u64,
     supported: FeatureLevel,
     /// The current entry's outcomes.
     is_awaited: bool,
@@ -112,6 +121,8 @@ impl<'v> ApplyRun<'v> {
             leader_unix_ms: meta::leader_unix_ms(view)?,
             alarms: Alarms::load(view)?,
             auth: AuthState::load(view)?,
+            policy: policy::load(view)?,
+            stamp_unix_ms: 0,
             supported,
             is_awaited: true,
             reads: ReadBudget::default(),
@@ -138,7 +149,8 @@ impl<'v> ApplyRun<'v> {
             times::record(&mut self.overlay, leader_unix_ms, self.revision_bounds.revision)?;
         }
         self.leader_unix_ms = self.leader_unix_ms.max(leader_unix_ms);
-        Ok(())
+        self.stamp_unix_ms = leader_unix_ms;
+        idempotency::expire(&mut self.overlay, leader_unix_ms)
     }
 
     fn finish(mut self) -> Effects {
@@ -154,29 +166,53 @@ impl<'v> ApplyRun<'v> {
 
     fn command(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, ApplyError> {
         self.overlay.savepoint();
-        let read_before = self.reads.used_bytes();
-        let answer = match self.answer(log_id, command) {
-            Ok(answer) => answer,
+        self.reads
+            .begin_response(ResponseUse { is_awaited: self.is_awaited, is_stored: command.idempotency.is_some() });
+        let outcome = match self.outcome(log_id, command) {
+            Ok(outcome) => outcome,
             Err(halt) => {
                 if self.overlay.rollback() {
                     sometimes!(CommandRolledBack);
                 }
-                Answer::Rejection(to_rejection(halt, log_id)?)
+                let result = Some(Answer::Rejection(to_rejection(halt, log_id)?));
+                return Ok(Outcome { result, ..Outcome::default() });
             }
         };
-        self.effects.txns += u64::from(matches!(answer, Answer::Txn(_)));
+        let is_surplus =
+            !self.is_awaited && command.idempotency.is_some() && outcome.encoded_len() > UNAWAITED_OUTCOME_BYTES_MAX;
         // The command is executed all the same, as on the other members.
-        let is_complete = self.reads.end_response(read_before);
-        Ok(Outcome { result: is_complete.then_some(answer) })
+        if is_surplus || !self.reads.is_complete() {
+            return Ok(Outcome::default());
+        }
+        self.reads.keep_response();
+        Ok(outcome)
     }
 
-    fn answer(&mut self, log_id: LogId, command: &Command) -> Result<Answer, CommandError> {
+    /// Executes the command, unless it repeats an earlier one.
+    fn outcome(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, CommandError> {
         let request = command.request.as_ref().ok_or(CommandError::Unknown)?;
         // Authorize first, so that errors reveal nothing to unauthorized callers.
         if self.auth.is_enabled {
             let needs = auth::required_access_of_command(request, command.guard.as_ref());
             users::check_access(&self.overlay, &self.auth, &Caller::from_wire(command.caller.as_ref()), &needs)?;
         }
+        let mut keyed = KeyedWrite::of(&self.overlay, command)?;
+        if let Some(keyed) = &mut keyed {
+            // Before alarms and guards, which may have changed since the first attempt.
+            if let Some(stored) = keyed.find_outcome(&self.overlay)? {
+                return Ok(stored);
+            }
+            keyed.make_space(&mut self.overlay, self.stamp_unix_ms)?;
+        }
+        let answer = self.answer(log_id, command, request)?;
+        if let Some(keyed) = keyed {
+            keyed.store(&mut self.overlay, &answer, self.reads.is_storable())?;
+        }
+        self.effects.txns += u64::from(matches!(answer, Answer::Txn(_)));
+        Ok(Outcome { result: Some(answer), ..Outcome::default() })
+    }
+
+    fn answer(&mut self, log_id: LogId, command: &Command, request: &Request) -> Result<Answer, CommandError> {
         self.alarms.check_alarms(request)?;
         check_values(request, &command.value_checksums)?;
         if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
@@ -200,6 +236,7 @@ impl<'v> ApplyRun<'v> {
             Request::Alarm(request) => Ok(Answer::Alarm(self.alarm(request, raised_by(command)))),
             Request::AuthChange(request) => self.change_auth(request).map(Answer::AuthChange),
             Request::RaiseFeatureLevel(request) => self.raise_feature_level(request).map(Answer::RaiseFeatureLevel),
+            Request::PolicyChange(request) => self.change_policy(request).map(Answer::PolicyChange),
         }
     }
 
@@ -208,9 +245,10 @@ impl<'v> ApplyRun<'v> {
         &mut self,
         write: impl FnOnce(&mut CommandContext<'_, 'v>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, self.is_awaited, &self.reads);
+        let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads);
         let response = write(&mut context)?;
         if let Some(revision_events) = context.finish() {
+            tenants::count_events(&mut self.overlay, &self.policy, &revision_events.events)?;
             self.revision_bounds.revision = revision_events.revision;
             self.effects.events.push(revision_events);
         }
@@ -283,6 +321,12 @@ impl<'v> ApplyRun<'v> {
         self.auth = state;
         self.effects.auth = Some(self.auth.clone());
         Ok(changed)
+    }
+
+    fn change_policy(&mut self, request: &PolicyChange) -> Result<Policy, CommandError> {
+        self.policy = tenants::change(&mut self.overlay, &self.revision_bounds, self.stamp_unix_ms, request)?;
+        self.effects.policy = Some(self.policy.clone());
+        Ok(policy::load_with_usage(&self.overlay)?)
     }
 
     fn raise_feature_level(&mut self, request: &RaiseFeatureLevel) -> Result<FeatureLevelRaised, CommandError> {

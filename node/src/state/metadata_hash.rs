@@ -12,7 +12,8 @@ use sha2::{Digest as _, Sha256};
 use crate::mvcc::{ChunkHash, GC_PROGRESS};
 use crate::storage::{Column, EngineError, Scan, View};
 
-const COLUMNS: [Column; 5] = [Column::Lease, Column::LeaseKey, Column::Meta, Column::Auth, Column::Times];
+const COLUMNS: [Column; 6] =
+    [Column::Lease, Column::LeaseKey, Column::Meta, Column::Auth, Column::Times, Column::Idempotency];
 
 pub fn hash_metadata(view: &dyn View) -> Result<ChunkHash, EngineError> {
     let (mut hasher, mut rows, mut bytes) = (Sha256::new(), 0, 0);
@@ -52,8 +53,9 @@ mod tests {
     #[test]
     fn hash_covers_column_key_and_value() {
         let rows: [(&[u8], _); 4] = [(b"a", "bc"), (b"ab", "c"), (b"ab", "d"), (b"ac", "d")];
-        let columns = [Column::Lease, Column::LeaseKey, Column::Meta, Column::Auth, Column::Times];
-        let hashes = columns.into_iter().flat_map(|column| rows.map(|(key, value)| hash_with(column, key, value)));
+        let versioned = [Column::Current, Column::History, Column::Versions];
+        let columns: Vec<_> = Column::ALL.into_iter().filter(|column| !versioned.contains(column)).collect();
+        let hashes = columns.iter().flat_map(|&column| rows.map(|(key, value)| hash_with(column, key, value)));
         assert_eq!(hashes.collect::<BTreeSet<_>>().len(), columns.len() * rows.len());
     }
 

@@ -16,7 +16,7 @@ use holdfast_proto::etcdserverpb::{
 
 use super::command_context::CommandContext;
 use super::command_error::CommandError;
-use super::read_budget::ReadBudget;
+use super::read_budget::{ReadBudget, ResponseUse};
 use super::{command, compare};
 use crate::env::mutant_active;
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
@@ -122,9 +122,10 @@ pub fn read_txn(view: &dyn View, request: &TxnRequest) -> Result<TxnResponse, Re
         return Err(ReadTxnError::NotReadOnly);
     }
     let bounds = RevisionBounds::load(view).map_err(ReadError::from)?;
-    let (mut overlay, reads) = (Overlay::new(view), ReadBudget::default());
-    let response = run(&mut CommandContext::new(&mut overlay, bounds, true, &reads), request, &[]);
-    if !reads.end_response(0) {
+    let (mut overlay, mut reads) = (Overlay::new(view), ReadBudget::default());
+    reads.begin_response(ResponseUse { is_awaited: true, is_stored: false });
+    let response = run(&mut CommandContext::new(&mut overlay, bounds, &reads), request, &[]);
+    if !reads.is_complete() {
         return Err(ReadTxnError::TooLarge);
     }
     response.map_err(|halt| match halt {

@@ -18,6 +18,7 @@
 //! Auth       "user/" name                 credential revision u64 | encoded authpb.User
 //! Auth       "role/" name                 encoded authpb.Role
 //! Times      Unix second u64              the revision when that second began, i64 (feature level 2)
+//! Idempotency  see `state/idempotency/rows.rs` (feature level 3)
 //! ```
 //!
 //! `escaped key`: 0x00 becomes 0x00 0xFF, and 0x00 0x01 ends the key. So rows sort by key, and are never mixed with
@@ -41,6 +42,7 @@
 //!               past the compaction (this row is local to a member, all others are equal on all members)
 //! stamped       u64, Unix milliseconds of the newest applied entry
 //! alarm/KIND/ID empty; KIND is the alarm's number as u8, ID the member's as u64
+//! policy...     see `policy/mod.rs` (feature level 3)
 //! ```
 
 /// Each column is a column family in RocksDB.
@@ -62,10 +64,12 @@ pub enum Column {
     Auth,
     /// The revision at the start of each second with writes.
     Times,
+    /// Outcomes of writes with an idempotency key.
+    Idempotency,
 }
 
 impl Column {
-    pub const ALL: [Column; 8] = [
+    pub const ALL: [Column; 9] = [
         Column::Current,
         Column::History,
         Column::Versions,
@@ -74,6 +78,7 @@ impl Column {
         Column::Meta,
         Column::Auth,
         Column::Times,
+        Column::Idempotency,
     ];
 
     /// The column family's name. Never changes once released.
@@ -87,11 +92,17 @@ impl Column {
             Column::Meta => "meta",
             Column::Auth => "auth",
             Column::Times => "times",
+            Column::Idempotency => "idempotency",
         }
     }
 
     /// Whether all versions create it. Later columns are added when a state is opened.
     pub fn is_in_every_state(self) -> bool {
-        self != Column::Times
+        !matches!(self, Column::Times | Column::Idempotency)
+    }
+
+    /// Whether its scans pass over deleted rows, so that many of them should be flushed soon.
+    pub fn is_slowed_by_deletions(self) -> bool {
+        self != Column::Idempotency
     }
 }

@@ -1,5 +1,6 @@
 //! A view that counts the rows which a client's read touches.
 
+use std::cell::Cell;
 use std::io;
 
 use bytes::Bytes;
@@ -16,11 +17,23 @@ const BYTES_PER_ROW: u64 = 1024;
 pub struct CountedView<'a> {
     view: &'a dyn View,
     attempt: &'a ReadAttempt<'a>,
+    /// `None` after the limit was exceeded.
+    rows_left: Cell<Option<u64>>,
 }
 
 impl<'a> CountedView<'a> {
     pub fn new(view: &'a dyn View, attempt: &'a ReadAttempt<'a>) -> Self {
-        Self { view, attempt }
+        Self { view, attempt, rows_left: Cell::new(Some(u64::MAX)) }
+    }
+
+    /// Stops the read after this many rows.
+    #[must_use]
+    pub fn limited_to(self, rows: u64) -> Self {
+        Self { rows_left: Cell::new(Some(rows)), ..self }
+    }
+
+    pub fn is_over_limit(&self) -> bool {
+        self.rows_left.get().is_none()
     }
 
     /// For work on what was read.
@@ -29,7 +42,12 @@ impl<'a> CountedView<'a> {
     }
 
     fn count(&self, rows: u64, bytes: usize) -> Result<(), EngineError> {
-        self.attempt.count_rows(rows + bytes as u64 / BYTES_PER_ROW).map_err(EngineError::from)
+        let rows = rows + bytes as u64 / BYTES_PER_ROW;
+        self.rows_left.set(self.rows_left.get().and_then(|left| left.checked_sub(rows)));
+        if self.is_over_limit() {
+            return Err(ReadStopped.into());
+        }
+        Ok(self.attempt.count_rows(rows)?)
     }
 }
 

@@ -114,7 +114,10 @@ impl State {
 
     fn write_image(&self, file: &dyn DiskFile) -> io::Result<u64> {
         let mut image = ImageWriter::start(file)?;
-        let lacks = |column: Column| mutant_active!(SnapshotWithoutLeases) && column == Column::Lease;
+        let lacks = |column: Column| {
+            (column == Column::Lease && mutant_active!(SnapshotWithoutLeases))
+                || (column == Column::Idempotency && mutant_active!(SnapshotWithoutOutcomes))
+        };
         for (&column, rows) in self.rows.iter().filter(|(column, _)| !lacks(**column)) {
             for (key, value) in rows {
                 image.row(column, key, value)?;

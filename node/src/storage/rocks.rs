@@ -234,7 +234,7 @@ impl RocksEngineFactory {
         }
         match column {
             // Point reads, often of missing keys, which the bloom filters answer.
-            Column::Current => {
+            Column::Current | Column::Idempotency => {
                 blocks.set_bloom_filter(10.0, false);
                 options.set_memtable_prefix_bloom_ratio(0.02);
                 options.set_memtable_whole_key_filtering(true);
@@ -395,7 +395,8 @@ impl Engine for RocksEngine {
 
     fn unflushed_deletions(&self) -> Result<u64, EngineError> {
         let of = |column| self.number(column, properties::NUM_DELETES_ACTIVE_MEM_TABLE);
-        Column::ALL.into_iter().map(of).try_fold(0_u64, |most, deletions| Ok(most.max(deletions?)))
+        let columns = Column::ALL.into_iter().filter(|column| column.is_slowed_by_deletions());
+        columns.map(of).try_fold(0_u64, |most, deletions| Ok(most.max(deletions?)))
     }
 
     fn defragment(&self) -> Result<(), EngineError> {

@@ -14,8 +14,10 @@ impl FeatureLevel {
     pub const FIRST: Self = Self(1);
     /// Adds the index from times to revisions.
     pub const TIME_INDEX: Self = Self(2);
+    /// Adds idempotency keys, limits of tenants, and switches.
+    pub const OVERLOAD_CONTROL: Self = Self(holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
-    pub const SUPPORTED: Self = Self::TIME_INDEX;
+    pub const SUPPORTED: Self = Self::OVERLOAD_CONTROL;
 }
 
 impl fmt::Display for FeatureLevel {

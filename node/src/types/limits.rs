@@ -14,7 +14,9 @@ pub struct Limits {
     /// Number of learners.
     pub learners_max: usize,
     pub lease_ttl_s_max: i64,
-    /// Commands waiting to be proposed on this member.
+    /// Upper end of the adaptive limit for writes of P1 and P2 that run on this member.
+    pub writes_running_max: usize,
+    /// Commands waiting to be proposed on this member, and as many of P0 and of P1 waiting for their turn.
     pub proposals_waiting_max: usize,
     /// Bytes of commands waiting to be proposed on this member.
     pub proposals_waiting_bytes_max: usize,
@@ -73,6 +75,7 @@ impl Default for Limits {
             quota_bytes_max: 2 * 1024 * 1024 * 1024,
             learners_max: 1,
             lease_ttl_s_max: 9_000_000_000,
+            writes_running_max: 2048,
             proposals_waiting_max: 8192,
             proposals_waiting_bytes_max: 64 * 1024 * 1024,
             batch_commands_max: 512,

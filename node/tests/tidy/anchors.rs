@@ -1,4 +1,4 @@
-//! Links to sections of `docs/OPERATIONS.md`, as log lines and errors have them: the heading must exist.
+//! Links to sections of the operator's pages, as log lines, errors and alerts have them: the heading must exist.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,22 +6,22 @@ use std::path::Path;
 use crate::finding::Finding;
 use crate::source::{Source, workspace_files};
 
-const PAGE: &str = "docs/OPERATIONS.md";
-/// Written in halves, so that this file does not find itself.
-const LINK: &str = concat!("OPERATIONS", ".md#");
+const PAGES: [&str; 3] = ["OPERATIONS.md", "OVERLOAD.md", "BACKUP.md"];
 const LINK_IN_PAGE: &str = "](#";
 const WHY: &str = "an operator follows the link during an outage: correct it, or add the heading";
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
-    let page = std::fs::read_to_string(root.join(PAGE)).expect("the page is there");
-    let anchors = anchors_of(&page);
-    let mut findings = check_text(PAGE, &page, LINK_IN_PAGE, &anchors);
-    for source in sources {
-        findings.extend(check_text(&source.path, &source.text, LINK, &anchors));
-    }
-    for path in workspace_files(root).iter().filter(|path| path.ends_with(".md")) {
-        let text = std::fs::read_to_string(root.join(path)).expect("a listed file can be read");
-        findings.extend(check_text(path, &text, LINK, &anchors));
+    let read = |path: &str| std::fs::read_to_string(root.join(path)).expect("a listed file can be read");
+    let files = workspace_files(root).into_iter().filter(|path| path.ends_with(".md") || path.ends_with(".yaml"));
+    let mut texts: Vec<(String, String)> = files.map(|path| (path.clone(), read(&path))).collect();
+    texts.extend(sources.iter().map(|source| (source.path.clone(), source.text.clone())));
+    let mut findings = Vec::new();
+    for name in PAGES {
+        let (path, link) = (format!("docs/{name}"), format!("{name}#"));
+        let page = read(&path);
+        let anchors = anchors_of(&page);
+        findings.extend(check_text(&path, &page, LINK_IN_PAGE, &anchors));
+        findings.extend(texts.iter().flat_map(|(path, text)| check_text(path, text, &link, &anchors)));
     }
     findings
 }
@@ -47,7 +47,7 @@ fn check_text(path: &str, text: &str, link: &str, anchors: &BTreeSet<String>) ->
         for rest in line.split(link).skip(1) {
             let anchor: String = rest.chars().take_while(|c| is_in_anchor(*c)).collect();
             if !anchors.contains(&anchor) {
-                findings.push(Finding::new(path, number + 1, format!("{PAGE} has no heading for #{anchor}"), WHY));
+                findings.push(Finding::new(path, number + 1, format!("no heading for {link}{anchor}"), WHY));
             }
         }
     }
@@ -56,6 +56,8 @@ fn check_text(path: &str, text: &str, link: &str, anchors: &BTreeSet<String>) ->
 
 mod tests {
     use super::*;
+
+    const LINK: &str = "PAGE.md#";
 
     #[test]
     fn link_without_a_heading_is_found() {

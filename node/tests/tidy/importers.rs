@@ -48,6 +48,7 @@ const RULES: [Rule; 16] = [
         paths: &["tokio", "tokio_stream", "tokio_util", "futures", "futures_util", "async_stream"],
         allowed: &[
             "rt/",
+            "admission/",
             "apply/",
             "raft/",
             "ops/",

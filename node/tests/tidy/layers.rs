@@ -22,7 +22,7 @@ const LAYERS: [Layer; 9] = [
         why: "layer 2 stores and counts bytes: it must not interpret them",
     },
     Layer {
-        modules: &["mvcc", "lock", "lease", "auth"],
+        modules: &["mvcc", "lock", "lease", "auth", "policy"],
         why: "layer 3 interprets rows with plain functions of a view, testable without a node",
     },
     Layer {
@@ -46,7 +46,7 @@ const LAYERS: [Layer; 9] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 15] = [
+const NEIGHBOURS: [(&str, &str, &str); 16] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
@@ -58,6 +58,7 @@ const NEIGHBOURS: [(&str, &str, &str); 15] = [
     ("tls", "metrics", "expiry dates of certificates"),
     ("tls", "rt", "it fills the slots that connections read, and polls its files"),
     ("lock", "mvcc", "the order of a lock's keys is their create revision"),
+    ("policy", "mvcc", "limits count keys and values"),
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
     ("ops", "archive", "a running member keeps the archive up to date"),

@@ -11,7 +11,7 @@
 //! wording    meaningless names, informal words, panics, to-do marks without an issue, unbiased selects
 //! compatibility  the claims of docs/COMPATIBILITY.md, and their tests
 //! workspace  dependencies between the crates; no traces of the build machine
-//! anchors    links to sections of docs/OPERATIONS.md
+//! anchors    links to sections of the operator's pages
 //! log_links  warnings and errors explained there have a link to it
 //! ```
 //!

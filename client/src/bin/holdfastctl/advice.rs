@@ -1,9 +1,10 @@
 //! What to do after a failed request, which differs between commands.
 
-use crate::args::{AlarmCommand, AuthCommand, Command, LeaseCommand, MemberCommand, RoleCommand, UserCommand};
+use crate::args::{AlarmCommand, AuthCommand, Cli, Command, LeaseCommand, MemberCommand, RoleCommand, UserCommand};
 
 const READ_KEYS: &str = "read the keys (`get`) before you repeat the command";
 const REPEAT: &str = "repeat the command: a second execution changes nothing";
+const SAME_KEY: &str = "repeat the command with the same --idempotency-key: it is executed at most once";
 const EXPIRES: &str = "repeat the command: what the first one left behind ends with its lease";
 const MEMBERS: &str = "`member list` shows whether the change was made; if not, repeat the command";
 const USERS: &str = "`user list` and `user get` show whether the change was made; if not, repeat the command";
@@ -18,9 +19,10 @@ pub(crate) struct Advice {
 }
 
 impl Advice {
-    pub(crate) fn of(command: &Command) -> Self {
+    pub(crate) fn of(Cli { globals, command, .. }: &Cli) -> Self {
         let may_read_locally = matches!(command, Command::Get(args) if args.consistency == "l");
-        Self { after_unknown_outcome: after_unknown_outcome(command), may_read_locally }
+        let after_unknown_outcome = if globals.request.has_key() { SAME_KEY } else { after_unknown_outcome(command) };
+        Self { after_unknown_outcome, may_read_locally }
     }
 }
 
@@ -30,6 +32,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Compaction(_) | Command::Defrag(_) | Command::Alarm(AlarmCommand::Disarm) | Command::Upgrade(_) => {
             REPEAT
         }
+        Command::Limits(_) | Command::Switch(_) => REPEAT,
         Command::Lock(_) | Command::Elect(_) => EXPIRES,
         Command::Lease(lease) => match lease {
             LeaseCommand::Grant { .. } => "repeat the command: without keep-alives, the first lease expires",
@@ -50,11 +53,13 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Get(_)
         | Command::Watch(_)
         | Command::Endpoint(_)
+        | Command::Status(_)
         | Command::Topology
         | Command::Audit(_)
         | Command::Alarm(AlarmCommand::List)
         | Command::Snapshot(_)
         | Command::Backup(_)
+        | Command::Outbox(_)
         | Command::Version => "",
     }
 }

@@ -1,5 +1,7 @@
 //! The command line. Names are those of etcdctl where it has the same feature.
 
+mod auth;
+
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -8,12 +10,13 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use holdfast_client::{Login, Options};
 
+pub(crate) use self::auth::{AuthCommand, RoleCommand, UserCommand};
 use crate::backup::BackupCommand;
 use crate::failure::Failure;
 use crate::output::{ByteStyle, Format, go};
 use crate::restore::{self, RestoreArgs};
 use crate::tls::TlsArgs;
-use crate::{input, lock, txn};
+use crate::{input, lock, outbox, policy, request, txn};
 
 /// Output of `version` and `--version` after the program's name. The API version is etcd's.
 pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
@@ -67,6 +70,8 @@ pub(crate) struct Globals {
     hex: bool,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    pub(crate) request: request::RequestArgs,
 }
 
 impl Globals {
@@ -142,10 +147,20 @@ pub(crate) enum Command {
     /// Roles: add, get, list, delete, grant-permission, revoke-permission
     #[command(subcommand)]
     Role(RoleCommand),
+    /// Shows whether the cluster works, which failures it survives, and what to do about each problem
+    Status(crate::status::StatusArgs),
     /// Shows members by zone, the leader, replication lag, and whether the cluster survives the loss of any zone
     Topology,
     /// Compares the data of all members, value by value; exit code 10 if any differs
     Audit(AuditArgs),
+    /// Limits of tenants: set, get, list, remove
+    #[command(subcommand)]
+    Limits(policy::LimitsCommand),
+    /// Switches for incidents: off, on, list
+    #[command(subcommand)]
+    Switch(policy::SwitchCommand),
+    /// The outbox in an application's directory: list, retry, drop
+    Outbox(outbox::OutboxArgs),
     /// Rolling upgrades: finish
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -348,67 +363,6 @@ pub(crate) enum MemberCommand {
     },
     /// Promotes a learner to voter
     Promote { id: String },
-}
-
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub(crate) enum AuthCommand {
-    /// Enables authentication; needs a user root with the role root
-    Enable,
-    /// Disables authentication
-    Disable,
-    /// Shows whether authentication is enabled, and the auth revision
-    Status,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum UserCommand {
-    /// Adds a user; without :PASSWORD, reads it from standard input
-    Add {
-        /// NAME or NAME:PASSWORD
-        user: String,
-        /// For a user who authenticates with a certificate
-        #[arg(long)]
-        no_password: bool,
-    },
-    /// Shows a user's roles
-    Get { user: String },
-    /// Lists all users
-    List,
-    /// Removes a user
-    Delete { user: String },
-    /// Changes a password, which is read from standard input
-    Passwd { user: String },
-    /// Grants a role to a user
-    GrantRole { user: String, role: String },
-    /// Revokes a role from a user
-    RevokeRole { user: String, role: String },
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum RoleCommand {
-    /// Adds a role
-    Add { role: String },
-    /// Shows the permissions of a role
-    Get { role: String },
-    /// Lists all roles
-    List,
-    /// Removes a role
-    Delete { role: String },
-    /// Grants a role access to keys
-    GrantPermission {
-        role: String,
-        /// read, write or readwrite
-        #[arg(value_parser = ["read", "write", "readwrite"])]
-        access: String,
-        #[command(flatten)]
-        range: RangeArgs,
-    },
-    /// Revokes a role's access to keys
-    RevokePermission {
-        role: String,
-        #[command(flatten)]
-        range: RangeArgs,
-    },
 }
 
 #[derive(Debug, Args)]

@@ -93,6 +93,11 @@ impl Failure {
         Self::new(UNAVAILABLE, "")
     }
 
+    /// No member has answered. The output has the reasons.
+    pub(crate) fn no_answer() -> Self {
+        Self::new(BAD_CONNECTION, "")
+    }
+
     /// A member has damaged or different data. The output names it.
     pub(crate) fn members_differ() -> Self {
         Self::new(MEMBERS_DIFFER, "")
@@ -169,7 +174,9 @@ fn hint(error: &Error) -> Option<&'static str> {
             "unhealthy cluster",
             "start the members that are down; if a quorum is lost for good, see docs/OPERATIONS.md#quorum-loss",
         ),
-        ("too many requests", "the server is overloaded: send less, or later"),
+        ("too many requests", "the server is overloaded, or a limit applies (`limits list`): send less, or later"),
+        ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on` ends that"),
+        ("storage limit reached", "`limits list` shows the usage: delete keys, or raise the limit with `limits set`"),
         (
             "bad leader transferee",
             "the target must be a voter that is up, has caught up and has disk space; `topology` shows which are",
@@ -219,7 +226,7 @@ mod tests {
 
     fn hints_after(command: &str, error: &Error) -> String {
         let words = std::iter::once("holdfastctl").chain(command.split(' '));
-        hints(error, Advice::of(&Cli::parse_from(words).command)).join("; ")
+        hints(error, Advice::of(&Cli::parse_from(words))).join("; ")
     }
 
     #[test]
@@ -228,6 +235,7 @@ mod tests {
         let unknown = Error::OutcomeUnknown { code: Code::DeadlineExceeded, message: message.clone() };
         let (put, remove) = (hints_after("put k v", &unknown), hints_after("member remove 7", &unknown));
         assert!(put.starts_with("read the keys") && !put.contains("member list"), "{put}");
+        assert!(hints_after("put k v --idempotency-key a", &unknown).starts_with("repeat the command with the same"));
         assert!(remove.starts_with("`member list`") && !remove.contains("key"), "{remove}");
 
         let unavailable = Error::Unavailable { code: Code::DeadlineExceeded, message };

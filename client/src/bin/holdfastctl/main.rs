@@ -21,9 +21,13 @@ mod lease;
 mod lock;
 mod maintenance;
 mod member;
+mod outbox;
 mod output;
+mod policy;
+mod request;
 mod restore;
 mod snapshot;
+mod status;
 mod tls;
 mod topology;
 mod txn;
@@ -57,7 +61,7 @@ impl Session {
         let endpoints = globals.endpoints();
         // May prompt for a password, which does not count towards the command's timeout.
         let options = globals.options()?;
-        let client = Client::connect(endpoints.clone(), options.clone())?;
+        let client = globals.request.apply(Client::connect(endpoints.clone(), options.clone())?);
         let printer = Printer::new(globals.write_out, globals.byte_style());
         Ok(Self { client, globals, options, endpoints, printer, begun: Instant::now() })
     }
@@ -66,7 +70,8 @@ impl Session {
     fn client_of(&self, endpoint: &str) -> Result<Client, Failure> {
         let left = self.options.request_timeout.saturating_sub(self.begun.elapsed());
         let request_timeout = left.max(REQUEST_TIMEOUT_MIN);
-        Ok(Client::connect([endpoint], Options { request_timeout, ..self.options.clone() })?)
+        let client = Client::connect([endpoint], Options { request_timeout, ..self.options.clone() })?;
+        Ok(self.globals.request.apply(client))
     }
 }
 
@@ -75,7 +80,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return failure::usage(&error),
     };
-    let advice = advice::Advice::of(&cli.command);
+    let advice = advice::Advice::of(&cli);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::error(format!("start failed: {error}")).report(advice),
@@ -90,31 +95,45 @@ fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<(), Failure> {
+    cli.globals.request.check(&cli.command)?;
+    let has_key = cli.globals.request.has_key();
     let session = Session::open(cli.globals)?;
-    match cli.command {
-        Command::Put(args) => kv::put(&session, args).await,
-        Command::Get(args) => kv::get(&session, args).await,
-        Command::Del(args) => kv::del(&session, args).await,
-        Command::Compaction(args) => kv::compaction(&session, args).await,
-        Command::Txn(args) => txn::txn(&session, args).await,
-        Command::Watch(args) => watch::watch(&session, args).await,
-        Command::Lease(command) => lease::lease(&session, command).await,
-        Command::Lock(args) => lock::lock(&session, args).await,
-        Command::Elect(args) => lock::elect(&session, args).await,
-        Command::Member(command) => member::member(&session, command).await,
-        Command::Endpoint(args) => endpoint::endpoint(&session, args).await,
-        Command::Auth(command) => auth::auth(&session, command).await,
-        Command::User(command) => auth::user(&session, command).await,
-        Command::Role(command) => auth::role(&session, command).await,
-        Command::Topology => topology::topology(&session).await,
-        Command::Audit(args) => audit::audit(&session, args).await,
-        Command::Upgrade(UpgradeCommand::Finish) => maintenance::finish_upgrade(&session).await,
-        Command::Alarm(command) => maintenance::alarm(&session, command).await,
-        Command::Defrag(args) => maintenance::defrag(&session, args).await,
-        Command::Snapshot(command) => snapshot::snapshot(&session, command).await,
-        Command::Backup(command) => backup::backup(&session, command).await,
-        Command::Restore(args) => restore::restore(&session, args).await,
-        Command::MoveLeader(args) => maintenance::move_leader(&session, args).await,
+    execute(&session, cli.command).await?;
+    if has_key && session.client.stats().replays > 0 {
+        failure::warn("Note: executed earlier with this idempotency key; this is the response of that time");
+    }
+    Ok(())
+}
+
+async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Put(args) => kv::put(session, args).await,
+        Command::Get(args) => kv::get(session, args).await,
+        Command::Del(args) => kv::del(session, args).await,
+        Command::Compaction(args) => kv::compaction(session, args).await,
+        Command::Txn(args) => txn::txn(session, args).await,
+        Command::Watch(args) => watch::watch(session, args).await,
+        Command::Lease(command) => lease::lease(session, command).await,
+        Command::Lock(args) => lock::lock(session, args).await,
+        Command::Elect(args) => lock::elect(session, args).await,
+        Command::Member(command) => member::member(session, command).await,
+        Command::Endpoint(args) => endpoint::endpoint(session, args).await,
+        Command::Auth(command) => auth::auth(session, command).await,
+        Command::User(command) => auth::user(session, command).await,
+        Command::Role(command) => auth::role(session, command).await,
+        Command::Status(args) => status::status(session, args).await,
+        Command::Topology => topology::topology(session).await,
+        Command::Audit(args) => audit::audit(session, args).await,
+        Command::Limits(command) => policy::limits(session, command).await,
+        Command::Switch(command) => policy::switch(session, command).await,
+        Command::Outbox(args) => outbox::outbox(session, args).await,
+        Command::Upgrade(UpgradeCommand::Finish) => maintenance::finish_upgrade(session).await,
+        Command::Alarm(command) => maintenance::alarm(session, command).await,
+        Command::Defrag(args) => maintenance::defrag(session, args).await,
+        Command::Snapshot(command) => snapshot::snapshot(session, command).await,
+        Command::Backup(command) => backup::backup(session, command).await,
+        Command::Restore(args) => restore::restore(session, args).await,
+        Command::MoveLeader(args) => maintenance::move_leader(session, args).await,
         Command::Version => output::line(&format!("holdfastctl {}", args::VERSION)),
     }
 }

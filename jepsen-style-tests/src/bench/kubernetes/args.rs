@@ -128,7 +128,7 @@ mod tests {
         let words = std::iter::once("bench").chain(line.split_whitespace());
         match Cli::try_parse_from(words).expect("a valid line").command {
             Some(BenchCommand::Kubernetes(args)) => args,
-            Some(BenchCommand::NullServer { .. } | BenchCommand::Overhead(_)) | None => panic!("another benchmark"),
+            Some(_) | None => panic!("another benchmark"),
         }
     }
 

@@ -11,6 +11,8 @@ pub fn limits() -> Limits {
     Limits {
         // About one event, so that a watcher's queue rarely empties in one step.
         watch_step_bytes_max: 128,
+        // Writes wait for their turn with a few clients.
+        writes_running_max: 4,
         // Members are compared often, which finds bugs.
         audit: AuditLimits {
             first_delay: Duration::from_secs(3),

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::metadata;
 use crate::api::kv::KvService;
-use crate::api::rpc::{RequiredRole, RpcContext, RpcMethod};
+use crate::api::rpc::{RpcContext, RpcMethod};
 use crate::metrics::RpcKind::Unary;
 
 const SERVICE: &str = "holdfast.v1.GuardedKv";
@@ -27,9 +27,9 @@ impl GuardedKvService {
     pub fn new(context: &RpcContext, kv: Arc<KvService>) -> Self {
         Self {
             kv,
-            put: context.rpc(Unary, SERVICE, "Put").require_role(RequiredRole::User),
-            delete_range: context.rpc(Unary, SERVICE, "DeleteRange").require_role(RequiredRole::User),
-            txn: context.rpc(Unary, SERVICE, "Txn").require_role(RequiredRole::User),
+            put: context.rpc(Unary, SERVICE, "Put").data_write(),
+            delete_range: context.rpc(Unary, SERVICE, "DeleteRange").data_write(),
+            txn: context.rpc(Unary, SERVICE, "Txn").data_write(),
         }
     }
 }

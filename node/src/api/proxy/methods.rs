@@ -24,15 +24,17 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         | ("etcdserverpb.Cluster", "MemberList")
         | ("etcdserverpb.Auth", "Authenticate" | "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList")
         | ("holdfast.v1.Backup", "FindRevision")
+        | ("holdfast.v1.Policy", "Get")
         | ("v3electionpb.Election", "Leader") => MethodKind::Read,
         ("v3electionpb.Election", "Observe") => MethodKind::Subscription,
         ("etcdserverpb.KV", "Txn") => MethodKind::Txn,
         ("etcdserverpb.KV", "Put" | "DeleteRange")
         | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
         | ("holdfast.v1.GuardedKv", _) => MethodKind::Write,
-        ("etcdserverpb.KV" | "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election", _) => {
-            MethodKind::Compound
-        }
+        (
+            "etcdserverpb.KV" | "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election" | "holdfast.v1.Policy",
+            _,
+        ) => MethodKind::Compound,
         _ => return None,
     })
 }

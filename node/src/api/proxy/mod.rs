@@ -19,6 +19,7 @@ mod replay;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_proto::peer::ProxiedCall;
 use http::{Extensions, HeaderMap, Request, Response};
 use http_body_util::BodyExt as _;
@@ -35,7 +36,7 @@ pub use inbound::{InboundCalls, accept_proxied};
 
 use self::methods::MethodKind;
 use super::authenticator::{Credentials, TOKEN_FIELDS};
-use super::rpc::{REQUIRE_LEADER, RpcContext};
+use super::rpc::RpcContext;
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
 use crate::metrics::GrpcMetrics;

@@ -124,7 +124,7 @@ impl LockRecipe {
         call: CallContext,
     ) -> Result<AcquiredKey, Status> {
         let Ok(permit) = Arc::clone(&self.waiter_permits).try_acquire_owned() else {
-            return Err(grpc_status::too_many_requests());
+            return Err(grpc_status::overloaded());
         };
         let (answer, answered) = oneshot::channel();
         rt::spawn(Arc::clone(self).run(candidate, call, permit, answer));
@@ -216,13 +216,13 @@ impl LockRecipe {
             ..txn_if_created_at(&key, Revision(0), Op::RequestPut(put))
         };
         let before = self.context.ops().revision()?;
-        let mut is_uncertain = false;
+        let (mut is_uncertain, is_temporary) = (false, |status: &Status| status.code() == Code::ResourceExhausted);
         let answered = loop {
             match self.kv.answer_txn(txn.clone(), Ok(None), call.clone()).await {
                 // Retry, as the transaction is idempotent. But not for a client that is gone: it may have called again,
                 // and this call would take over the key.
                 Err(status)
-                    if grpc_status::is_outcome_unknown(&status)
+                    if (grpc_status::is_outcome_unknown(&status) || is_uncertain && is_temporary(&status))
                         && !call.deadline.is_expired()
                         && !answer.is_closed() =>
                 {
@@ -237,6 +237,9 @@ impl LockRecipe {
             Err(status) => {
                 if candidate.lease == 0 {
                     self.revoke(lease, call).await;
+                } else if is_uncertain && status.code() != Code::NotFound {
+                    // An earlier attempt may have created the key, unless its lease is gone.
+                    return Err(grpc_status::outcome_unknown());
                 }
                 return Err(status);
             }

@@ -2,20 +2,31 @@
 
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::RpcMethod;
+use super::overload_sample::Rejected;
 use crate::api::audit::{AuditKind, AuditRecord};
 use crate::api::{grpc_status, transport};
 use crate::auth::{AuthState, Caller};
 use crate::rt;
+
+/// What a call is about.
+pub enum Subject {
+    None,
+    /// A description for the audit log. No secrets.
+    Resource(String),
+    /// The first key of a read or a write.
+    Key(Bytes),
+}
 
 /// Records metrics, log and audit lines when a call ends. A dropped record counts as canceled by the client.
 pub struct CallRecord {
     pub(super) rpc: RpcMethod,
     /// Request ID for log lines.
     pub(super) id: u64,
-    pub(super) resource: String,
+    pub(super) subject: Subject,
     pub(super) remote: Option<SocketAddr>,
     pub(super) caller: Caller,
     pub(super) span: tracing::Span,
@@ -31,6 +42,9 @@ impl CallRecord {
         if let Some(status) = error {
             self.rpc.context.record_damage(status);
             self.span.in_scope(|| self.log(status));
+            if grpc_status::is_overloaded(status) {
+                self.sample_overload();
+            }
         }
         self.audit(code, error);
     }
@@ -51,7 +65,18 @@ impl CallRecord {
         }
     }
 
-    fn audit(&mut self, code: Code, error: Option<&Status>) {
+    fn sample_overload(&self) {
+        let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
+        let client = self.remote.map(|remote| remote.ip());
+        let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
+        let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
+        if let Some([method, user, client, prefix]) = sources {
+            let doc = "docs/OVERLOAD.md#requests-are-rejected";
+            tracing::warn!(method, user, client, prefix, doc, "member overloaded");
+        }
+    }
+
+    fn audit(&self, code: Code, error: Option<&Status>) {
         let context = &self.rpc.context.inner;
         let is_turned_away = error.is_some_and(grpc_status::is_auth_failure);
         if !context.audit_log.is_enabled() || !(self.rpc.is_audited || is_turned_away) {
@@ -66,7 +91,7 @@ impl CallRecord {
             user: self.caller.name().to_owned(),
             service: self.rpc.service,
             method: self.rpc.method,
-            resource: std::mem::take(&mut self.resource),
+            resource: if let Subject::Resource(resource) = &self.subject { resource.clone() } else { String::new() },
             code,
             reason: error.map_or(String::new(), |status| status.message().to_owned()),
             revision: context.ops.revision().map_or(0, |revision| revision.0),

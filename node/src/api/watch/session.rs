@@ -9,6 +9,7 @@ use futures::{FutureExt, StreamExt};
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use holdfast_proto::peer::WatchPosition;
+use holdfast_proto::v1::switch::Feature;
 use prost::Message;
 use tokio::sync::Notify;
 use tonic::Status;
@@ -19,15 +20,17 @@ use crate::api::grpc_status;
 use crate::api::leader_monitor::LeaderMonitor;
 use crate::api::rpc::{RpcContext, RpcMethod, StreamCaller, requires_leader};
 use crate::auth::{self, Caller, KeyRequest};
-use crate::ops::{Deadline, OpsError};
+use crate::ops::{Deadline, OpsError, Requester};
 use crate::rt;
-use crate::types::{KeyRange, Revision};
+use crate::types::{KeyRange, Priority, RequestClass, Revision};
 use crate::watch::{Step, StreamOptions, WatchError, WatchId, WatchStream, watched_range};
 
 /// Progress notices are spread over this fraction of the interval.
 const JITTER_DIVISOR: u64 = 10;
 /// Watchers authorized again before other tasks run: a stream may have 100,000.
 const CHECKS_BETWEEN_YIELDS: usize = 100;
+/// How far back a new watcher may start while history is switched off. Enough for a client that reconnects.
+const RECENT_REVISIONS: i64 = 1000;
 
 /// The inputs of a session. They never end: a client that has closed its side may still receive.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
@@ -198,6 +201,7 @@ impl Session {
             }
             None => Ok(Caller::Anonymous),
         };
+        let permitted = permitted.and_then(|caller| self.admit(&request, &caller).map(|()| caller));
         let engine = self.context.ops().store().engine();
         let now = rt::elapsed_since(self.epoch);
         let watchers = self.watchers();
@@ -211,6 +215,20 @@ impl Session {
             self.authorized_watches.insert(created.watch_id, AuthorizedWatch { keys, caller });
         }
         Ok(reply.into_iter().collect())
+    }
+
+    /// Applies switches and limits to a new watcher.
+    fn admit(&self, request: &WatchRequest, caller: &Caller) -> Result<(), Status> {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(()) };
+        let ops = self.context.ops();
+        if let Some(switch) = ops.switched_off(Feature::WatchHistory)
+            && (1..ops.revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
+        {
+            return Err(ops.reject_by_switch(&switch, Priority::P2).into());
+        }
+        let requester = Requester { caller, class: RequestClass::Data(Priority::P1), request_bytes: 0 };
+        ops.admit_tenants(requester, || auth::required_access(KeyRequest::Watch(&watched_range(create))))?;
+        Ok(())
     }
 
     /// Cancels watchers that lost read permission. Events after the change have not been sent yet.

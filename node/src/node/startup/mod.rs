@@ -4,4 +4,5 @@
 
 pub(super) mod ports;
 pub(super) mod router;
+pub(super) mod salvage;
 pub(super) mod status;

@@ -16,6 +16,8 @@ impl Archiver {
     /// Fails only if it is canceled or cannot begin: any other error is the result of the drill.
     pub async fn drill(&self, progress: &Progress) -> Result<DrillReport, ArchiveError> {
         let archive = self.archive()?;
+        // What a follower knows of the archive is up to a second old, and would hide the newest writes.
+        self.exchange_with_all().await;
         let mut report = DrillReport {
             started_unix_ms: rt::wall_unix_ms(),
             member_name: self.member_name(),

@@ -22,14 +22,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Runs as long as the node.
 pub(super) async fn run(archiver: Archiver) {
     loop {
-        let others = archiver.ops().peers().others().into_iter().map(MemberId);
-        let calls = others.map(|member| rt::timeout(INTERVAL, Box::pin(archiver.exchange_with(member))));
-        futures::future::join(join_all(calls), rt::sleep(INTERVAL)).await;
+        futures::future::join(archiver.exchange_with_all(), rt::sleep(INTERVAL)).await;
         archiver.update_gauges();
     }
 }
 
 impl Archiver {
+    pub(super) async fn exchange_with_all(&self) {
+        let others = self.ops().peers().others().into_iter().map(MemberId);
+        join_all(others.map(|member| rt::timeout(INTERVAL, Box::pin(self.exchange_with(member))))).await;
+    }
+
     async fn exchange_with(&self, member: MemberId) {
         let peers = self.ops().peers();
         let Ok(channel) = peers.channel_to(member.0, Purpose::Forwarding) else { return };

@@ -39,7 +39,7 @@ pub(super) async fn run(archiver: Archiver) {
     loop {
         rt::sleep(pause).await;
         pause = POLL_INTERVAL;
-        let Some(is_stalled) = archiver.check_backlog() else {
+        let Some(is_stalled) = archiver.check_backlog().filter(|_| archiver.switched_off().is_none()) else {
             continuable_at = rt::now();
             continue;
         };

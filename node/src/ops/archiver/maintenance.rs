@@ -97,6 +97,9 @@ fn due_tasks(knowledge: &Knowledge, settings: &ArchiveSettings, applied: u64) ->
 
 impl Archiver {
     fn due_tasks(&self) -> Vec<Task> {
+        if self.switched_off().is_some() {
+            return Vec::new();
+        }
         let applied = self.ops().replica().applied().index;
         due_tasks(&self.inner.knowledge.lock(), self.settings(), applied)
     }

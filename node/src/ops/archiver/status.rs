@@ -2,8 +2,11 @@
 
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::BackupStatusResponse;
+use holdfast_proto::v1::Switch;
+use holdfast_proto::v1::switch::Feature;
 
 use super::Archiver;
+use crate::policy::describe_switch;
 use crate::types::FeatureLevel;
 use crate::{rt, state};
 
@@ -76,8 +79,15 @@ impl Archiver {
                 warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
             }
         }
+        let advise = |switch| format!("switched off: {}; `holdfastctl switch on` resumes", describe_switch(&switch));
+        warnings.extend(self.switched_off().map(advise));
         warnings.extend(self.setup_warnings());
         warnings
+    }
+
+    /// The switch, if an operator has turned uploads off. The operator's own commands still upload.
+    pub(super) fn switched_off(&self) -> Option<Switch> {
+        self.ops().switched_off(Feature::ArchiveUploads)
     }
 
     /// About the settings and clocks of the members.

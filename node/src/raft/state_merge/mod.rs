@@ -110,7 +110,7 @@ fn copy_metadata(view: &dyn View, target: &dyn Engine) -> Result<(u64, RevisionB
     lease::leases(view)?;
     AuthState::load(view).map_err(io::Error::other)?;
     let (mut batch, mut written) = (Batch::default(), Ok(()));
-    for column in [Column::Meta, Column::Lease, Column::Auth, Column::Times] {
+    for column in [Column::Meta, Column::Lease, Column::Auth, Column::Times, Column::Idempotency] {
         view.scan(column, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
             batch.put(column, key.to_vec(), value.to_vec());
             if written.is_ok() && batch.ops().len() >= BATCH_ROWS_MAX {

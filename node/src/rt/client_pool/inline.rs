@@ -24,7 +24,7 @@ pub fn conversions() -> &'static ClientPool {
 }
 
 impl ClientPool {
-    pub async fn read<T, F>(&self, _info: ReadInfo, read: F) -> Result<T, NotRun>
+    pub async fn read<T, F>(&self, info: ReadInfo, read: F) -> Result<T, NotRun>
     where
         F: Fn(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
@@ -35,7 +35,7 @@ impl ClientPool {
                 return Ok(result);
             }
         }
-        Err(NotRun::Busy)
+        Err(NotRun::Busy(info.class.priority()))
     }
 
     pub async fn run_step<T, F>(&self, step: F) -> Result<T, NotRun>

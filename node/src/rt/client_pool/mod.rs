@@ -17,12 +17,15 @@
 //! - A read pauses every few hundred rows. If work waits in queues before its own, its thread runs that first. So a
 //!   short read does not wait for long ones. Each queue gets at least half the share of the one before.
 //! - A read whose caller is gone is stopped. One that has not started by its deadline is rejected.
+//! - Under overload, a read that would wait too long is rejected at once (`rt/queue_delay.rs`). Reads beyond the short
+//!   queue are P2: while shorter reads or writes are rejected, one of them waits in each queue.
 //! - Finished responses count until they are sent. If they take too much memory, only short reads start.
 
 use std::cell::Cell;
 use std::io;
 
 use super::Instant;
+use crate::types::{Priority, RequestClass};
 
 #[cfg(madsim)]
 mod inline;
@@ -47,7 +50,7 @@ const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };
 #[derive(Debug, thiserror::Error)]
 pub enum NotRun {
     #[error("too much work is waiting")]
-    Busy,
+    Busy(Priority),
     /// It panicked, or there is no thread.
     #[error(transparent)]
     Failed(io::Error),
@@ -60,6 +63,16 @@ pub struct ReadInfo {
     pub kind: Option<u64>,
     /// If it has not started by then, it is rejected.
     pub start_by: Instant,
+    pub class: RequestClass,
+    /// Whether the member rejects writes, so that it must reject P2 too.
+    pub is_member_overloaded: bool,
+}
+
+impl ReadInfo {
+    /// For a read that is not rejected before its deadline.
+    pub fn essential(kind: Option<u64>, start_by: Instant) -> Self {
+        Self { kind, start_by, class: RequestClass::Essential, is_member_overloaded: false }
+    }
 }
 
 /// One attempt of a read. The read must count its rows here, and end with the error.

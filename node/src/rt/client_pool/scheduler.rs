@@ -3,9 +3,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::{ReadAttempt, ReadInfo};
-use crate::rt;
+use crate::rt::{self, Instant, QueueDelay, Wait};
+use crate::types::{Priority, RequestClass};
 
 const QUEUES: usize = 5;
 /// For work that cannot be stopped.
@@ -26,11 +28,19 @@ const WHOLE_RUNNING_MAX: usize = 4;
 pub const WAITING_MAX: usize = 10_000;
 /// Kinds of reads whose queue is remembered.
 const KNOWN_KINDS_MAX: usize = 1024;
+/// The wait that overload is reduced to, in the short queue and in the longer ones.
+const SHORT_WAIT_TARGET: Duration = Duration::from_millis(250);
+const LONG_WAIT_TARGET: Duration = Duration::from_secs(2);
+/// Reads of P0 that wait ahead of the others in a queue. Further ones wait like those.
+const URGENT_WAITING_MAX: usize = 64;
+/// After this many of them, one of the others runs.
+const URGENT_IN_A_ROW_MAX: usize = 4;
 
 pub struct Job {
     pub queue: usize,
     pub read: Option<ReadInfo>,
     pub caller: Arc<JobCaller>,
+    pub queued_at: Instant,
     /// Returns false if it was stopped.
     pub attempt: Box<dyn FnMut(&ReadAttempt<'_>) -> bool + Send>,
 }
@@ -40,15 +50,36 @@ pub struct JobCaller {
     pub is_gone: AtomicBool,
     /// Whether its work has started, and not been stopped.
     pub is_served: AtomicBool,
+    /// Whether its read has left the short queue.
+    is_long: AtomicBool,
+}
+
+impl JobCaller {
+    pub fn priority(&self, read: Option<ReadInfo>) -> Priority {
+        match read.map(|read| read.class) {
+            Some(RequestClass::Essential) => Priority::P0,
+            Some(RequestClass::Data(priority)) if !self.is_long.load(Ordering::Relaxed) => priority,
+            Some(RequestClass::Data(_) | RequestClass::Continuation) | None => Priority::P2,
+        }
+    }
 }
 
 impl Job {
+    fn priority(&self) -> Priority {
+        self.caller.priority(self.read)
+    }
+
+    /// `None` if it may wait until its deadline.
+    fn bounded_wait(&self) -> Option<Wait> {
+        let read = self.read.filter(|read| matches!(read.class, RequestClass::Data(_)))?;
+        Some(Wait { since: self.queued_at, deadline: read.start_by })
+    }
+
     fn is_wanted(&self) -> bool {
         !self.caller.is_gone.load(Ordering::Relaxed) && self.read.is_none_or(|read| rt::now() < read.start_by)
     }
 }
 
-#[derive(Default)]
 pub struct Scheduler {
     queues: [Queue; QUEUES],
     whole_running: usize,
@@ -56,11 +87,53 @@ pub struct Scheduler {
     known: HashMap<u64, usize>,
 }
 
-#[derive(Default)]
 struct Queue {
     waiting: VecDeque<Job>,
+    /// The first jobs, which have passed the others.
+    urgent: usize,
+    urgent_in_a_row: usize,
+    delay: QueueDelay,
     /// Rows touched, weighted. The queue with the least is next.
     used: u64,
+}
+
+impl Default for Scheduler {
+    fn default() -> Self {
+        let queues = std::array::from_fn(|queue| {
+            let delay = QueueDelay::new(if queue <= SHORT { SHORT_WAIT_TARGET } else { LONG_WAIT_TARGET });
+            Queue { waiting: VecDeque::new(), urgent: 0, urgent_in_a_row: 0, delay, used: 0 }
+        });
+        Self { queues, whole_running: 0, known: HashMap::new() }
+    }
+}
+
+impl Queue {
+    /// The next job, and whether it may start.
+    fn pop(&mut self) -> Option<(Job, bool)> {
+        let is_others_turn = self.urgent_in_a_row >= URGENT_IN_A_ROW_MAX && self.waiting.len() > self.urgent;
+        let is_urgent = self.urgent > 0 && !is_others_turn;
+        let (job, now) = (self.waiting.remove(if is_urgent { 0 } else { self.urgent })?, rt::now());
+        self.urgent -= usize::from(is_urgent);
+        self.urgent_in_a_row = if is_urgent { self.urgent_in_a_row + 1 } else { 0 };
+        let is_wanted = job.is_wanted();
+        let may_start = match job.bounded_wait().filter(|_| !is_urgent) {
+            Some(wait) if is_wanted => self.delay.starts(wait, now),
+            Some(_) => {
+                self.delay.record_late(now);
+                false
+            }
+            None => is_wanted,
+        };
+        Some((job, may_start))
+    }
+
+    fn drop_unwanted(&mut self) {
+        let mut others = self.waiting.split_off(self.urgent);
+        self.waiting.retain(Job::is_wanted);
+        self.urgent = self.waiting.len();
+        others.retain(Job::is_wanted);
+        self.waiting.append(&mut others);
+    }
 }
 
 impl Scheduler {
@@ -73,13 +146,12 @@ impl Scheduler {
         let queues = if job.queue == STEPS { &mut self.queues[..SHORT] } else { &mut self.queues[SHORT..] };
         let is_full = |queues: &[Queue]| queues.iter().map(|queue| queue.waiting.len()).sum::<usize>() >= WAITING_MAX;
         if is_full(queues) {
-            queues.iter_mut().for_each(|queue| queue.waiting.retain(Job::is_wanted));
+            queues.iter_mut().for_each(Queue::drop_unwanted);
             if is_full(queues) {
                 return false;
             }
         }
-        self.enqueue(job);
-        true
+        self.enqueue(job)
     }
 
     /// The queue for reads of this kind, or the job's own.
@@ -88,26 +160,43 @@ impl Scheduler {
         known.unwrap_or(job.queue).max(job.queue)
     }
 
-    fn enqueue(&mut self, mut job: Job) {
-        job.queue = self.known_queue(&job);
+    /// Returns false if the job is rejected.
+    fn enqueue(&mut self, mut job: Job) -> bool {
+        let is_background = job.read.is_some_and(|read| read.class == RequestClass::Data(Priority::P2));
+        job.queue = self.known_queue(&job).max(if is_background { SHORT + 1 } else { STEPS });
+        job.queued_at = rt::now();
+        job.caller.is_long.store(job.queue > SHORT, Ordering::Relaxed);
+        let must_yield = self.queues[SHORT].delay.is_overloaded(job.queued_at)
+            || job.read.is_some_and(|read| read.is_member_overloaded);
         let most_used = self.queues.iter().map(|queue| queue.used).max().unwrap_or(0);
         let queue = &mut self.queues[job.queue];
         if queue.waiting.is_empty() {
             // An idle queue saves up no share.
             queue.used = most_used;
         }
-        queue.waiting.push_back(job);
+        if job.priority() == Priority::P0 && queue.urgent < URGENT_WAITING_MAX {
+            queue.waiting.insert(queue.urgent, job);
+            queue.urgent += 1;
+            return true;
+        }
+        let is_admitted = match job.bounded_wait() {
+            Some(_) if job.queue > SHORT && must_yield => queue.waiting.is_empty(),
+            Some(wait) => queue.delay.admits(wait, queue.waiting.len()),
+            None => true,
+        };
+        queue.waiting.extend(is_admitted.then_some(job));
+        is_admitted
     }
 
     /// For an idle thread, or for one that pauses a read of the queue `paused`.
     pub fn take(&mut self, paused: Option<usize>, is_memory_full: bool) -> Option<Job> {
         loop {
             let queue = self.next_queue(paused, is_memory_full)?;
-            let job = self.queues[queue].waiting.pop_front()?;
-            if self.known_queue(&job) > queue {
+            let (job, may_start) = self.queues[queue].pop()?;
+            if may_start && self.known_queue(&job) > queue {
                 // Another read of its kind was too long while it waited.
                 self.enqueue(job);
-            } else if job.is_wanted() {
+            } else if may_start {
                 job.caller.is_served.store(true, Ordering::Relaxed);
                 self.whole_running += usize::from(queue == WHOLE);
                 return Some(job);

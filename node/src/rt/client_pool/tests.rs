@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
+use super::scheduler::{Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
+use crate::types::{Priority, RequestClass};
 
 const KIND: Option<u64> = Some(7);
 
 fn info(kind: Option<u64>, start_by: Duration) -> ReadInfo {
-    ReadInfo { kind, start_by: rt::now() + start_by }
+    ReadInfo { class: RequestClass::Data(Priority::P1), ..ReadInfo::essential(kind, rt::now() + start_by) }
 }
 
 async fn within_10_s<T>(work: impl Future<Output = T>) -> T {
@@ -79,7 +80,7 @@ async fn waiting_read_is_rejected_at_its_deadline() {
     let has_run = Arc::new(AtomicBool::new(false));
     let runs = Arc::clone(&has_run);
     let late = pool.read(info(KIND, Duration::from_millis(20)), move |_attempt| runs.store(true, Ordering::Relaxed));
-    assert!(matches!(within_10_s(late).await, Err(NotRun::Busy)));
+    assert!(matches!(within_10_s(late).await, Err(NotRun::Busy(_))));
     endless.is_ended.store(true, Ordering::Relaxed);
     // A running read has no deadline.
     within_10_s(running).await.unwrap().unwrap();
@@ -141,7 +142,31 @@ async fn panic_ends_only_its_own_read() {
 }
 
 fn job(queue: usize) -> Job {
-    Job { queue, read: None, caller: Arc::new(JobCaller::default()), attempt: Box::new(|_attempt| true) }
+    Job { queue, read: None, caller: Arc::default(), queued_at: rt::now(), attempt: Box::new(|_attempt| true) }
+}
+
+fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {
+    let read =
+        ReadInfo { class: RequestClass::Data(priority), is_member_overloaded, ..info(None, Duration::from_secs(60)) };
+    Job { read: Some(read), ..job(SHORT) }
+}
+
+#[test]
+fn p0_does_not_starve_p1() {
+    let mut queues = Scheduler::default();
+    assert!(queues.push(read_job(Priority::P1, false)));
+    let mut take_after_p0 = || queues.push(read_job(Priority::P0, false)).then(|| queues.take(None, false)).flatten();
+    assert!((0..5).filter_map(|_| take_after_p0()).any(|job| job.caller.priority(job.read) == Priority::P1));
+}
+
+#[test]
+fn p0_passes_waiting_reads_and_p2_yields_under_overload() {
+    let mut queues = Scheduler::default();
+    let priorities = [Priority::P1, Priority::P2, Priority::P2, Priority::P1, Priority::P0];
+    assert_eq!(priorities.map(|priority| queues.push(read_job(priority, true))), [true, true, false, true, true]);
+    assert!(queues.push(read_job(Priority::P2, false)));
+    let taken = std::iter::from_fn(|| queues.take(None, false)).map(|job| job.caller.priority(job.read));
+    assert_eq!(taken.collect::<Vec<_>>(), [Priority::P0, Priority::P1, Priority::P1, Priority::P2, Priority::P2]);
 }
 
 #[test]

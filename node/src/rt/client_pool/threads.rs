@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt::{self, Panicked, catch_unwind};
+use crate::types::Priority;
 
 /// Size of finished responses that are not sent yet. Beyond it, only short reads start.
 pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -94,7 +95,7 @@ impl ClientPool {
     {
         let mut step = Some(step);
         let result = self.run(STEPS, None, move |_attempt| step.take().map(|step| step())).await?;
-        result.ok_or(NotRun::Busy)
+        result.ok_or(NotRun::Busy(Priority::P2))
     }
 
     async fn run<T, F>(&self, queue: usize, read: Option<ReadInfo>, mut work: F) -> Result<T, NotRun>
@@ -117,10 +118,13 @@ impl ClientPool {
         };
         let caller = Arc::new(JobCaller::default());
         let gone = GoneOnDrop(Arc::clone(&caller));
-        self.shared.push(Job { queue, read, caller, attempt: Box::new(run_attempt) })?;
+        let busy = || NotRun::Busy(gone.0.priority(read));
+        if !self.shared.push(Job { queue, read, caller, queued_at: rt::now(), attempt: Box::new(run_attempt) })? {
+            return Err(busy());
+        }
         let answered = match read {
             Some(info) => match rt::timeout(info.start_by.saturating_duration_since(rt::now()), &mut answer).await {
-                Err(_elapsed) if !gone.0.is_served.load(Ordering::Relaxed) => return Err(NotRun::Busy),
+                Err(_elapsed) if !gone.0.is_served.load(Ordering::Relaxed) => return Err(busy()),
                 Err(_elapsed) => answer.await,
                 Ok(answered) => answered,
             },
@@ -130,8 +134,8 @@ impl ClientPool {
             Ok(result) => result.map_err(|panicked: Panicked| {
                 NotRun::Failed(io::Error::other(format!("{} thread panicked: {panicked}", self.shared.name)))
             }),
-            // Stopped after its deadline.
-            Err(_dropped) => Err(NotRun::Busy),
+            // Rejected in the queue, or stopped after its deadline.
+            Err(_dropped) => Err(busy()),
         }
     }
 
@@ -174,10 +178,11 @@ impl Shared {
         self.held_bytes.load(Ordering::Relaxed) >= HELD_BYTES_MAX
     }
 
-    fn push(self: &Arc<Self>, job: Job) -> Result<(), NotRun> {
+    /// Returns false if the job is rejected.
+    fn push(self: &Arc<Self>, job: Job) -> Result<bool, NotRun> {
         let mut state = self.state.lock();
         if !state.queues.push(job) {
-            return Err(NotRun::Busy);
+            return Ok(false);
         }
         if state.threads < self.threads_max && state.threads < state.busy_threads + state.queues.waiting() {
             let shared = Arc::clone(self);
@@ -189,7 +194,7 @@ impl Shared {
             }
         }
         self.changed.notify_one();
-        Ok(())
+        Ok(true)
     }
 
     fn run_thread(&self) {

@@ -6,15 +6,19 @@
 //! parse.rs     commands to requests        show.rs    responses to text
 //! model.rs     a simple reference store    random_commands.rs   random commands
 //! against_model.rs, grouping.rs, duplicates.rs        seeded property tests
+//! idempotency.rs, policy.rs    keyed writes, limits and switches, on a `member.rs`
 //! ```
 
 mod against_model;
 mod duplicates;
 mod fixture;
 mod grouping;
+mod idempotency;
 mod machine;
+mod member;
 mod model;
 mod parse;
+mod policy;
 mod random_commands;
 mod script;
 mod show;

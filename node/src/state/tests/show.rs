@@ -32,6 +32,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         Answer::Alarm(response) => alarms(&response.alarms),
         Answer::AuthChange(changed) => format!("auth rev {}\n", changed.auth_revision),
         Answer::RaiseFeatureLevel(raised) => format!("feature level {}\n", raised.level),
+        Answer::PolicyChange(policy) => format!("{policy:?}\n"),
         Answer::LeaseExpire(response) => format!("expired {:?}\n", response.lease_ids),
     }
 }

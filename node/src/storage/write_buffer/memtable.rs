@@ -191,7 +191,9 @@ impl Memtable {
 
     /// Deletions in the column with the most.
     pub fn deletions(&self) -> u64 {
-        self.rows.read().columns.iter().map(|column| column.deletions).max().unwrap_or(0)
+        let rows = self.rows.read();
+        let columns = Column::ALL.into_iter().filter(|column| column.is_slowed_by_deletions());
+        columns.map(|column| rows.columns[column as usize].deletions).max().unwrap_or(0)
     }
 
     /// The newest changes, sorted by column and key. No batch may be written meanwhile.

@@ -16,5 +16,8 @@ mod recover;
 mod repair;
 mod restore_entry;
 mod rules;
+mod salvage;
 mod scan;
 pub(super) mod segment_image;
+
+pub use salvage::salvage_entries;

@@ -290,7 +290,7 @@ impl<'a> Scanner<'a> {
 }
 
 /// Offsets at which a frame may begin. Leaves out long stretches of zeros, such as those before the repair area.
-fn written_offsets(area: &[u8]) -> impl Iterator<Item = usize> {
+pub(super) fn written_offsets(area: &[u8]) -> impl Iterator<Item = usize> {
     const STRIDE: usize = 4096;
     const ZEROS: [u8; STRIDE + FRAME_HEAD_BYTES as usize] = [0; STRIDE + FRAME_HEAD_BYTES as usize];
     let end_of = |start: usize, length: usize| (start + length).min(area.len());

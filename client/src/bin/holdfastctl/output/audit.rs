@@ -41,7 +41,7 @@ impl Tabular for AuditOutcome {
         if self.ranges.is_empty() {
             return Some(vec![members]);
         }
-        let key = |key: &[u8]| String::from_utf8_lossy(&bytes.show(key)).escape_debug().to_string();
+        let key = |key: &[u8]| bytes.escaped(key);
         let ranges = self.ranges.iter().map(|range| {
             let (start, end) = match &range.end[..] {
                 _ if range.is_metadata => ("(leases, users, alarms)".to_owned(), String::new()),

@@ -13,8 +13,11 @@ mod auth;
 mod backup;
 pub(crate) mod go;
 mod json;
+mod outbox;
+mod policy;
 mod restore;
 mod simple;
+mod status;
 mod table;
 
 use std::collections::BTreeMap;
@@ -32,6 +35,8 @@ use crate::failure::Failure;
 pub(crate) use audit::AuditOutcome;
 pub(crate) use auth::TextAnswer;
 pub(crate) use json::ToJson;
+pub(crate) use outbox::OutboxEntries;
+pub(crate) use policy::{Limits, Switches};
 pub(crate) use restore::{RestoreTotals, RestoredKey};
 pub(crate) use simple::Simple;
 pub(crate) use table::Tabular;
@@ -56,6 +61,12 @@ impl ByteStyle {
             Self::Raw => bytes.to_vec(),
             Self::Hex => bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect(),
         }
+    }
+
+    /// On one line, for a cell of a table.
+    fn escaped(self, bytes: &[u8]) -> String {
+        let text = String::from_utf8_lossy(&self.show(bytes)).into_owned();
+        if self == Self::Hex { text } else { text.escape_debug().to_string() }
     }
 }
 
@@ -103,6 +114,10 @@ fn counted(count: impl Into<u64>, noun: &str) -> String {
         1 => format!("1 {noun}"),
         count => format!("{count} {noun}s"),
     }
+}
+
+fn lines(lines: impl Iterator<Item = String>) -> Vec<u8> {
+    lines.flat_map(|line| (line + "\n").into_bytes()).collect()
 }
 
 fn no_table() -> Failure {

@@ -71,7 +71,7 @@ impl Tabular for FinishUpgradeResponse {}
 
 impl Tabular for Listing {
     fn table(&self, bytes: ByteStyle) -> Option<Vec<Table>> {
-        let show = |part: &[u8]| String::from_utf8_lossy(&bytes.show(part)).escape_debug().to_string();
+        let show = |part: &[u8]| bytes.escaped(part);
         let rows = self.answer.kvs.iter().map(|kv| {
             let lease = if kv.lease == 0 { String::new() } else { format!("{:016x}", kv.lease) };
             let numbers = [kv.create_revision, kv.mod_revision, kv.version].map(|number| number.to_string());
@@ -217,6 +217,7 @@ mod tests {
             voters_up: 2,
             quorum: 2,
             feature_level: 1,
+            ..TopologyResponse::default()
         }
     }
 

@@ -1,0 +1,33 @@
+//! Counts events exactly once, although some are delivered twice. The counter is the version of a key: every put
+//! adds one.
+//!
+//! ```text
+//! cargo run -p holdfast-client --example exactly_once_counter -- 127.0.0.1:2379
+//! ```
+
+use std::time::Duration;
+
+use holdfast_client::{Client, Options};
+
+const COUNTER: &str = "counters/orders";
+/// Longer than the time within which an event can be delivered again.
+const KEY_TTL: Duration = Duration::from_secs(3600);
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let endpoints = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".into());
+    let client = Client::connect(endpoints.split(','), Options::default())?;
+
+    // The client gives each write a key of its own, so that its retries after a lost response count once.
+    client.put(COUNTER, "").await?;
+
+    // A key from the application also covers repetitions by the application, even by another process.
+    for event in ["order-17", "order-18", "order-17", "order-19", "order-18"] {
+        let response = client.with_idempotency_key(event, KEY_TTL).put(COUNTER, "").prev_kv().await?;
+        // A repetition gets the response of the first execution.
+        println!("{event} is number {}", response.prev_kv.map_or(0, |kv| kv.version) + 1);
+    }
+
+    println!("counted {}", client.get(COUNTER).await?.kvs.first().map_or(0, |kv| kv.version));
+    Ok(())
+}

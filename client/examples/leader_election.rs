@@ -1,0 +1,36 @@
+//! Two candidates campaign in one election. Each leads in turn, does its work, and resigns.
+//!
+//! ```text
+//! cargo run -p holdfast-client --example leader_election -- 127.0.0.1:2379
+//! ```
+
+use holdfast_client::{Client, Error, Options};
+
+const ELECTION: &str = "elections/scheduler";
+const TTL_S: i64 = 10;
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let endpoints = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:2379".into());
+    let client = Client::connect(endpoints.split(','), Options::default())?;
+
+    // Usually each candidate is a process of its own.
+    tokio::try_join!(run_candidate(&client, "a"), run_candidate(&client, "b"))?;
+    println!("has a leader at the end: {}", client.leader(ELECTION).await?.is_some());
+    Ok(())
+}
+
+async fn run_candidate(client: &Client, name: &str) -> Result<(), Error> {
+    // Waits until all earlier candidates have resigned or died.
+    let leadership = client.campaign(ELECTION, name, TTL_S).await?;
+    println!("{name} leads with token {}", leadership.token());
+
+    // Guarded, because a paused leader learns too late that it has been replaced.
+    let work = leadership.guarded().put("schedule", format!("made by {name}"));
+    tokio::select! {
+        biased;
+        reason = leadership.lost() => return Err(reason),
+        written = work => written?,
+    };
+    leadership.resign().await
+}

@@ -1,0 +1,43 @@
+"""Repeats a put with an idempotency key and a priority, using the etcd client aetcd.
+
+    pip install -r requirements.txt
+    python idempotent_put.py 127.0.0.1:2379
+
+The client `etcd3` has the same attribute `metadata`.
+"""
+
+import asyncio
+import copy
+import sys
+import uuid
+
+import aetcd
+
+
+def with_metadata(client, metadata):
+    """Returns a client on the same connection whose requests also carry `metadata`. Do not close it."""
+    extended = copy.copy(client)
+    # The client's own metadata is the token of its login.
+    extended.metadata = (*(client.metadata or ()), *metadata.items())
+    return extended
+
+
+async def main(endpoint):
+    host, port = endpoint.rsplit(":", 1)
+    async with aetcd.Client(host, int(port), timeout=5) as client:
+        # One key for each logical write, and the same key for all its repetitions.
+        order = f"order-{uuid.uuid4()}"
+        once = with_metadata(client, {"holdfast-idempotency-key": order, "holdfast-idempotency-ttl": "3600"})
+        key = f"orders/{order}".encode()
+        await once.put(key, b"paid")
+        # After a timeout, an application would repeat the put like this.
+        await once.put(key, b"paid")
+        print(f"sent 2 times, executed {(await client.get(key)).version} time")
+
+        # An overloaded cluster rejects p2 first, with RESOURCE_EXHAUSTED.
+        background = with_metadata(client, {"holdfast-priority": "p2"})
+        print(f"orders read at priority p2: {(await background.get_prefix(b'orders/')).count}")
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))

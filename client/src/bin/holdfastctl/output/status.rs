@@ -1,0 +1,107 @@
+//! Output of `status`.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use holdfast_client::Diagnosis;
+use holdfast_client::proto::utc_text;
+use holdfast_client::proto::v1::topology_member::Role;
+use holdfast_client::proto::v1::{Availability, Problem, TopologyResponse};
+
+use super::json::{Json, Object};
+use super::{ByteStyle, Simple, Tabular, ToJson, counted, go, lines};
+
+fn can_write(topology: &TopologyResponse) -> bool {
+    topology.availability() == Availability::Available
+}
+
+/// Linearizable reads.
+fn can_read(topology: &TopologyResponse) -> bool {
+    matches!(topology.availability(), Availability::Available | Availability::ReadOnly)
+}
+
+/// The zones whose loss would stop writes.
+fn critical_zones(topology: &TopologyResponse) -> Vec<String> {
+    let critical = topology.zones.iter().filter(|zone| !zone.has_quorum_without_zone && zone.voters_up > 0);
+    critical.map(|zone| zone.zone.clone()).collect()
+}
+
+fn overview(topology: &TopologyResponse) -> Vec<String> {
+    let reads = if can_read(topology) { "yes" } else { "only with --consistency=s, which may be outdated" };
+    let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| can_read(topology));
+    let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.name));
+    let lost = topology.zones.iter().filter(|zone| zone.voters_up == 0).map(|zone| zone.zone.as_str());
+    let lost = Some(lost.collect::<Vec<_>>().join(", ")).filter(|lost| !lost.is_empty());
+    let lost = lost.map(|zones| format!("; none in zone {zones}")).unwrap_or_default();
+    let spare = counted(topology.spare_voters, "more voter");
+    let survives = match critical_zones(topology) {
+        _ if !can_write(topology) => "nothing: writes have stopped".to_owned(),
+        _ if topology.spare_voters == 0 => "nothing: one more failure stops writes".to_owned(),
+        zones if zones.is_empty() => format!("the loss of {spare}, or of any one zone"),
+        zones => format!("the loss of {spare}, but not of zone {}", zones.join(" or ")),
+    };
+    vec![
+        format!("Writes:    {}", if can_write(topology) { "yes" } else { "NO" }),
+        format!("Reads:     {reads}"),
+        format!(
+            "Voters:    {} of {} up, {} needed{lost}; {leader}",
+            topology.voters_up, topology.voters, topology.quorum
+        ),
+        format!("Survives:  {survives}"),
+    ]
+}
+
+/// In Unix milliseconds. `None` if the age is unknown.
+fn since(problem: &Problem) -> Option<u64> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).ok().filter(|_| problem.age_ms > 0)?;
+    u64::try_from(now.as_millis()).ok()?.checked_sub(problem.age_ms)
+}
+
+fn describe(number: usize, problem: &Problem, topology: Option<&TopologyResponse>) -> Vec<String> {
+    let member = topology.and_then(|topology| topology.members.iter().find(|member| member.id == problem.member_id));
+    let is_for_machine = !problem.command.starts_with("holdfastctl");
+    let place = member.filter(|_| is_for_machine).map(|member| format!("      # on {}", member.name));
+    let age = go::duration(Duration::from_secs(problem.age_ms.div_ceil(1000)));
+    let details = [
+        Some(String::new()),
+        Some(format!("{number}. {}", problem.text)),
+        since(problem).map(|since| format!("   since: {} or earlier ({age})", utc_text(since))),
+        Some(format!("   run:   {}{}", problem.command, place.unwrap_or_default())),
+        Some(format!("   see:   {}", problem.doc)),
+    ];
+    details.into_iter().flatten().collect()
+}
+
+impl Simple for Diagnosis {
+    fn simple(&self, _: ByteStyle) -> Vec<u8> {
+        let topology = self.topology.as_ref();
+        let mut text = topology.map_or_else(|| vec!["No member answers: the state is unknown".to_owned()], overview);
+        text.push(format!("Problems:  {}", self.problems.len()));
+        text.extend((1..).zip(&self.problems).flat_map(|(number, problem)| describe(number, problem, topology)));
+        lines(text.into_iter())
+    }
+}
+
+impl Tabular for Diagnosis {}
+
+impl ToJson for Diagnosis {
+    fn json(&self) -> Json {
+        let problems = self.problems.iter().map(|problem| {
+            Object::default()
+                .always("text", &problem.text)
+                .unless_zero("member_id", problem.member_id)
+                .unless_zero("since_unix_ms", since(problem).unwrap_or(0))
+                .always("command", &problem.command)
+                .always("doc", &problem.doc)
+                .into()
+        });
+        let known = |of: fn(&TopologyResponse) -> Json| self.topology.as_ref().map_or(Json::Null, of);
+        Object::default()
+            .always("can_write", known(|topology| can_write(topology).into()))
+            .always("can_read", known(|topology| can_read(topology).into()))
+            .always("spare_voters", known(|topology| topology.spare_voters.into()))
+            .always("critical_zones", known(|topology| (&critical_zones(topology)).into()))
+            .always("problems", problems.collect::<Vec<Json>>())
+            .message("topology", self.topology.as_ref())
+            .into()
+    }
+}

@@ -1,0 +1,286 @@
+//! The attempts of one request: when each begins, where it goes, and which error ends them.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::Either;
+use tokio::sync::SemaphorePermit;
+use tonic::{Code, Response, Status};
+
+use super::overdue::Overdue;
+use super::{HasHeader, Reply, Route};
+use crate::client_core::ClientCore;
+use crate::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
+use crate::endpoints::{Endpoint, Target};
+use crate::idempotency::{KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL, WriteKey, keys_unsupported};
+use crate::retry::{self, Backoff, FailureKind, RequestKind};
+use crate::stats::Count;
+use crate::telemetry::RequestSpan;
+use crate::{Client, Error, Idempotency, Priority, rt};
+
+/// Longest backoff between two attempts of one request.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How often one request may be repeated with a new token or a new idempotency key.
+const RENEWALS_MAX: u32 = 3;
+/// How long a request for one given endpoint keeps trying to connect to it.
+const CONNECT_RETRY_MAX: Duration = Duration::from_secs(1);
+/// No attempt begins in the last tenth of a request's time, up to this long. It would probably time out, and turn a
+/// write that was not executed into one with an unknown outcome.
+const FINAL_MARGIN_MAX: Duration = Duration::from_millis(250);
+
+/// One request in progress.
+pub(super) struct Call<'a, Q, S> {
+    pub(super) client: &'a Client,
+    pub(super) core: &'a Arc<ClientCore>,
+    pub(super) route: Route,
+    pub(super) request: &'a Q,
+    pub(super) send: S,
+    pub(super) span: RequestSpan,
+    pub(super) begun: rt::Instant,
+    pub(super) deadline: rt::Instant,
+    pub(super) key: Option<WriteKey>,
+    /// Attempts that got no response in time.
+    pub(super) timeouts: u32,
+    /// The first failure of a write that may have been executed.
+    pub(super) doubt: Option<Status>,
+    last_failure: Option<Status>,
+    /// The endpoint that the next attempt avoids.
+    avoided: Option<Arc<Endpoint>>,
+    backoff: Backoff,
+    renewals: u32,
+    /// The cluster has rejected this write's automatic key for its feature level, or for lack of space.
+    is_key_unsupported: bool,
+}
+
+impl<'a, Q, R, S, F> Call<'a, Q, S>
+where
+    Q: Clone,
+    R: HasHeader,
+    S: Fn(Channel, tonic::Request<Q>) -> F,
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    pub(super) fn new(client: &'a Client, route: Route, request: &'a Q, send: S) -> Self {
+        Self {
+            client,
+            core: &client.core,
+            request,
+            send,
+            span: RequestSpan::begin(std::any::type_name::<Q>(), client.settings.priority),
+            begun: rt::Instant::now(),
+            deadline: client.deadline_or(route.timeout.unwrap_or(client.core.options.request_timeout)),
+            route,
+            key: None,
+            timeouts: 0,
+            doubt: None,
+            last_failure: None,
+            avoided: None,
+            backoff: Backoff::new(BACKOFF_MAX),
+            renewals: 0,
+            is_key_unsupported: false,
+        }
+    }
+
+    pub(super) async fn run(mut self) -> Result<Reply<R>, Error> {
+        self.core.counters.add(Count::Request);
+        self.core.budget.record_request();
+        let result = match self.prepare().await {
+            Ok(()) => self.first_success().await.map_err(|status| self.final_error(&status)),
+            Err(error) => Err(error),
+        };
+        self.span.end(&self.core.counters.instruments, self.begun.elapsed(), result.as_ref().err());
+        result
+    }
+
+    pub(super) fn priority(&self) -> Priority {
+        self.client.settings.priority.unwrap_or(Priority::P1)
+    }
+
+    fn latest_start(&self) -> rt::Instant {
+        self.deadline - ((self.deadline - self.begun) / 10).min(FINAL_MARGIN_MAX)
+    }
+
+    /// Checks the deadline and the caller's idempotency key.
+    async fn prepare(&mut self) -> Result<(), Error> {
+        if self.deadline <= rt::Instant::now() {
+            return Err(Error::Unavailable { code: Code::DeadlineExceeded, message: "deadline has passed".into() });
+        }
+        if self.route.target == Target::Leader && !self.core.endpoints.knows_leader() {
+            self.core.start_leader_search();
+        }
+        let is_write = self.route.request_kind == RequestKind::Write;
+        let Some(key) = self.client.settings.key.as_ref().filter(|_| is_write) else { return Ok(()) };
+        if !self.route.accepts_key {
+            return Err(Error::InvalidArgument("this request takes no idempotency key; send it without one".into()));
+        }
+        self.key = Some(key.to_key()?);
+        if !self.core.confirm_keys(self.latest_start()).await? {
+            return Err(retry::into_error(RequestKind::Write, &keys_unsupported()));
+        }
+        Ok(())
+    }
+
+    /// The reply of any attempt, also of an overdue one.
+    async fn first_success(&mut self) -> Result<Reply<R>, Status> {
+        let overdue = Overdue::new();
+        let reply = match overdue.race(self.repeat(&overdue)).await {
+            Either::Right((slot, response)) => self.accept(&slot, response),
+            Either::Left(Err(status)) if retry::classify(&status) != FailureKind::Rejected => {
+                let (slot, response) =
+                    rt::timeout_at(self.deadline, overdue.success()).await.ok().flatten().ok_or(status)?;
+                self.accept(&slot, response)
+            }
+            Either::Left(result) => result?,
+        };
+        self.key.iter().for_each(WriteKey::record_success);
+        Ok(reply)
+    }
+
+    /// Makes attempts until one succeeds. Fails with the status that explains most.
+    async fn repeat(&mut self, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
+        loop {
+            // An earlier failure explains more than the deadline or a limit of the client.
+            let (permit, slot) = self.admit().await.map_err(|status| self.last_failure.take().unwrap_or(status))?;
+            let failure = match self.attempt(&slot, overdue).await {
+                Ok(reply) => return Ok(reply),
+                Err(status) if is_connect_deadline_exceeded(&status) => {
+                    return Err(self.last_failure.take().unwrap_or(status));
+                }
+                Err(status) => status,
+            };
+            // A request that waits for its retry must not keep new ones waiting.
+            drop(permit);
+            tracing::debug!(endpoint = slot.address, status = %failure, "attempt failed");
+            self.span.record_failure(&slot.address, &failure);
+            if !self.prepare_retry(slot, &failure) || !self.wait_for_retry(&failure).await {
+                return Err(failure);
+            }
+            self.last_failure = Some(failure);
+        }
+    }
+
+    /// Waits for a permit of the request's priority, and for an endpoint.
+    async fn admit(&self) -> Result<(SemaphorePermit<'a>, Arc<Endpoint>), Status> {
+        let (core, latest_start) = (self.core, self.latest_start());
+        loop {
+            let permit = core.in_flight.acquire(self.priority(), latest_start).await?;
+            if let Some(other) = self.avoided.as_ref().and_then(|slot| core.endpoints.pick_other(slot)) {
+                return Ok((permit, other));
+            }
+            // A serializable read can succeed on a member whose breaker opened for lack of a leader.
+            if !self.route.has_choice() || self.route.is_serializable || self.priority() == Priority::P0 {
+                return Ok((permit, core.endpoints.pick(&self.route.target)));
+            }
+            let recovered = core.endpoints.recovered.notified();
+            let all_open = match core.endpoints.admit(&self.route.target) {
+                Ok(slot) => return Ok((permit, slot)),
+                Err(all_open) => all_open,
+            };
+            if self.route.has_fallback || rt::Instant::now() >= latest_start {
+                let message = format!("all endpoints failed: {}", all_open.last_failure);
+                return Err(retry::not_sent(Code::Unavailable, message));
+            }
+            // Reads that need no quorum must not wait for this permit.
+            drop(permit);
+            let _recovered_or_due = rt::timeout_at(all_open.next_probe_at.min(latest_start), recovered).await;
+        }
+    }
+
+    async fn attempt(&mut self, slot: &Arc<Endpoint>, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
+        if self.can_hedge() {
+            return self.hedged_read(slot, overdue).await;
+        }
+        let connection = self.connect(slot).await?;
+        // A write without a key gets here again only if it was not executed, so it can still get one.
+        let wants_key = self.route.accepts_key && self.core.options.idempotency == Idempotency::Automatic;
+        if wants_key && self.key.is_none() && !self.is_key_unsupported && self.core.accepts_keys(self.deadline).await {
+            self.key = Some(self.core.keys.next_key());
+        }
+        if self.key.as_ref().is_some_and(|key| self.doubt.is_some() || !key.is_automatic()) {
+            Box::pin(self.core.require_holdfast(slot, &connection, self.attempt_wait())).await?;
+        }
+        self.exchange(slot, &connection, overdue).await
+    }
+
+    /// Updates the request after a failure. Returns whether it may be repeated.
+    fn prepare_retry(&mut self, slot: Arc<Endpoint>, failure: &Status) -> bool {
+        let (text, kind) = (failure.message(), retry::classify(failure));
+        if [KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL].iter().any(|start| text.starts_with(start)) {
+            return self.drop_rejected_key(text) && self.count_renewal();
+        }
+        if self.core.is_token_error(text) {
+            return self.count_renewal();
+        }
+        if retry::is_size_error(failure) {
+            return false;
+        }
+        let is_write = self.route.request_kind == RequestKind::Write;
+        let is_in_doubt = kind == FailureKind::MaybeExecuted;
+        // A write that was not executed stays with the leader: any other member would forward it there.
+        self.avoided = (self.route.has_choice() && (is_in_doubt || !is_write)).then_some(slot);
+        self.timeouts += u32::from(retry::is_timeout(failure));
+        if is_write && is_in_doubt {
+            self.doubt.get_or_insert_with(|| failure.clone());
+            let Some(key) = &self.key else { return false };
+            self.deadline = self.deadline.min(rt::Instant::now() + key.repeat_time_left());
+            return true;
+        }
+        // A number that waits for a retry would keep the server from dropping the later records of its session.
+        self.key.take_if(|key| key.is_automatic() && self.doubt.is_none());
+        // A request for one given endpoint cannot go to another.
+        let is_unreachable = matches!(self.route.target, Target::At(_))
+            && is_not_connected(failure)
+            && self.begun.elapsed() >= CONNECT_RETRY_MAX;
+        !is_unreachable && retry::can_retry(self.route.request_kind, kind)
+    }
+
+    /// Handles a key that the cluster cannot use. Returns whether the write may be sent with another key, or none.
+    fn drop_rejected_key(&mut self, text: &str) -> bool {
+        let Some(key) = self.key.take() else { return false };
+        if text.starts_with(KEYS_UNSUPPORTED) {
+            self.core.discovery.forget();
+        }
+        self.is_key_unsupported |= !text.starts_with(OUTCOME_FORGOTTEN);
+        if !text.starts_with(RECORDS_FULL) {
+            self.core.keys.end_session(&key);
+        }
+        key.is_automatic() && self.doubt.is_none()
+    }
+
+    fn count_renewal(&mut self) -> bool {
+        self.renewals += 1;
+        self.renewals <= RENEWALS_MAX
+    }
+
+    /// Waits for the backoff and for the retry budget. False if the time runs out.
+    async fn wait_for_retry(&mut self, failure: &Status) -> bool {
+        let (earliest, latest) = (rt::Instant::now() + retry::retry_after(failure), self.latest_start());
+        if earliest >= latest {
+            return false;
+        }
+        rt::sleep_until((earliest + self.backoff.step()).min(latest)).await;
+        if retry::is_unsent(failure) {
+            return true;
+        }
+        let has_token = self.core.budget.take_for_retry(self.priority(), latest).await;
+        self.core.counters.add(if has_token { Count::Retry } else { Count::RetryDenied });
+        has_token
+    }
+
+    /// The error for the caller. If no server gave a reason, adds what is known about the leader.
+    fn final_error(&self, status: &Status) -> Error {
+        let mut error = match &self.doubt {
+            Some(doubt) if retry::classify(status) != FailureKind::MaybeExecuted => {
+                let message = format!("{}; then: {}", doubt.message(), status.message());
+                Error::OutcomeUnknown { code: doubt.code(), message }
+            }
+            _ => retry::into_error(self.route.request_kind, status),
+        };
+        if let Error::Unavailable { message, .. } | Error::OutcomeUnknown { message, .. } = &mut error
+            && !retry::is_server_text(message)
+        {
+            message.push_str(&self.core.missing_leader_since(self.begun));
+        }
+        error
+    }
+}

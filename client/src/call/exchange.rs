@@ -1,0 +1,112 @@
+//! One attempt on one endpoint: its connection, metadata and timeout, and what its result shows about the endpoint.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_proto::metadata::{MAX_STALENESS_MS, REPLAYED, REPLAYED_HEADER};
+use tonic::{Code, Response, Status};
+
+use super::attempts::Call;
+use super::overdue::Overdue;
+use super::{HasHeader, Reply};
+use crate::client_core::{ATTEMPT_SHARE, WAIT_MIN};
+use crate::connect::{Channel, request_timeout_text};
+use crate::endpoints::{Connection, Endpoint, Target};
+use crate::idempotency::WriteKey;
+use crate::retry::{self, RequestKind};
+use crate::rt;
+use crate::stats::Count;
+
+impl<Q, R, S, F> Call<'_, Q, S>
+where
+    Q: Clone,
+    R: HasHeader,
+    S: Fn(Channel, tonic::Request<Q>) -> F,
+    F: Future<Output = Result<Response<R>, Status>>,
+{
+    pub(super) async fn connect(&self, slot: &Endpoint) -> Result<Connection, Status> {
+        match self.route.target {
+            Target::At(_) if self.route.is_anonymous => self.core.open(slot, self.deadline).await,
+            Target::At(_) => self.core.connection(slot, self.deadline).await,
+            Target::Leader | Target::Any | Target::Zone(_) => self.core.quick_connection(slot, self.deadline).await,
+        }
+    }
+
+    /// Sends the request once, and waits for the response. If that is late, the attempt goes on in `overdue`.
+    pub(super) async fn exchange(
+        &self,
+        slot: &Arc<Endpoint>,
+        connection: &Connection,
+        overdue: &Overdue<F>,
+    ) -> Result<Reply<R>, Status> {
+        let (left, wait) = (rt::time_until(self.deadline), self.attempt_wait());
+        // The process may have been paused since the attempt was admitted.
+        if wait.is_zero() {
+            return Err(crate::connect::connect_deadline_exceeded(&slot.address));
+        }
+        let repeat_time_left = self.key.as_ref().map_or(left, WriteKey::repeat_time_left);
+        if self.doubt.is_some() && repeat_time_left.is_zero() {
+            return Err(Status::failed_precondition("idempotency key too old for another attempt"));
+        }
+        self.core.counters.add(Count::Attempt);
+        // An overdue write must not be proposed after the server has forgotten its repetition.
+        let timeout = left.min(repeat_time_left).max(wait);
+        let mut response = Box::pin((self.send)(connection.channel.clone(), self.message(timeout)));
+        let outcome = if self.route.has_choice() {
+            self.core.await_response(slot, wait, &mut response).await
+        } else {
+            rt::timeout(wait, &mut response).await.ok()
+        };
+        let result = outcome.unwrap_or_else(|| {
+            if wait < timeout {
+                overdue.push(slot, response);
+            }
+            Err(Status::new(Code::DeadlineExceeded, request_timeout_text(&slot.address)))
+        });
+        result.map(|response| self.accept(slot, response)).inspect_err(|status| {
+            if wait >= WAIT_MIN || !retry::is_timeout(status) {
+                self.core.record_failure(slot, connection, status);
+            }
+        })
+    }
+
+    pub(super) fn accept(&self, slot: &Endpoint, response: Response<R>) -> Reply<R> {
+        let replayed = response.metadata().get(REPLAYED).inspect(|_| self.core.counters.add(Count::Replay));
+        let is_header_only = replayed.is_some_and(|kept| kept == REPLAYED_HEADER);
+        let message = response.into_inner();
+        self.core.update_topology(slot, message.header());
+        Reply { message, is_header_only }
+    }
+
+    /// A request that can be repeated leaves time for another endpoint, in case this one hangs.
+    pub(super) fn attempt_wait(&self) -> Duration {
+        let left = rt::time_until(self.deadline);
+        let can_repeat = self.route.request_kind == RequestKind::Read || self.key.is_some();
+        if !can_repeat || !self.route.has_choice() {
+            return left;
+        }
+        let mut wait = self.core.options.read_attempt_timeout;
+        if (self.key.is_some() || self.route.is_point_read) && self.core.endpoints.has_several() {
+            wait = wait.min((self.deadline - self.begun).mul_f64(ATTEMPT_SHARE));
+        }
+        wait.saturating_mul(2_u32.saturating_pow(self.timeouts)).min(left)
+    }
+
+    fn message(&self, timeout: Duration) -> tonic::Request<Q> {
+        let mut message = tonic::Request::new(self.request.clone());
+        message.set_timeout(timeout);
+        let metadata = message.metadata_mut();
+        if let Some(priority) = self.client.settings.priority {
+            priority.insert_into(metadata);
+        }
+        if let Some(key) = &self.key {
+            key.insert_into(metadata);
+        }
+        if let Some(staleness) = self.route.max_staleness {
+            metadata.insert(MAX_STALENESS_MS, u32::try_from(staleness.as_millis()).unwrap_or(u32::MAX).into());
+        }
+        self.span.insert_into(metadata);
+        message
+    }
+}

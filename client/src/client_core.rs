@@ -1,0 +1,241 @@
+//! What the clones of a client share: connections, the health of endpoints, the known leader, and all limits.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest, StatusResponse};
+use parking_lot::Mutex;
+use tonic::Status;
+
+use crate::auth::Identity;
+use crate::budget::RetryBudget;
+use crate::call::ReadLatency;
+use crate::connect::{Connector, NO_LOGIN, not_connected};
+use crate::discovery::Discovery;
+use crate::endpoints::{Connection, Endpoint, Endpoints, TermChange};
+use crate::idempotency::KeySource;
+use crate::leader_search::LeaderSearch;
+use crate::priority::InFlightLimits;
+use crate::retry::{self, FailureKind};
+use crate::stats::Counters;
+use crate::{Options, rt};
+
+/// Other requests skip an endpoint that has not answered by then: it may hang or be partitioned. Longer than a busy
+/// server takes, shorter than two elections.
+const SLOW_ENDPOINT_AFTER: Duration = Duration::from_millis(750);
+/// The part of a request's time that one endpoint may use if the request can go to another.
+pub(crate) const ATTEMPT_SHARE: f64 = 0.4;
+/// A shorter wait may fail on every endpoint, so its timeout does not open a circuit breaker.
+pub(crate) const WAIT_MIN: Duration = Duration::from_millis(50);
+/// Timeout of one search for the leader, and the minimum interval before the next.
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(200);
+
+pub(crate) struct ClientCore {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) options: Options,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) budget: RetryBudget,
+    pub(crate) in_flight: InFlightLimits,
+    pub(crate) discovery: Discovery,
+    pub(crate) keys: KeySource,
+    pub(crate) read_latency: ReadLatency,
+    pub(crate) counters: Counters,
+    identity: Option<Identity>,
+    /// A search for the leader is running.
+    is_searching_leader: AtomicBool,
+    last_search: Mutex<Option<LeaderSearch>>,
+}
+
+impl ClientCore {
+    pub(crate) fn new(endpoints: Endpoints, options: Options, connector: Arc<dyn Connector>) -> Self {
+        Self {
+            endpoints,
+            connector,
+            budget: RetryBudget::new(),
+            in_flight: InFlightLimits::new(options.concurrency),
+            discovery: Discovery::default(),
+            keys: KeySource::default(),
+            read_latency: ReadLatency::default(),
+            counters: Counters::default(),
+            identity: options.login.clone().map(Identity::new),
+            is_searching_leader: AtomicBool::new(false),
+            last_search: Mutex::default(),
+            options,
+        }
+    }
+
+    /// Text for an error if a search after `begun` found no leader, else empty.
+    pub(crate) fn missing_leader_since(&self, begun: rt::Instant) -> String {
+        let search = self.last_search.lock();
+        search.as_ref().filter(|search| search.is_since(begun)).map(LeaderSearch::missing_leader).unwrap_or_default()
+    }
+
+    /// Waits for an answer. When it is overdue, other requests avoid this endpoint.
+    pub(crate) async fn await_response<T>(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        time_limit: Duration,
+        answer: impl Future<Output = T>,
+    ) -> Option<T> {
+        futures::pin_mut!(answer);
+        if let Ok(outcome) = rt::timeout(time_limit.min(SLOW_ENDPOINT_AFTER), answer.as_mut()).await {
+            return Some(outcome);
+        }
+        if time_limit >= WAIT_MIN && slot.mark_slow() {
+            // Also with a single endpoint: it may have no leader.
+            self.search_in_background();
+        }
+        rt::timeout(time_limit.saturating_sub(SLOW_ENDPOINT_AFTER), answer).await.ok()
+    }
+
+    /// A connection to `slot` with the client's token. A failure opens the circuit breaker.
+    pub(crate) async fn connection(&self, slot: &Endpoint, deadline: rt::Instant) -> Result<Connection, Status> {
+        let connection = self.open(slot, deadline).await?;
+        self.authenticate_connection(slot, connection, deadline).await
+    }
+
+    /// Like [`connection`](Self::connection), with a short timeout if there are other endpoints. The attempt goes on in
+    /// the background, so slow endpoints are reached in the end.
+    pub(crate) async fn quick_connection(&self, slot: &Endpoint, deadline: rt::Instant) -> Result<Connection, Status> {
+        let wait = rt::time_until(deadline).mul_f64(ATTEMPT_SHARE).min(SLOW_ENDPOINT_AFTER);
+        if !self.endpoints.has_several() || wait < WAIT_MIN {
+            return self.connection(slot, deadline).await;
+        }
+        let late = |status| {
+            let is_late = crate::connect::is_connect_deadline_exceeded(&status);
+            if is_late { not_connected(format_args!("no response: {}, {wait:.0?}", slot.address)) } else { status }
+        };
+        let connection = self.open(slot, rt::Instant::now() + wait).await.map_err(late)?;
+        self.authenticate_connection(slot, connection, deadline).await
+    }
+
+    /// A connection without a token.
+    pub(crate) async fn open(&self, slot: &Endpoint, deadline: rt::Instant) -> Result<Connection, Status> {
+        let left = deadline.saturating_duration_since(rt::Instant::now());
+        let connect = slot.connection(self.connector.as_ref(), self.options.connect_timeout);
+        let connected = match rt::timeout(left, connect).await {
+            Ok(connected) => connected,
+            Err(_) if left < WAIT_MIN => return Err(crate::connect::connect_deadline_exceeded(&slot.address)),
+            Err(_) => Err(crate::connect::connect_deadline_exceeded(&slot.address)),
+        };
+        connected.inspect_err(|status| slot.record_failure(status))
+    }
+
+    /// Adds the client's token to the connection, if it has a login. On failure, the caller's request was not sent.
+    pub(crate) async fn authenticate_connection(
+        &self,
+        slot: &Endpoint,
+        mut connection: Connection,
+        deadline: rt::Instant,
+    ) -> Result<Connection, Status> {
+        let Some(identity) = &self.identity else { return Ok(connection) };
+        let left = deadline.saturating_duration_since(rt::Instant::now());
+        match identity.authenticate(connection.channel.clone(), left).await {
+            Ok(channel) => {
+                connection.channel = channel;
+                Ok(connection)
+            }
+            Err(status) if retry::classify(&status) == FailureKind::MaybeExecuted => {
+                if retry::is_transport_error(&status) {
+                    slot.disconnect(&connection);
+                }
+                let status = not_connected(format_args!("{NO_LOGIN}: {}: {}", slot.address, status.message()));
+                slot.record_failure(&status);
+                Err(status)
+            }
+            Err(status) => Err(status),
+        }
+    }
+
+    pub(crate) fn has_identity(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// Whether the failure calls for a new token, which the next connection fetches. The request was not executed.
+    pub(crate) fn is_token_error(&self, text: &str) -> bool {
+        self.identity.as_ref().is_some_and(|identity| identity.is_token_error(text))
+    }
+
+    /// Updates endpoint health and term from the header of an answer.
+    pub(crate) fn update_topology(self: &Arc<Self>, slot: &Endpoint, header: Option<&ResponseHeader>) {
+        slot.record_response(header.map(|header| header.member_id).filter(|&member| member != 0));
+        self.endpoints.close_breaker(slot);
+        let term = header.map_or(0, |header| header.raft_term);
+        if self.endpoints.update_term(term) == TermChange::NewTerm {
+            self.start_leader_search();
+        }
+    }
+
+    /// Records a failure: updates the endpoint's health, its connection and the known leader.
+    pub(crate) fn record_failure(self: &Arc<Self>, slot: &Endpoint, connection: &Connection, status: &Status) {
+        let about_leadership = retry::is_leadership_error(status);
+        if about_leadership {
+            self.endpoints.set_leader(None);
+            self.start_leader_search();
+        }
+        let transport = retry::is_transport_error(status);
+        if transport {
+            slot.disconnect(connection);
+        }
+        // An overloaded member works: it may reject only one priority or one user.
+        if retry::classify(status) == FailureKind::Rejected
+            || retry::is_overload(status)
+            || retry::is_size_error(status)
+        {
+            self.endpoints.close_breaker(slot);
+        } else if transport || !about_leadership || status.message().contains("no leader") {
+            slot.record_failure(status);
+        }
+    }
+
+    /// Searches for the leader, if there is a choice.
+    pub(crate) fn start_leader_search(self: &Arc<Self>) {
+        if self.endpoints.has_several() {
+            self.search_in_background();
+        }
+    }
+
+    /// Queries every endpoint for the leader. At most one such search runs at a time.
+    fn search_in_background(self: &Arc<Self>) {
+        if self.is_searching_leader.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let core = Arc::clone(self);
+        rt::spawn_detached(async move {
+            core.find_leader().await;
+            rt::sleep(LEADER_SEARCH_INTERVAL).await;
+            core.is_searching_leader.store(false, Ordering::Release);
+        });
+    }
+
+    /// Queries every endpoint for the leader. The highest term wins, unless a later one was seen meanwhile.
+    pub(crate) async fn find_leader(self: &Arc<Self>) -> Option<u64> {
+        let slots = self.endpoints.all();
+        let answers = join_all(slots.iter().map(|slot| self.status_of(slot))).await;
+        let named = answers.iter().map(|answer| answer.as_ref().map(|status| status.leader));
+        let endpoints = slots.iter().map(|slot| slot.address.clone());
+        *self.last_search.lock() = Some(LeaderSearch::new(endpoints.zip(named)));
+        let newest = answers.into_iter().flatten().filter(|status| status.leader != 0).max_by_key(|s| s.raft_term);
+        let leader = newest.filter(|status| status.raft_term >= self.endpoints.term()).map(|status| status.leader);
+        self.endpoints.set_leader(leader);
+        leader
+    }
+
+    async fn status_of(&self, slot: &Endpoint) -> Option<StatusResponse> {
+        let connection = self.open(slot, rt::Instant::now() + LEADER_SEARCH_TIMEOUT).await.ok()?;
+        let mut stub = MaintenanceClient::new(connection.channel);
+        let answer = rt::timeout(LEADER_SEARCH_TIMEOUT, stub.status(StatusRequest {})).await.ok()?.ok()?.into_inner();
+        let header = answer.header.as_ref()?;
+        slot.record_member_id(header.member_id);
+        if answer.leader != 0 {
+            self.endpoints.close_breaker(slot);
+        }
+        self.endpoints.update_term(header.raft_term);
+        Some(answer)
+    }
+}

@@ -1,0 +1,167 @@
+//! The outbox delivers each write once and in order, through lost responses, kills and rejections.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::BoxFuture;
+use holdfast_client::outbox::{DeadLetter, Outbox, OutboxOptions, OutboxStats};
+use holdfast_client::{Channel, Client, Connector, Delete, Options, Put, Switch, TcpConnector, Tenant, Txn};
+use tonic::Status;
+use tower::ServiceExt;
+
+use crate::cluster::Cluster;
+use crate::command::command;
+use crate::examples::{assert_prints, example};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The server executes every put, and the client never gets the response.
+struct LostResponses(TcpConnector);
+
+impl Connector for LostResponses {
+    fn connect(&self, address: &str) -> BoxFuture<'static, Result<Channel, Status>> {
+        let connected = self.0.connect(address);
+        Box::pin(async move {
+            let channel = connected.await?;
+            Ok(Channel::new(tower::service_fn(move |request: http::Request<tonic::body::Body>| {
+                let is_put = request.uri().path().ends_with("/Put");
+                let response = channel.clone().oneshot(request);
+                async move {
+                    let response = response.await;
+                    if is_put { Err(Status::unknown("transport error")) } else { response }
+                }
+            })))
+        })
+    }
+}
+
+async fn open(dir: &Path, client: &Client) -> Outbox {
+    Outbox::open(dir, client, OutboxOptions::default()).await.expect("opens")
+}
+
+/// How often the key was written since its creation.
+async fn version(client: &Client, key: &str) -> i64 {
+    client.get(key).await.expect("read").kvs.first().map_or(0, |kv| kv.version)
+}
+
+async fn wait_until(what: &str, is_reached: impl AsyncFn() -> bool) {
+    let begun = Instant::now();
+    while !is_reached().await {
+        assert!(begun.elapsed() < TIMEOUT, "not reached: {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn write_with_lost_response_is_executed_once_across_restarts() {
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let connector = Arc::new(LostResponses(TcpConnector::new(Options::default())));
+    let lossy = Client::with_connector(cluster.endpoints(), Options::default(), connector).expect("options");
+
+    let outbox = open(dir.path(), &lossy).await;
+    outbox.enqueue(Put::new("k", "first")).await.expect("enqueued");
+    outbox.enqueue(Txn::new().then(Put::new("k", "second"))).await.expect("enqueued");
+    wait_until("an attempt has failed", async || outbox.list()[0].last_error.is_some()).await;
+    outbox.close().await;
+    assert_eq!(version(&client, "k").await, 1);
+    let on_disk = Outbox::inspect(dir.path()).await.expect("read");
+    assert_eq!(on_disk.iter().map(|entry| entry.may_be_executed).collect::<Vec<_>>(), [true, false]);
+
+    assert_eq!(open(dir.path(), &client).await.flush(TIMEOUT).await, OutboxStats::default());
+    let kv = client.get("k").await.expect("read").kvs.remove(0);
+    assert_eq!((kv.version, kv.value.as_ref()), (2, b"second".as_slice()));
+}
+
+#[tokio::test]
+async fn killed_application_loses_and_repeats_no_write() {
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let dir = tempfile::tempdir().expect("a folder");
+    let application = || {
+        let mut application = example("outbox");
+        application.arg(&cluster.endpoints()[0]).arg(dir.path());
+        application
+    };
+    let client = cluster.client(Options::default());
+    let delivered = async || client.get("orders/").prefix().count_only().await.expect("read").count;
+    let mut acknowledged = Vec::new();
+    for round in 0..20 {
+        let delivered_before = delivered().await;
+        let orders = (0..100).map(|n| format!("{round}-{n}"));
+        let mut process = application().args(orders).stdout(Stdio::piped()).spawn().expect("starts");
+        let mut lines = BufReader::new(process.stdout.take().expect("piped")).lines();
+        acknowledged.extend(lines.by_ref().take(10 + round).map(|line| line.expect("text").replace(" is on disk", "")));
+        // The kill must hit writes that are executed and still on disk.
+        wait_until("the delivery has begun", async || delivered().await > delivered_before).await;
+        process.kill().expect("killed");
+        process.wait().expect("reaped");
+    }
+    assert_prints(&mut application(), "holdfast_outbox_size_bytes 0");
+
+    let stored = client.get("orders/").prefix().await.expect("read").kvs;
+    assert_eq!(stored.iter().find(|kv| kv.version != 1), None);
+    assert_eq!(acknowledged.len(), (10..30).sum::<usize>());
+    assert_eq!(acknowledged.iter().find(|order| stored.iter().all(|kv| kv.key != format!("orders/{order}"))), None);
+}
+
+#[tokio::test]
+async fn dead_letter_holds_up_its_keys_until_retried_or_dropped() {
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let outbox = open(dir.path(), &client).await;
+    let retried = outbox.enqueue(Put::new("a", "").lease(7)).await.expect("enqueued");
+    let dropped = outbox.enqueue(Put::new("b", "").lease(8)).await.expect("enqueued");
+    for key in ["a", "b", "c"] {
+        outbox.enqueue(Put::new(key, "later")).await.expect("enqueued");
+    }
+    let stats = outbox.flush(TIMEOUT).await;
+    assert_eq!((stats.pending, stats.dead_letters), (2, 2));
+    assert!(matches!(outbox.list()[0].dead_letter, Some(DeadLetter::Rejected { .. })));
+    assert_eq!((version(&client, "a").await, version(&client, "c").await), (0, 1));
+
+    let ctl = |words: &str| {
+        let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+        ctl.args(["outbox", "--dir"]).arg(dir.path()).args(words.split(' '));
+        ctl
+    };
+    assert_prints(&mut ctl("list"), "put, a, rejected: etcdserver: requested lease not found\n");
+    let in_use = ctl(&format!("drop {dropped}")).output().expect("runs");
+    assert!(String::from_utf8_lossy(&in_use.stderr).contains("outbox in use"), "{in_use:?}");
+    outbox.close().await;
+    assert_prints(&mut ctl(&format!("drop {dropped}")), "2 pending, 1 dead letter");
+
+    let outbox = open(dir.path(), &client).await;
+    client.lease_grant_with_id(7, 600).await.expect("granted");
+    outbox.retry(retried).await.expect("pending again");
+    assert_eq!(outbox.flush(TIMEOUT).await, OutboxStats::default());
+    assert_eq!((version(&client, "a").await, version(&client, "b").await), (2, 1));
+}
+
+#[tokio::test]
+async fn writes_of_switched_off_tenant_wait_and_keep_their_order() {
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
+    let switch = Switch::Tenant(Tenant::Prefix("t/".into()));
+    client.switch_off(switch.clone(), "ann", "test").await.expect("off");
+    let options = OutboxOptions { in_flight_max: 2, ..OutboxOptions::default() };
+    let outbox = Outbox::open(dir.path(), &client, options).await.expect("opens");
+    for n in 0..12 {
+        outbox.enqueue(Put::new(format!("t/{}", n % 4), n.to_string())).await.expect("enqueued");
+    }
+    outbox.enqueue(Delete::new("t/2").range("t/9")).await.expect("enqueued");
+    outbox.enqueue(Put::new("other", "")).await.expect("enqueued");
+    wait_until("another tenant's write passes", async || version(&client, "other").await == 1).await;
+    wait_until("a rejection clears the sent mark", async || !outbox.list()[0].may_be_executed).await;
+    assert_eq!(outbox.stats().dead_letters, 0);
+
+    client.switch_on(switch).await.expect("on");
+    assert_eq!(outbox.flush(TIMEOUT).await, OutboxStats::default());
+    let stored = client.get("t/").prefix().await.expect("read").kvs;
+    assert_eq!(
+        stored.iter().map(|kv| (kv.value.as_ref(), kv.version)).collect::<Vec<_>>(),
+        [(&b"8"[..], 3), (b"9", 3)]
+    );
+}

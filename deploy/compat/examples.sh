@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Runs the Python and TypeScript programs of client/examples against three members. A language that is not installed is
+# skipped.
+#
+#   BIN=target/debug           directory with `holdfast` and `holdfastctl`
+#   COMPAT_DIR=target/compat   folder for packages; kept for the next run
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+packages=${COMPAT_DIR:-target/compat}/examples
+mkdir -p "$packages"
+# shellcheck source=deploy/demo-cluster.sh
+source deploy/demo-cluster.sh
+
+# Runs an example, which must report that its repeated put was executed once.
+check() { # <command>...
+    timeout 120 "$@" "127.0.0.1:${ports[0]}" | tee "$folder/output" | indent
+    grep -q 'executed 1 time' "$folder/output" || fail "the repeated put was not executed exactly once"
+}
+
+step "Starting three members"
+find_ports 6
+for i in 0 1 2; do start_node "$i"; done
+for i in 0 1 2; do wait_ready "$i"; done
+# A new cluster accepts idempotency keys a moment after its start.
+until=$((SECONDS + wait_max_s))
+until "$ctl" --endpoints "$(client_url 0)" --idempotency-key ready put ready yes >"$folder/output" 2>&1; do
+    [ "$SECONDS" -lt "$until" ] || fail "no idempotency keys after $wait_max_s s: $(cat "$folder/output")"
+    sleep 0.2
+done
+
+step "Python, with aetcd"
+if command -v python3 >/dev/null; then
+    python3 -m venv "$packages/venv"
+    "$packages/venv/bin/pip" install --quiet --disable-pip-version-check -r client/examples/python/requirements.txt
+    check "$packages/venv/bin/python" client/examples/python/idempotent_put.py
+else
+    info "SKIPPED: python3 is not installed"
+fi
+
+step "TypeScript, with etcd3"
+if command -v npm >/dev/null; then
+    mkdir -p "$packages/typescript"
+    cp client/examples/typescript/{package.json,*.ts} "$packages/typescript"
+    (cd "$packages/typescript" && npm install --loglevel error --ignore-scripts --no-audit --no-fund >/dev/null)
+    check npm --prefix "$packages/typescript" --silent start --
+else
+    info "SKIPPED: npm is not installed"
+fi

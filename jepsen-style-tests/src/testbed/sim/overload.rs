@@ -1,0 +1,258 @@
+//! Scenarios of repeated writes, late writes and overload.
+
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::{join_all, select};
+use holdfast_node::env::CrashPolicy;
+use holdfast_node::rt::{self, nemesis};
+use holdfast_node::types::FeatureLevel;
+use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
+use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse};
+use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, REPLAYED, RETRY_AFTER_MS};
+use holdfast_proto::v3lockpb::lock_client::LockClient;
+use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
+use madsim::rand::{Rng, thread_rng};
+use madsim::time::{Instant, sleep};
+use tonic::{Code, Request, Status};
+
+use super::scenarios::{Acked, check_everything, put_many, put_without, read};
+use super::{ClusterOptions, SimCluster, Trace};
+use crate::testbed::NodeIndex;
+
+const COUNTER: &str = "counter";
+const CLIENTS: u64 = 6;
+const FAULTS: usize = 8;
+/// Shorter than an election, so that many attempts are still under way when the next begins.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Whether writes carry idempotency keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    With,
+    Without,
+}
+
+struct PutResult {
+    revision: i64,
+    is_replayed: bool,
+}
+
+pub(super) async fn start(trace: &Trace) -> SimCluster {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let level = |node| cluster.server(node)?.ops().feature_level().ok();
+    while (0..cluster.len()).any(|node| level(node) != Some(FeatureLevel::SUPPORTED)) {
+        sleep(Duration::from_millis(50)).await;
+    }
+    cluster
+}
+
+async fn put(
+    cluster: &SimCluster,
+    node: NodeIndex,
+    key: &str,
+    metadata: &[(&'static str, String)],
+    timeout: Duration,
+) -> Result<PutResult, Status> {
+    let mut request = Request::new(PutRequest { key: key.to_owned().into(), ..PutRequest::default() });
+    request.set_timeout(timeout);
+    for (name, value) in metadata {
+        request.metadata_mut().insert(*name, value.parse().expect("plain text"));
+    }
+    let call = cluster.client().spawn(async move { rt::timeout(timeout, SimCluster::kv(node).put(request)).await });
+    let response = call.await.expect("the client runs").map_err(|_| Status::deadline_exceeded("no response"))??;
+    let is_replayed = response.metadata().contains_key(REPLAYED);
+    Ok(PutResult { revision: response.into_inner().header.unwrap_or_default().revision, is_replayed })
+}
+
+async fn range(cluster: &SimCluster, start: &'static str, end: &'static str) -> RangeResponse {
+    let request = RangeRequest { key: start.into(), range_end: end.into(), ..RangeRequest::default() };
+    let node = cluster.wait_leader(None).await;
+    let call = cluster.client().spawn(async move { SimCluster::kv(node).range(request).await });
+    call.await.expect("the client runs").expect("a healthy cluster answers").into_inner()
+}
+
+/// Repeats each increment at any member until it is acknowledged. Returns the revisions.
+async fn increment_until(cluster: &SimCluster, client: u64, keys: Keys, end: &std::cell::Cell<bool>) -> Vec<i64> {
+    let mut revisions = Vec::new();
+    while !end.get() {
+        let number = revisions.len() + 1;
+        let mut metadata = vec![(IDEMPOTENCY_KEY, format!("client-{client}/{number}"))];
+        // The others use free text.
+        metadata.extend(client.is_multiple_of(2).then(|| (IDEMPOTENCY_UNANSWERED, number.to_string())));
+        let metadata = if keys == Keys::With { &metadata[..] } else { &[] };
+        loop {
+            match put(cluster, thread_rng().gen_range(0..cluster.len()), COUNTER, metadata, ATTEMPT_TIMEOUT).await {
+                Ok(put) => break revisions.push(put.revision),
+                Err(status) if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
+                    panic!("repetition rejected: {status}")
+                }
+                Err(_) => sleep(Duration::from_millis(20)).await,
+            }
+        }
+        sleep(Duration::from_millis(thread_rng().gen_range(0..100))).await;
+    }
+    revisions
+}
+
+async fn inject_faults(cluster: &SimCluster) {
+    for _ in 0..FAULTS {
+        sleep(Duration::from_millis(thread_rng().gen_range(200..1000))).await;
+        let leader = cluster.wait_leader(None).await;
+        let node = if thread_rng().gen_bool(0.7) { leader } else { (leader + 1) % cluster.len() };
+        let fault = sleep(Duration::from_millis(thread_rng().gen_range(200..2500)));
+        match thread_rng().gen_range(0..3) {
+            0 => {
+                cluster.crash(node, CrashPolicy::KeepSubset);
+                fault.await;
+                cluster.restart(node);
+            }
+            1 => {
+                cluster.isolate(node);
+                fault.await;
+                cluster.reconnect(node);
+            }
+            _ => {
+                cluster.pause(node);
+                fault.await;
+                cluster.resume(node);
+            }
+        }
+    }
+}
+
+/// Clients increment a counter through power losses, partitions and pauses. Each increment counts once. Without keys
+/// this panics with most seeds.
+pub async fn exactly_once(trace: Trace, keys: Keys) {
+    let (cluster, end) = (start(&trace).await, std::cell::Cell::new(false));
+    let clients = join_all((0..CLIENTS).map(|client| increment_until(&cluster, client, keys, &end)));
+    let faults = async {
+        inject_faults(&cluster).await;
+        end.set(true);
+    };
+    let revisions = futures::join!(clients, faults).0.concat();
+    // Attempts that were given up may still arrive.
+    sleep(Duration::from_secs(5)).await;
+    cluster.converge().await;
+    let counted = range(&cluster, COUNTER, "").await.kvs[0].version;
+    assert_eq!(counted, revisions.len() as i64, "increments were counted twice");
+    assert_eq!(revisions.iter().collect::<BTreeSet<_>>().len(), revisions.len(), "two increments share an outcome");
+    trace.log(format!("{counted} increments counted once"));
+}
+
+/// A member that got its state as a snapshot answers a repetition from its own records.
+pub async fn outcome_in_snapshot(trace: Trace) {
+    let (cluster, mut acked) = (start(&trace).await, Acked::new());
+    let leader = cluster.wait_leader(None).await;
+    let (absent, key) = ((leader + 1) % cluster.len(), [(IDEMPOTENCY_KEY, "order-17".to_owned())]);
+    let timeout = Duration::from_secs(5);
+    cluster.crash(absent, CrashPolicy::LoseUnsynced);
+    let first = put(&cluster, leader, COUNTER, &key, timeout).await.expect("two members are a quorum");
+    put_without(&cluster, absent, 0..300, &mut acked).await;
+    cluster.restart(absent);
+    cluster.converge().await;
+    while read(&cluster, absent, COUNTER.into()).await.is_none() {}
+    let again = put(&cluster, absent, COUNTER, &key, timeout).await.expect("a healthy cluster answers");
+    assert!(again.is_replayed && again.revision == first.revision, "the write was executed again");
+    let other = put(&cluster, absent, "other", &key, timeout).await.map(|put| put.revision);
+    assert!(other.as_ref().is_err_and(|status| status.code() == Code::InvalidArgument), "key reused: {other:?}");
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A forwarded write that reaches the leader after its client's deadline is not proposed, and its neighbours are.
+pub async fn late_write(trace: Trace) {
+    let (cluster, mut acked) = (start(&trace).await, Acked::new());
+    put_many(&cluster, 0..6, &mut acked).await;
+    let follower = (cluster.wait_leader(None).await + 1) % cluster.len();
+    let delay = Duration::from_millis(200);
+    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    nemesis::set_link_faults(faults, [cluster.machine_id(follower)].into());
+    let timeouts = [("early", 5000), ("late", 150), ("neighbour", 5000)];
+    for order in [&timeouts[1..2], &timeouts[1..], &timeouts[..]] {
+        let puts = order.iter().map(|(key, ms)| put(&cluster, follower, key, &[], Duration::from_millis(*ms)));
+        for ((key, _), result) in order.iter().zip(join_all(puts).await) {
+            assert_eq!(result.is_ok(), *key != "late", "{key}: {:?}", result.err());
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    nemesis::set_link_faults(Default::default(), BTreeSet::new());
+    assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The mean time to take and release a lock, until `end`.
+async fn lock_latency(cluster: &SimCluster, node: NodeIndex, end: Instant) -> Duration {
+    let locking = cluster.client().spawn(async move {
+        let grant = LeaseGrantRequest { ttl: 60, id: 0 };
+        let lease = LeaseClient::new(SimCluster::channel(node)).lease_grant(grant).await?.into_inner().id;
+        let (mut locks, begun, mut rounds) = (LockClient::new(SimCluster::channel(node)), Instant::now(), 0);
+        while Instant::now() < end {
+            let key = locks.lock(LockRequest { name: "lock".into(), lease }).await?.into_inner().key;
+            locks.unlock(UnlockRequest { key }).await?;
+            rounds += 1;
+        }
+        Ok::<_, Status>(begun.elapsed() / rounds)
+    });
+    locking.await.expect("the client runs").expect("locks are served")
+}
+
+/// Sends puts at a fixed rate, whether or not they are answered.
+async fn flood(
+    cluster: &SimCluster,
+    node: NodeIndex,
+    interval: Duration,
+    count: u32,
+) -> Vec<Result<PutResult, Status>> {
+    let send = async |number: u32| {
+        sleep(interval * number).await;
+        put(cluster, node, &format!("load/{number:05}"), &[], Duration::from_secs(2)).await
+    };
+    join_all((0..count).map(send)).await
+}
+
+/// Ten times the writes that slow disks allow: the surplus is rejected and not executed, the rest is served, locks stay
+/// fast, and the leader stays.
+pub async fn overload(trace: Trace) {
+    const FLOOD: Duration = Duration::from_secs(8);
+    let cluster = start(&trace).await;
+    let leader = cluster.wait_leader(None).await;
+    let node = thread_rng().gen_range(0..cluster.len());
+    (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(40)));
+    let term = || cluster.server(leader).map(|server| server.ops().status().term);
+    let first_term = term();
+    let unloaded = lock_latency(&cluster, node, Instant::now() + Duration::from_secs(5)).await;
+    let counted = std::cell::Cell::new(0);
+    let write = async |_| {
+        while put(&cluster, node, "capacity", &[], FLOOD).await.is_ok() {
+            counted.set(counted.get() + 1);
+        }
+    };
+    select(pin!(join_all((0..8).map(write))), pin!(sleep(FLOOD))).await;
+    let served_alone: u32 = counted.get();
+    sleep(Duration::from_secs(1)).await;
+
+    let loaded = async {
+        // The lease is granted before the flood begins.
+        let locks = lock_latency(&cluster, node, Instant::now() + FLOOD);
+        let writes = async {
+            sleep(Duration::from_millis(300)).await;
+            flood(&cluster, node, FLOOD / (10 * served_alone), 10 * served_alone).await
+        };
+        futures::join!(locks, writes)
+    };
+    let (loaded, results) = loaded.await;
+    let served = results.iter().filter(|result| result.is_ok()).count();
+    trace.log(format!("{served} of {} served, {served_alone} alone; locks {loaded:?}, {unloaded:?}", results.len()));
+    assert!(served >= served_alone as usize * 8 / 10, "goodput fell: {served} of {served_alone}");
+    assert!(loaded <= unloaded * 5 / 2, "locks waited behind writes: {loaded:?}, alone {unloaded:?}");
+    assert_eq!(term(), first_term, "the leader changed");
+
+    let stored: BTreeSet<_> = range(&cluster, "load/", "load0").await.kvs.into_iter().map(|kv| kv.key).collect();
+    let is_rejected = |status: &Status| status.metadata().contains_key(RETRY_AFTER_MS);
+    let rejected = results.iter().enumerate().filter(|(_, result)| result.as_ref().is_err_and(is_rejected));
+    let rejected: Vec<String> = rejected.map(|(number, _)| format!("load/{number:05}")).collect();
+    assert!(rejected.len() > results.len() * 7 / 10, "only {} writes were rejected early", rejected.len());
+    assert!(rejected.iter().all(|key| !stored.contains(key.as_bytes())), "a rejected write was executed");
+    put(&cluster, node, "after", &[], Duration::from_secs(1)).await.expect("writes are served after the flood");
+}

@@ -1,0 +1,90 @@
+//! Idempotency keys, limits, switches and the client's retries, with real processes.
+//!
+//! HOLDFAST_INCREMENTS sets the increments of the counter; the published result uses 100,000.
+
+#![cfg(not(madsim))]
+
+mod faults;
+mod keys;
+mod policy;
+
+use std::time::Duration;
+
+use holdfast_client::Error;
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, until};
+
+/// Returns when every member accepts keys, limits and switches.
+async fn started(spec: &ProcessClusterSpec) -> ProcessCluster {
+    let cluster = ProcessCluster::start(spec).await;
+    for node in 0..cluster.len() {
+        until(WAIT_TIMEOUT, "feature level", || async {
+            let supported = cluster.client_of(node, Duration::from_secs(5)).supports_idempotency_keys().await;
+            if matches!(supported, Ok(true)) { Ok(()) } else { Err(format!("{supported:?}")) }
+        })
+        .await;
+    }
+    cluster
+}
+
+#[track_caller]
+fn expect_error<T>(result: Result<T, Error>, text: &str) {
+    let error = result.map(drop).expect_err(text).to_string();
+    assert!(error.contains(text), "{text:?} is not in {error:?}");
+}
+
+/// The value of a series of one member.
+fn metric(cluster: &ProcessCluster, node: usize, series: &str) -> f64 {
+    let (_, text) = tokio::task::block_in_place(|| http_get(&cluster.endpoint(node), "/metrics"));
+    let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {series} in\n{text}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn increments_count_once_through_kills_partitions_and_pauses() {
+    faults::counter_with_keys().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn increments_without_keys_count_twice() {
+    faults::counter_without_keys().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_copes_with_a_slow_member_a_flapping_link_and_a_dead_zone() {
+    faults::degraded_cluster().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bounded_staleness_needs_no_leader_within_its_bound() {
+    faults::stale_reads().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outcomes_and_limits_survive_a_restart_and_a_restore() {
+    keys::after_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_work_for_every_write_and_over_json() {
+    keys::every_write().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_response_leaves_forwarded_neighbours_their_outcomes() {
+    keys::large_neighbour().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenants_are_held_to_their_limits() {
+    policy::limits().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn switches_turn_features_off_and_on() {
+    policy::switches().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn background_work_waits_while_it_is_switched_off() {
+    policy::background_switches().await;
+}

@@ -1,0 +1,141 @@
+//! Limits of tenants, and switches.
+
+use std::time::{Duration, Instant};
+
+use holdfast_client::proto::etcdserverpb::RangeRequest;
+use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::{Access, Client, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use tonic::transport::Endpoint;
+use tonic_types::StatusExt as _;
+
+use crate::{expect_error, metric, started};
+
+const PASSWORD: &str = "password";
+
+fn prefix(prefix: &str) -> Tenant {
+    Tenant::Prefix(prefix.into())
+}
+
+fn login(cluster: &ProcessCluster, user: &str) -> Client {
+    let options =
+        Options { login: Some(Login { user: user.to_owned(), password: PASSWORD.to_owned() }), ..Options::default() };
+    Client::connect([cluster.endpoint(0)], options).expect("an endpoint")
+}
+
+pub async fn limits() {
+    let cluster = started(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+    let client = cluster.client();
+    rates(&cluster).await;
+
+    client.put("ann/old", "1").await.expect("a write");
+    for user in ["root", "ann", "bob"] {
+        client.user_add(user, Some(PASSWORD)).await.expect("a user");
+        client.role_add(user).await.expect("a role");
+        let own_keys = PermittedKeys::prefix(format!("{user}/"));
+        client.role_grant_permission(user, Access::Readwrite, own_keys).await.expect("a permission");
+        client.user_grant_role(user, user).await.expect("a role of a user");
+    }
+    client.auth_enable().await.expect("authentication");
+    let [root, ann, bob] = ["root", "ann", "bob"].map(|user| login(&cluster, user));
+    let (of_ann, limit) = (Tenant::User("ann".into()), Limit { keys: 2, stored_bytes: 100, ..Limit::default() });
+    expect_error(ann.set_limit(of_ann.clone(), limit).await, "permission denied");
+    root.set_limit(of_ann.clone(), limit).await.expect("root may");
+    expect_error(ann.put("ann/large", vec![0; 100]).await, "user ann has 8 of 100 bytes");
+    ann.put("ann/new", "1").await.expect("a second key");
+    expect_error(ann.put("ann/third", "1").await, "user ann has 2 of 2 keys");
+    assert_eq!(metric(&cluster, 0, r#"holdfast_requests_rejected_total{priority="p1",reason="storage_limit"}"#), 2.0);
+    assert_eq!(metric(&cluster, 0, "holdfast_storage_limit_usage_ratio"), 1.0);
+
+    root.switch_off(Switch::Tenant(prefix("ann/")), "eve", "a secret").await.expect("root may");
+    expect_error(ann.get("ann/new").await, "switched off: prefix ann/, by eve (as root): a secret");
+    expect_error(bob.get("ann/new").await, "permission denied");
+    root.delete("ann/new").await.expect("root cleans up");
+    root.switch_off(Switch::Tenant(Tenant::User("bob".into())), "root", "loop").await.expect("root may");
+    expect_error(bob.put("bob/a", "").await, "switched off: user bob, by root: loop");
+    root.put("root/a", "").await.expect("other tenants go on");
+}
+
+async fn rates(cluster: &ProcessCluster) {
+    let client = cluster.client_of(0, WAIT_TIMEOUT);
+    client.put("heavy/a", vec![0; 500_000]).await.expect("a write");
+    client.set_limit(prefix("fast/"), Limit { requests_per_s: 5, ..Limit::default() }).await.expect("a limit");
+    client.set_limit(prefix("heavy/"), Limit { bytes_per_s: 1000, ..Limit::default() }).await.expect("a limit");
+    let kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    let get = async |key: &'static str| kv.clone().range(RangeRequest { key: key.into(), ..Default::default() }).await;
+    let (begun, mut served) = (Instant::now(), 0);
+    for _ in 0..200 {
+        served += u32::from(get("fast/a").await.is_ok());
+        get("other").await.expect("other tenants go on");
+    }
+    assert!(served >= 5 && f64::from(served) <= 5.0 * (begun.elapsed().as_secs_f64() + 1.0), "{served}");
+    let series = r#"holdfast_requests_rejected_total{priority="p1",reason="rate_limit"}"#;
+    assert_eq!(metric(cluster, 0, series), f64::from(200 - served));
+    client.get("fast/a").await.expect("the client waits for its turn");
+
+    client.get("h").prefix().await.expect("the response to a wider range does not count");
+    get("heavy/a").await.expect("the size of a response is known only afterwards");
+    let rejected = get("heavy/a").await.expect_err("the debt is not paid");
+    assert_eq!(rejected.message(), "etcdserver: too many requests: prefix heavy/ is limited to 1000 bytes per second");
+    let delay = rejected.get_details_retry_info().and_then(|info| info.retry_delay).expect("RetryInfo");
+    assert!((30..=60).contains(&delay.as_secs()), "{delay:?}");
+}
+
+pub async fn switches() {
+    let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    for first in (0..20_000).step_by(16) {
+        let puts = (first..first + 16).map(|key| Put::new(format!("key/{key:05}"), ""));
+        puts.fold(client.txn(), Txn::then).await.expect("a write");
+    }
+    expect_error(client.switch_off(Switch::LargeRanges, "eve", " ").await, "need an author and a reason");
+    for switch in [Switch::LargeRanges, Switch::WatchHistory] {
+        client.switch_off(switch, "eve", "incident 7").await.expect("a switch");
+    }
+    cluster.kill9(0);
+    cluster.restart(0).await;
+    let read_all = || client.get("key/").prefix();
+    let watch_from = |revision| client.watch("key/").prefix().start_revision(revision);
+    expect_error(read_all().await, "switched off: large-ranges, by eve: incident 7");
+    let write_and_read = |prefix| client.txn().then(Put::new("other", "")).then(Get::new(prefix).prefix());
+    expect_error(write_and_read("key/").await, "switched off: large-ranges");
+    write_and_read("key/000").await.expect("a smaller range");
+    let warnings = client.topology().await.expect("a topology").warnings;
+    assert!(warnings.iter().any(|text| text.starts_with("switched off: large-ranges, watch-history")), "{warnings:?}");
+    expect_error(watch_from(2).await, "switched off: watch-history");
+    assert_eq!(client.get("key/0").prefix().await.expect("a smaller range").count, 10_000);
+    drop(watch_from(1200).await.expect("a client that reconnects"));
+    assert_eq!(metric(&cluster, 0, r#"holdfast_switches_off{feature="large-ranges"}"#), 1.0);
+    for switch in [Switch::LargeRanges, Switch::WatchHistory] {
+        client.switch_on(switch).await.expect("a switch");
+    }
+    assert_eq!(read_all().await.expect("it is on again").count, 20_000);
+    drop(watch_from(2).await.expect("it is on again"));
+}
+
+pub async fn background_switches() {
+    let archive = tempfile::tempdir().expect("a temporary folder");
+    let spec = ProcessClusterSpec::holdfast(1).flag("--archive-url", format!("file://{}", archive.path().display()));
+    let cluster = started(&spec.flag("--auto-compaction-retention", "500ms")).await;
+    let client = cluster.client();
+    for switch in [Switch::AutoCompaction, Switch::ArchiveUploads] {
+        client.switch_off(switch, "eve", "incident 7").await.expect("a switch");
+    }
+    // An upload may be under way.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let old = client.put("key", "1").await.expect("a write").header.unwrap_or_default().revision;
+    client.put("key", "2").await.expect("a write");
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    client.get("key").revision(old).await.expect("history is kept");
+    let status = client.backup_status().await.expect("a status");
+    assert!(status.revision < old && status.warnings.iter().any(|text| text.contains("incident 7")), "{status:?}");
+    for switch in [Switch::AutoCompaction, Switch::ArchiveUploads] {
+        client.switch_on(switch).await.expect("a switch");
+    }
+    until(WAIT_TIMEOUT, "compaction and upload", || async {
+        let (read, status) = (client.get("key").revision(old).await, client.backup_status().await);
+        let is_done = read.is_err() && status.as_ref().is_ok_and(|status| status.revision > old);
+        if is_done { Ok(()) } else { Err(format!("{read:?}, {status:?}")) }
+    })
+    .await;
+}

@@ -1,0 +1,29 @@
+//! Certificates that expire while their members run.
+
+use std::time::Duration;
+
+use holdfast_jepsen::testbed::process::expect_status;
+
+use crate::authority::{Validity, replace_file};
+use crate::fixture::{TlsFixture, add_flag, hosts, start};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_certificate_before_and_after_its_expiry() {
+    let fixture = TlsFixture::new();
+    let mut cluster = fixture.lay_out(3, fixture.tls());
+    let hosts = hosts(&cluster, 0);
+    let own = fixture.authority.issue_valid("n1", &hosts, Validity::For(Duration::from_secs(3600)));
+    add_flag(&mut cluster, 0, "cert-file", &own.certificate);
+    add_flag(&mut cluster, 0, "key-file", &own.key);
+    start(&mut cluster).await;
+    let ca = fixture.authority.file();
+    let flags = [format!("--endpoints={}", cluster.endpoint(1)), format!("--cacert={}", ca.display())];
+    expect_status(&flags, 10, &["certificate expires soon: member n1, client port", "#renewing-certificates"]).await;
+
+    let short = fixture.authority.issue_valid("n1", &hosts, Validity::For(Duration::from_secs(10)));
+    for (file, new) in [(&own.certificate, &short.certificate), (&own.key, &short.key)] {
+        replace_file(file, &std::fs::read_to_string(new).expect("a file"));
+    }
+    let expired = ["unreachable for this client: n1: certificate expired", "openssl x509", "# on n1"];
+    expect_status(&flags, 10, &expired).await;
+}

@@ -1,0 +1,53 @@
+//! Authorizes the requests on a stream.
+
+use std::net::SocketAddr;
+
+use tonic::Status;
+
+use super::RpcMethod;
+use crate::api::authenticator::Credentials;
+use crate::auth::{Caller, RequiredAccess};
+use crate::ops::Deadline;
+
+/// The client of a stream. Each request is authorized again, because tokens expire and permissions change.
+#[derive(Clone)]
+pub struct StreamCaller {
+    pub(super) rpc: RpcMethod,
+    pub(super) credentials: Credentials,
+    pub(super) remote: Option<SocketAddr>,
+}
+
+impl StreamCaller {
+    /// Authorizes a request on the stream. Denials go to the audit log.
+    pub async fn authorize(&self, needs: &[RequiredAccess], deadline: Deadline) -> Result<Caller, Status> {
+        let authenticator = &self.rpc.context.inner.authenticator;
+        if !self.rpc.context.ops().auth_cache().is_enabled() {
+            return Ok(Caller::Anonymous);
+        }
+        let mut caller = Caller::Anonymous;
+        let permitted = match authenticator.identify(&self.credentials, deadline).await {
+            Ok(found) => {
+                caller = found;
+                authenticator.authorize(&caller, needs, deadline).await
+            }
+            Err(status) => Err(status),
+        };
+        if let Err(status) = &permitted {
+            let mut call_record = self.rpc.start(super::Subject::None, self.remote);
+            call_record.caller = caller.clone();
+            call_record.finish(Some(status));
+        }
+        permitted.map(|()| caller)
+    }
+
+    /// Checks that a caller authorized earlier still has access.
+    pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
+        let permitted = self.rpc.context.inner.authenticator.authorize_locally(&caller.at_any_revision(), needs);
+        if let Err(status) = &permitted {
+            let mut call_record = self.rpc.start(super::Subject::None, self.remote);
+            call_record.caller = caller.clone();
+            call_record.finish(Some(status));
+        }
+        permitted
+    }
+}

@@ -1,0 +1,190 @@
+//! What a client's request must pass before it starts: switches, the rates of its tenants, and for a write its turn.
+
+use std::sync::Arc;
+
+use futures::future::OptionFuture;
+use holdfast_proto::log::{Command, Outcome, Policy};
+use holdfast_proto::v1::switch::Feature;
+use holdfast_proto::v1::{LimitStatus, Switch};
+use parking_lot::Mutex;
+use prost::Message;
+
+use super::{Deadline, Ops, OpsError};
+use crate::admission::{BusyTime, NotAdmitted, TokenBucket, WriteGate};
+use crate::auth::{self, AuthState, Caller, RequiredAccess};
+use crate::metrics::{RejectionReason, StateMetrics};
+use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
+use crate::rt;
+use crate::types::{KeyRange, Limits, Priority, RequestClass};
+
+pub(super) struct Admission {
+    pub gate: WriteGate,
+    policy: Arc<PolicyCache>,
+    /// The policy, and one entry for each of its limits.
+    rates: Mutex<(Arc<Policy>, Vec<SharedRates>)>,
+}
+
+type SharedRates = Arc<Mutex<Rates>>;
+
+struct Rates {
+    requests: TokenBucket,
+    bytes: TokenBucket,
+}
+
+/// Who sends a request, and how large it is.
+#[derive(Clone, Copy)]
+pub struct Requester<'a> {
+    pub caller: &'a Caller,
+    pub class: RequestClass,
+    pub request_bytes: usize,
+}
+
+/// The tenants that a response counts for. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Tenants(Vec<SharedRates>);
+
+impl Tenants {
+    pub fn count_response(&self, bytes: impl FnOnce() -> usize) {
+        if !self.0.is_empty() {
+            let bytes = bytes();
+            self.0.iter().for_each(|rates| rates.lock().bytes.take(bytes));
+        }
+    }
+
+    /// Counts the response unless `convert` fails, as it does for a read that will be repeated.
+    pub fn count_response_if_ok<A: Message, T, E>(
+        &self,
+        response: A,
+        convert: impl FnOnce(A) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let bytes = if self.0.is_empty() { 0 } else { response.encoded_len() };
+        convert(response).inspect(|_| self.count_response(|| bytes))
+    }
+}
+
+impl Admission {
+    pub fn new(limits: &Limits, policy: Arc<PolicyCache>, apply_time: BusyTime, metrics: &StateMetrics) -> Self {
+        Self { gate: WriteGate::new(limits, apply_time, metrics.admission.clone()), policy, rates: Mutex::default() }
+    }
+
+    /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.
+    fn rates_of(&self, policy: &Arc<Policy>, positions: &[usize]) -> Vec<SharedRates> {
+        let mut rates = self.rates.lock();
+        if !Arc::ptr_eq(&rates.0, policy) {
+            let kept_or_new = |status: &LimitStatus| match rates.0.limits.iter().position(|old| old == status) {
+                Some(position) => Arc::clone(&rates.1[position]),
+                None => {
+                    let limit = status.limit.clone().unwrap_or_default();
+                    let [requests, bytes] =
+                        [limit.requests_per_s, limit.bytes_per_s].map(|rate| TokenBucket::new(rate, rt::now()));
+                    Arc::new(Mutex::new(Rates { requests, bytes }))
+                }
+            };
+            *rates = (Arc::clone(policy), policy.limits.iter().map(kept_or_new).collect());
+        }
+        positions.iter().map(|&position| Arc::clone(&rates.1[position])).collect()
+    }
+}
+
+impl Ops {
+    /// The limits and switches, as of the applied state. `None` if there are none.
+    pub fn policy(&self) -> Option<Arc<Policy>> {
+        self.inner.admission.policy.get()
+    }
+
+    /// The switch of a feature, if it is off.
+    pub fn switched_off(&self, feature: Feature) -> Option<Switch> {
+        self.policy().and_then(|policy| policy::switched_off(&policy, feature).cloned())
+    }
+
+    /// The error for a request that needs what is off.
+    pub fn reject_by_switch(&self, switch: &Switch, priority: Priority) -> OpsError {
+        self.state_metrics().admission.count_rejection(priority, RejectionReason::Switch);
+        OpsError::SwitchedOff { switch: describe_switch(switch) }
+    }
+
+    pub(super) fn reject_by_overload(&self, priority: Priority) -> OpsError {
+        self.state_metrics().admission.count_rejection(priority, RejectionReason::Overload);
+        OpsError::Overloaded
+    }
+
+    /// Rejects a request if one of its tenants is off or over its rates. Otherwise counts it for all of them.
+    pub fn admit_tenants(
+        &self,
+        requester: Requester<'_>,
+        needs: impl FnOnce() -> Vec<RequiredAccess>,
+    ) -> Result<Tenants, OpsError> {
+        let Some(policy) = self.policy().filter(|_| *requester.caller != Caller::Internal) else {
+            return Ok(Tenants::default());
+        };
+        let needs = needs();
+        let keys: Vec<&KeyRange> = needs.iter().filter_map(RequiredAccess::keys).collect();
+        let matches = |tenant, keys: &[&KeyRange]| is_of_tenant(tenant, requester.caller.name(), keys);
+        let tenants = policy.switches_off.iter().map(|switch| switch.tenant.as_ref());
+        let is_affected = tenants.chain(policy.limits.iter().map(tenant_of)).any(|tenant| matches(tenant, &keys));
+        // A caller without permission must not use up the rates of a prefix, nor read the reason of its switch.
+        let keys = if is_affected && self.is_permitted(requester.caller, &needs)? { &keys[..] } else { &[] };
+        let priority = requester.class.priority();
+        // The user root must be able to look at the keys, and to delete them.
+        let switched_keys = if requester.caller.name() == auth::ROOT { &[] } else { keys };
+        if let Some(switch) = policy.switches_off.iter().find(|switch| matches(switch.tenant.as_ref(), switched_keys)) {
+            return Err(self.reject_by_switch(switch, priority));
+        }
+        let positions = (0..policy.limits.len()).filter(|&at| matches(tenant_of(&policy.limits[at]), keys));
+        let positions: Vec<usize> = positions.collect();
+        let all_rates = self.inner.admission.rates_of(&policy, &positions);
+        for (rates, &position) in all_rates.iter().zip(&positions) {
+            check_rates(&mut rates.lock(), &policy.limits[position]).inspect_err(|_| {
+                self.state_metrics().admission.count_rejection(priority, RejectionReason::RateLimit);
+            })?;
+        }
+        for rates in &all_rates {
+            let mut rates = rates.lock();
+            rates.requests.take(1);
+            rates.bytes.take(requester.request_bytes);
+        }
+        // The response to a wider range is mostly the keys of others.
+        let owns_keys = |position: usize| policy::owns_keys(tenant_of(&policy.limits[position]), keys);
+        let owners = all_rates.into_iter().zip(positions).filter(|(_, position)| owns_keys(*position));
+        Ok(Tenants(owners.map(|(rates, _)| rates).collect()))
+    }
+
+    fn is_permitted(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, OpsError> {
+        if !self.auth_cache().is_enabled() {
+            return Ok(true);
+        }
+        let engine = self.store().engine();
+        let view = engine.view();
+        Ok(auth::check(&*view, &AuthState::load(&*view)?, &caller.at_any_revision(), needs).is_ok())
+    }
+
+    /// Proposes a client's command when it is its turn, and without a class at once.
+    pub async fn propose_in_turn(
+        &self,
+        command: Command,
+        class: Option<RequestClass>,
+        deadline: Deadline,
+    ) -> Result<Outcome, OpsError> {
+        let admit = |class| self.inner.admission.gate.admit(class, command.encoded_len(), deadline.instant());
+        let _permit = match OptionFuture::from(class.map(admit)).await.transpose() {
+            Ok(permit) => permit,
+            // Writes pile up because they cannot be committed.
+            Err(_) if self.replica().live_leader().is_none() => return Err(OpsError::NoLeader),
+            Err(NotAdmitted(priority)) => return Err(self.reject_by_overload(priority)),
+        };
+        self.propose(command, deadline).await
+    }
+}
+
+fn check_rates(rates: &mut Rates, status: &LimitStatus) -> Result<(), OpsError> {
+    let Some(limit) = &status.limit else { return Ok(()) };
+    let buckets =
+        [(&mut rates.bytes, limit.bytes_per_s, "bytes"), (&mut rates.requests, limit.requests_per_s, "requests")];
+    for (bucket, rate, unit) in buckets {
+        if let Some(retry_after) = bucket.time_to_token(rt::now()) {
+            let limit = format!("{} is limited to {rate} {unit} per second", describe_tenant(limit.tenant.as_ref()));
+            return Err(OpsError::RateLimited { limit, retry_after });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! Bounds the time that requests wait in a queue, after CoDel (Nichols and Jacobson, "Controlling Queue Delay", 2012).
+//!
+//! A queue that drains again is a burst, and nothing is rejected. A queue in which every request has waited too long
+//! for a whole interval is overload. Then a request that would wait too long is rejected on arrival, when it is cheap.
+
+use std::time::Duration;
+
+use super::Instant;
+
+/// How long all requests must have waited too long.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Overload ends after this time without a rejection.
+const CALM_TIME: Duration = Duration::from_secs(1);
+/// The rate is measured over at least this time.
+const RATE_WINDOW: Duration = Duration::from_millis(250);
+/// This many requests may always wait, so that the server does not run idle.
+const WAITING_MIN: usize = 2;
+
+/// When a request entered the queue, and when its caller gives up.
+#[derive(Clone, Copy, Debug)]
+pub struct Wait {
+    pub since: Instant,
+    pub deadline: Instant,
+}
+
+#[derive(Debug)]
+pub struct QueueDelay {
+    target: Duration,
+    late_since: Option<Instant>,
+    overloaded_until: Option<Instant>,
+    /// The start of the current window, and the requests started in it.
+    window: Option<(Instant, u32)>,
+    /// Between two starts, in the last window.
+    start_interval: Duration,
+}
+
+impl QueueDelay {
+    pub fn new(target: Duration) -> Self {
+        Self { target, late_since: None, overloaded_until: None, window: None, start_interval: Duration::ZERO }
+    }
+
+    pub fn is_overloaded(&self, now: Instant) -> bool {
+        self.overloaded_until.is_some_and(|until| now < until)
+    }
+
+    /// Whether a new request may wait behind `waiting` others.
+    pub fn admits(&mut self, wait: Wait, waiting: usize) -> bool {
+        if !self.is_overloaded(wait.since) || waiting < WAITING_MIN {
+            return true;
+        }
+        let expected = self.start_interval.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
+        if expected <= self.tolerance(wait) {
+            return true;
+        }
+        self.overloaded_until = Some(wait.since + CALM_TIME);
+        false
+    }
+
+    /// Whether the request at the head of the queue may start. Under overload, one that has waited far too long may
+    /// not, because its caller would get the answer too late.
+    pub fn starts(&mut self, wait: Wait, now: Instant) -> bool {
+        let (waited, tolerance) = (now - wait.since, self.tolerance(wait));
+        if waited <= tolerance {
+            self.late_since = None;
+        } else {
+            self.record_late(now);
+            if self.is_overloaded(now) && waited > 2 * tolerance {
+                return false;
+            }
+        }
+        let (start, started) = self.window.get_or_insert((now, 0));
+        *started += 1;
+        if now - *start >= RATE_WINDOW {
+            self.start_interval = (now - *start) / *started;
+            self.window = Some((now, 0));
+        }
+        true
+    }
+
+    /// For a request whose deadline passed in the queue.
+    pub fn record_late(&mut self, now: Instant) {
+        if now - *self.late_since.get_or_insert(now) >= INTERVAL {
+            self.overloaded_until = Some(now + CALM_TIME);
+        }
+    }
+
+    /// Leaves most of a short timeout for the work itself.
+    fn tolerance(&self, wait: Wait) -> Duration {
+        let timeout = if wait.deadline > wait.since { wait.deadline - wait.since } else { Duration::ZERO };
+        self.target.min(timeout / 3)
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const TARGET: Duration = Duration::from_millis(250);
+
+    #[derive(Default)]
+    struct Served {
+        in_time: usize,
+        rejected: usize,
+        longest_wait: Duration,
+    }
+
+    /// A server that takes 1 ms for each request. Counts from the millisecond `counted_from` on.
+    fn serve(arrivals: impl Fn(u64) -> usize, timeout: Duration, counted_from: u64, end: u64) -> Served {
+        let (start, mut delay, mut queue) = (crate::rt::now(), QueueDelay::new(TARGET), VecDeque::new());
+        let mut served = Served::default();
+        for ms in 0..end {
+            let now = start + Duration::from_millis(ms);
+            if ms == counted_from {
+                served = Served::default();
+            }
+            for wait in std::iter::repeat_n(Wait { since: now, deadline: now + timeout }, arrivals(ms)) {
+                if delay.admits(wait, queue.len()) { queue.push_back(wait) } else { served.rejected += 1 }
+            }
+            while let Some(wait) = queue.pop_front() {
+                if wait.deadline <= now {
+                    delay.record_late(now);
+                } else if delay.starts(wait, now) {
+                    served.in_time += usize::from(now + timeout / 4 < wait.deadline);
+                    served.longest_wait = served.longest_wait.max(now - wait.since);
+                    break;
+                }
+                served.rejected += 1;
+            }
+        }
+        served
+    }
+
+    #[test]
+    fn burst_that_drains_is_not_rejected() {
+        let served = serve(|ms| if ms % 3000 == 0 { 1200 } else { 0 }, Duration::from_secs(5), 0, 9000);
+        assert_eq!((served.in_time, served.rejected), (3600, 0));
+    }
+
+    #[test]
+    fn overload_keeps_goodput_and_bounds_the_wait() {
+        for (load, timeout_ms) in [(2, 5000), (10, 5000), (10, 1000), (10, 90)] {
+            let served = serve(|_| load, Duration::from_millis(timeout_ms), 3000, 8000);
+            assert_eq!(served.in_time, 5000, "load {load}, timeout {timeout_ms} ms");
+            assert!(served.longest_wait <= TARGET * 11 / 10, "{:?}", served.longest_wait);
+        }
+    }
+
+    #[test]
+    fn rejections_end_with_the_overload() {
+        let arrivals = |ms| if ms < 5000 { 10 } else { usize::from(ms == 7000) * 1000 };
+        let served = serve(arrivals, Duration::from_secs(5), 5000, 9000);
+        assert_eq!(served.rejected, 0);
+    }
+}
