@@ -20,6 +20,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
+.PHONY: dist install-test manifests console console-test docs
 .PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver
 
 PROFILE ?= dev
@@ -72,7 +73,7 @@ check: deps ## formatting, lints, tidy rules and links in comments, required bef
 	cargo test --workspace --test tidy
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	@if cargo deny --version >/dev/null 2>&1; then cargo deny check; else echo "skipped: cargo-deny is not installed"; fi
-	@if command -v shellcheck >/dev/null; then shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh .ci/*; else echo "skipped: shellcheck is not installed"; fi
+	@if command -v shellcheck >/dev/null; then shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* .ci/*; else echo "skipped: shellcheck is not installed"; fi
 
 fix: deps ## fix formatting and lints automatically
 	cargo fmt --all
@@ -124,6 +125,28 @@ clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Ho
 examples: deps ## run the Python and TypeScript examples; `test` runs those in Rust
 	cargo build --workspace --bins
 	@BIN=$(bins) deploy/compat/examples.sh
+
+dist: deps ## build static binaries, a tarball and a Debian package into target/dist
+	deploy/dist.sh
+
+install-test: ## follow docs/INSTALL.md with the package of `dist`, on three containers; needs root
+	deploy/compat/install.sh
+
+manifests: deps ## apply deploy/kubernetes to a real API server; skipped without kube-apiserver
+	cargo build --workspace --bins
+	@BIN=$(bins) deploy/compat/manifests.sh
+
+docs: deps ## run the commands of README.md and docs/ against a cluster
+	cargo build --workspace --bins
+	BIN=$(bins) deploy/compat/docs.py
+
+# The result is committed, so that a build of the server needs no Node.js.
+console: ## build the console from node/console/src; needs Node.js
+	cd node/console && npm ci --ignore-scripts && npm run check && npm run build
+
+console-test: deps console ## test the console in Chromium; screenshots go to target/console
+	cargo build --workspace --bins
+	cd node/console && BIN=$(CURDIR)/$(bins) npm test
 
 # A breaking change passes only with a version number that allows it.
 semver: ## check that the API of the client and proto crates is compatible with that of BASELINE

@@ -20,6 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/policy.proto",
         "holdfast/log.proto",
         "holdfast/v1.proto",
+        "holdfast/operations.proto",
         "holdfast/peer.proto",
         "holdfast/backup.proto",
         "holdfast/archive.proto",

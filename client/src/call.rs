@@ -18,7 +18,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
-use holdfast_proto::v1::{BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastAuditResponse};
+use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastAuditResponse};
 use tonic::{Response, Status};
 
 use attempts::Call;
@@ -85,6 +85,10 @@ answers!(
     LastAuditResponse,
     BackupStatusResponse,
     FindRevisionResponse,
+    v1::EventsResponse,
+    v1::RecordEventResponse,
+    v1::TrafficResponse,
+    v1::InjectFaultResponse,
 );
 
 /// Where a request goes, what repeating it would mean, and how long it may take.

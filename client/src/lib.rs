@@ -208,6 +208,7 @@ mod lease;
 mod lock;
 mod lock_queue;
 mod maintenance;
+mod operations;
 mod options;
 pub mod outbox;
 mod policy;

@@ -132,6 +132,23 @@ fn late_writes_under_many_seeds() {
 }
 
 #[test]
+fn witnesses_under_many_seeds() {
+    under_many_seeds(sim::witness);
+    under_many_seeds(sim::witness_under_faults);
+    under_many_seeds(sim::witness_with_corrupt_log);
+}
+
+#[test]
+fn standbys_under_many_seeds() {
+    under_many_seeds(sim::standby);
+}
+
+#[test]
+fn preferred_zones_under_many_seeds() {
+    under_many_seeds(sim::preferred_zones);
+}
+
+#[test]
 fn overload_under_many_seeds() {
     under_many_seeds(sim::overload);
 }

@@ -28,6 +28,7 @@ pub mod codec;
 pub mod config;
 pub mod env;
 pub mod gateway;
+pub mod journal;
 pub mod lease;
 pub mod lock;
 pub mod metrics;

@@ -9,7 +9,8 @@
 //!            peer.proto             -> peer                     protocol between members
 //!            archive.proto          -> archive                  objects of the archive
 //!            v1, fencing,           -> v1                       extensions to etcd's API
-//!            backup, policy.proto
+//!            backup, policy,
+//!            operations.proto
 //! ```
 //!
 //! [`CLIENT_DESCRIPTORS`] describes the client APIs.
@@ -20,6 +21,7 @@
 // Doc comments of generated code come from the `.proto` files, which are not Markdown.
 #![allow(rustdoc::all, clippy::all)]
 
+mod member_role;
 pub mod metadata;
 mod progress_line;
 mod restore_target;

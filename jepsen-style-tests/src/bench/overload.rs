@@ -46,6 +46,8 @@ const LEASE_TTL_S: i64 = 3;
 /// Closed-loop clients that measure the capacity. So few that none is rejected, and with a timeout that none reaches.
 const CAPACITY_CLIENTS: usize = 9;
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Holdfast flushes its write buffer within this time. Until then ranges are twice as fast, and so is its capacity.
+const FLUSH_TIME: Duration = Duration::from_secs(35);
 const CONNECTIONS_PER_MEMBER: usize = 4;
 const TICK: Duration = Duration::from_millis(2);
 /// The cluster is normal again from the first of this many requests in a row that take at most as long as one did while
@@ -61,8 +63,8 @@ pub struct OverloadArgs {
     /// Multiples of the capacity
     #[arg(long, value_delimiter = ',', default_value = "1,2,5,10", value_parser = value_parser!(u32).range(1..=100))]
     factors: Vec<u32>,
-    /// Keys that each request passes over
-    #[arg(long, default_value_t = 25_000, value_parser = value_parser!(u32).range(1..=1_000_000))]
+    /// Keys that each request passes over; the default costs a member about 1 ms
+    #[arg(long, default_value_t = 2_500, value_parser = value_parser!(u32).range(1..=1_000_000))]
     keys: u32,
     /// Seconds of each load
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=600))]
@@ -155,6 +157,7 @@ async fn measure_load(cluster: &BenchCluster, load: Load, args: &OverloadArgs) -
     fill(&channels[0], args.keys).await.map_err(failed("fill"))?;
     let duration = Duration::from_secs(args.seconds);
     let unloaded = Arc::new(essential_calls(&own_channels, duration).await.map_err(failed("lease grant"))?);
+    sleep(FLUSH_TIME.saturating_sub(duration)).await;
     // Beside the calls of P0, as in the phases.
     let (capacity, _) =
         tokio::join!(closed_loop(&channels, load, duration / 2), essential_calls(&own_channels, duration / 2));

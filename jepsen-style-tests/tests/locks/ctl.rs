@@ -78,7 +78,7 @@ pub async fn lock_and_elect() {
         queue_of(&client, "jobs", 0).await;
         assert!(tool.run(&["lock", "jobs", "true"]).status.success(), "{name}");
         failed_with(&tool.run(&["lock"]), 128, "");
-        failed_with(&tool.run(&["elect", "chief"]), 1, "no proposal argument but -l not set");
+        failed_with(&tool.run(&["elect", "chief"]), 128, "no proposal argument but -l not set");
         failed_with(&tool.run(&["elect", "-l", "chief", "x"]), 128, "");
 
         let mut leads = tool.command(&["elect", "chief", "one"]).spawn().expect("starts");

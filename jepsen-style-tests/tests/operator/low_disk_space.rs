@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use holdfast_client::Client;
 use holdfast_jepsen::testbed::process::{
-    ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_status, holdfastctl_bin, http_get, run, until,
+    ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status, holdfastctl_bin,
+    http_get, run, until,
 };
 
 /// Two log segments, the state, and the 384 MiB that a member keeps free.
@@ -114,7 +115,8 @@ pub async fn one_member() {
         |warning: &String| [&name, "zone a", &data_path, "MB more needed"].iter().all(|word| warning.contains(*word));
     assert!(warnings.iter().any(has_details), "{warnings:?}");
     let texts = ["disk space low: member n1", "df -h <data directory>      # on n1", "#disk-full"];
-    expect_status(&crate::status::endpoints(&fixture.cluster, &[0, 1, 2]), 10, &texts).await;
+    let status = expect_status(&crate::status::endpoints(&fixture.cluster, &[0, 1, 2]), 10, &texts).await;
+    expect_first_alert(&fixture.cluster.endpoints(), "HoldfastDiskShort", &status).await;
     fixture.put(50).await;
     fixture.cluster.wait_caught_up(0).await;
 

@@ -11,26 +11,63 @@ mod degraded;
 mod disk_full;
 mod engine_resume;
 mod foreign_cluster;
+mod gameday;
 mod hanging_disk;
 mod invalid_start;
+mod journal;
 mod jwt;
 mod learners;
 mod log_output;
 mod low_disk_space;
 mod no_quorum;
 mod permissions;
+mod probe;
 mod quota;
+mod roles;
 mod self_repair;
 mod stale_disk;
 mod state_merge;
 mod status;
 mod survivor;
 mod tools;
+mod traces;
+mod upgrade;
 
 use std::net::TcpListener;
 
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run, until,
+};
 use log_output::OutputFault;
+
+/// Starts `holdfastctl` at once. The result is its output, and panics unless the exit code is `code`.
+fn ctl(cluster: &ProcessCluster, args: &[&str], code: i32) -> impl Future<Output = String> + use<> {
+    let mut words = vec![format!("--endpoints={}", cluster.endpoints().join(","))];
+    words.extend(args.iter().map(|word| (*word).to_owned()));
+    let running = tokio::task::spawn_blocking(move || run(&holdfastctl_bin(), &words, "", 3 * WAIT_TIMEOUT));
+    async move {
+        let ran = running.await.expect("the tool ends in time");
+        println!("{}", ran.combined_output());
+        assert_eq!(ran.code, Some(code));
+        ran.combined_output()
+    }
+}
+
+/// A new cluster raises its feature level a moment after its start.
+async fn start_with_all_features(spec: &ProcessClusterSpec) -> ProcessCluster {
+    let cluster = ProcessCluster::start(spec).await;
+    let finish = || async { cluster.client().finish_upgrade().await.map_err(|error| error.to_string()) };
+    until(WAIT_TIMEOUT, "all features", finish).await;
+    cluster
+}
+
+#[track_caller]
+fn expect_in_order(text: &str, parts: &[&str]) {
+    let mut rest = text;
+    for part in parts {
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or too early in:\n{text}")).1;
+    }
+}
 
 async fn stopped_node(writes: usize) -> ProcessCluster {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;

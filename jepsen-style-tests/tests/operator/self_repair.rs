@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use holdfast_client::AuditPace;
 use holdfast_jepsen::testbed::process::{
-    JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_status, http_get, until,
+    JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status, http_get,
+    until,
 };
 use holdfast_node::mvcc::{Overlay, RevisionBounds};
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
@@ -260,8 +261,9 @@ async fn member_that_differs_and_has_no_peer_serves_no_key_and_is_not_ready() {
     let warnings = cluster.client().topology().await.expect("a topology").warnings.join("\n");
     assert!(warnings.contains("member damaged: n1: state corrupt: a key differs"), "{warnings}");
     let texts = ["member damaged: n1: state corrupt", "dmesg | tail      # on n1", "#state-corrupt"];
-    expect_status(&crate::status::endpoints(&cluster, &[0]), 11, &texts).await;
+    let status = expect_status(&crate::status::endpoints(&cluster, &[0]), 11, &texts).await;
     (1..3).for_each(|index| cluster.spawn(index));
     cluster.wait_for_log(0, "state repaired").await;
+    expect_first_alert(&cluster.endpoints(), "HoldfastDamageRepaired", &status).await;
     expect_values(&cluster, 0).await;
 }

@@ -1,7 +1,9 @@
-//! `holdfastctl status` names the cause of an incident, and the next command. The tests of full disks, damaged states
-//! and expired certificates check it too.
+//! `holdfastctl status` names the cause of an incident and the next command, and the first alert agrees. The tests of
+//! full disks, damaged states and expired certificates check it too.
 
-use holdfast_jepsen::testbed::process::{End, ProcessCluster, ProcessClusterSpec, Rule, expect_status};
+use holdfast_jepsen::testbed::process::{
+    End, ProcessCluster, ProcessClusterSpec, Rule, expect_first_alert, expect_status,
+};
 
 pub fn endpoints(cluster: &ProcessCluster, nodes: &[usize]) -> Vec<String> {
     let urls: Vec<String> = nodes.iter().map(|node| cluster.endpoint(*node)).collect();
@@ -16,14 +18,22 @@ async fn killed_and_frozen_members_are_distinguished() {
 
     cluster.pause(1);
     let frozen = ["member unreachable: n2", ": frozen", "since: ", "systemctl status holdfast      # on n2"];
-    expect_status(&all, 10, &[&frozen[..], &["one more failure stops writes", "Problems:  1"]].concat()).await;
+    let last_spare = ["one more failure stops writes", "Problems:  1"];
+    let status = expect_status(&all, 10, &[&frozen[..], &last_spare].concat()).await;
+    expect_first_alert(&cluster.endpoints(), "HoldfastMemberDown", &status).await;
 
+    cluster.resume(1);
     cluster.kill9(2);
     let killed = [": not running", "systemctl start holdfast      # on n3"];
-    let stopped = ["Writes:    NO", "--consistency=s", "none in zone b, c", "1. NO QUORUM", "#quorum-loss"];
-    for given in [&all, &first] {
-        expect_status(given, 11, &[&frozen[..], &killed, &stopped].concat()).await;
-    }
+    let status = expect_status(&all, 10, &[killed, last_spare].concat()).await;
+    expect_first_alert(&cluster.endpoints(), "HoldfastMemberDown", &status).await;
+
+    cluster.pause(1);
+    let stopped =
+        ["Writes:    NO", "--consistency=s", "none in zone b, c", "1. NO QUORUM", "s)\n   run:   holdfastctl topology"];
+    let texts = [&frozen[..], &killed, &stopped].concat();
+    expect_status(&all, 11, &texts).await;
+    expect_first_alert(&cluster.endpoints(), "HoldfastNoQuorum", &expect_status(&first, 11, &texts).await).await;
 
     cluster.kill9(0);
     expect_status(&all, 2, &["No member answers", ": not running", ": frozen", "Problems:  3"]).await;

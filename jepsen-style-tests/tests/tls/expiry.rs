@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::expect_status;
+use holdfast_jepsen::testbed::process::{expect_first_alert, expect_status};
 
 use crate::authority::{Validity, replace_file};
 use crate::fixture::{TlsFixture, add_flag, hosts, start};
+
+fn metrics_url(endpoint: &str) -> String {
+    format!("{}:2381", endpoint.rsplit_once(':').expect("a port").0.replace("https", "http"))
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_names_a_certificate_before_and_after_its_expiry() {
@@ -15,6 +19,9 @@ async fn status_names_a_certificate_before_and_after_its_expiry() {
     let own = fixture.authority.issue_valid("n1", &hosts, Validity::For(Duration::from_secs(3600)));
     add_flag(&mut cluster, 0, "cert-file", &own.certificate);
     add_flag(&mut cluster, 0, "key-file", &own.key);
+    // Each member has its own address, so a port below the ephemeral ones is free.
+    let metrics: Vec<String> = (0..3).map(|node| metrics_url(&cluster.endpoint(node))).collect();
+    (0..3).for_each(|node| cluster.add_flag(node, &format!("--listen-metrics-urls={}", metrics[node])));
     start(&mut cluster).await;
     let ca = fixture.authority.file();
     let flags = [format!("--endpoints={}", cluster.endpoint(1)), format!("--cacert={}", ca.display())];
@@ -25,5 +32,5 @@ async fn status_names_a_certificate_before_and_after_its_expiry() {
         replace_file(file, &std::fs::read_to_string(new).expect("a file"));
     }
     let expired = ["unreachable for this client: n1: certificate expired", "openssl x509", "# on n1"];
-    expect_status(&flags, 10, &expired).await;
+    expect_first_alert(&metrics, "HoldfastCertificateExpired", &expect_status(&flags, 10, &expired).await).await;
 }

@@ -20,7 +20,7 @@ pub enum Check {
     LinearizableRead,
     /// No CORRUPT alarm is active, and this member has found no damage in its log or state.
     DataCorruption,
-    /// This member is a voter.
+    /// This member is a voter or a read replica.
     NonLearner,
     /// The cluster has this member's name, zone and client URLs. Not a check of etcd, which serves nothing before that.
     Published,
@@ -63,7 +63,8 @@ impl Check {
                 None => Ok(()),
             },
             Check::NonLearner => {
-                let is_learner = ops.members().get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_learner);
+                let is_learner =
+                    ops.members().get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner);
                 if is_learner { Err("member is a learner".to_owned()) } else { Ok(()) }
             }
             Check::Published => {
@@ -84,6 +85,7 @@ fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
         NodeState::DiskFull => Err(format!("disk full, no entries accepted: {space}")),
         NodeState::DiskStalled => Err("disk stalled: writes to the raft log hang".to_owned()),
         NodeState::Ok
+        | NodeState::Witness
         | NodeState::Removed
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt

@@ -5,11 +5,13 @@
 //!   GET /livez  /readyz    etcd's newer pair, with ?verbose, ?exclude=, /livez/<check>
 //!   GET /version           {"etcdserver":...,"etcdcluster":...,"storage":...,"holdfast":...}
 //!   GET /metrics           Prometheus
+//!   GET /console           a page for people, on the client port only
 //! ```
 //!
-//! The client port and `--listen-metrics-urls` serve all routes; the peer port serves `/version` and `/health`.
+//! The client port and `--listen-metrics-urls` serve the others; the peer port serves `/version` and `/health`.
 
 mod checks;
+mod console;
 mod gauges;
 mod health;
 mod query;
@@ -22,6 +24,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+
+pub use console::routes as console_routes;
 
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, HOLDFAST_VERSION};
 use crate::backup::STORAGE_VERSION;

@@ -140,6 +140,12 @@ impl WriteGate {
     }
 }
 
+impl WritePermit {
+    pub fn priority(&self) -> Priority {
+        self.priority
+    }
+}
+
 impl Drop for WritePermit {
     fn drop(&mut self) {
         let (shared, now) = (&self.gate.shared, rt::now());

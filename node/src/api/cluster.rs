@@ -157,7 +157,8 @@ fn member_to_wire(view: &MemberEntry) -> WireMember {
         id: view.id.0,
         name: view.member.name.clone(),
         peer_ur_ls: view.member.peer_urls.clone(),
-        client_ur_ls: view.member.client_urls.clone(),
+        // Clients that follow the member list must not use a witness.
+        client_ur_ls: if view.is_witness() { Vec::new() } else { view.member.client_urls.clone() },
         is_learner: view.is_learner(),
     }
 }

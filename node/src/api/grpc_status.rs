@@ -285,6 +285,9 @@ impl From<MemberChangeError> for Status {
             MemberChangeError::TooManyLearners => too_many_learners(),
             MemberChangeError::TooFewStarted => too_few_started(),
             MemberChangeError::UnhealthyCluster => unhealthy_cluster(),
+            MemberChangeError::LastDataVoter => {
+                Status::failed_precondition("holdfast: last voter with data; add another one first")
+            }
             MemberChangeError::InProgress => change_in_progress(),
             MemberChangeError::StaleIncarnation => member_id_exists(),
             MemberChangeError::FeatureLevelUnsupported => feature_level_unsupported(),

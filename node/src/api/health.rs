@@ -55,6 +55,7 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         // A lagging member passes calls on, unless all members lag.
         NodeState::Ok | NodeState::Lagging | NodeState::NoSpace | NodeState::LowSpace => true,
         NodeState::Removed
+        | NodeState::Witness
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
         | NodeState::DiskStalled

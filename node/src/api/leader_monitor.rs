@@ -57,7 +57,7 @@ impl LeaderMonitor {
 
 fn is_learner(ops: &Ops) -> bool {
     let members = ops.members();
-    members.get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_learner)
+    members.get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner)
 }
 
 async fn run(ops: Ops, is_learner_now: Arc<AtomicBool>, has_leader: rt::watch::Sender<bool>, leader_timeout: Duration) {

@@ -93,6 +93,16 @@ impl MaintenanceService {
                 _ => None,
             })
             .await?;
+        for changed in &response.alarms {
+            let (alarm, user) = (changed.alarm().as_str_name(), call.caller.name());
+            tracing::info!(
+                event = "alarm",
+                alarm,
+                action = request.action().as_str_name(),
+                user,
+                "alarm changed by a client"
+            );
+        }
         self.context.complete_header(&mut response.header);
         Ok(response)
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!   client port                                             peer port
 //!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
-//!   upgrade, policy, state_audit, backup; lock, election and guarded_kv: over kv and lease
+//!   upgrade, policy, state_audit, backup, operations; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
@@ -34,6 +34,7 @@ mod large_response;
 mod leader_monitor;
 mod lease;
 mod maintenance;
+mod operations;
 mod peer;
 mod policy;
 mod propose;
@@ -63,12 +64,14 @@ use holdfast_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use holdfast_proto::etcdserverpb::watch_server::WatchServer;
 use holdfast_proto::health::health_server::HealthServer;
 use holdfast_proto::peer::auditor_server::AuditorServer;
+use holdfast_proto::peer::monitor_server::MonitorServer;
 use holdfast_proto::peer::peer_server::PeerServer;
 use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::v1::audit_server::AuditServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
+use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
 use holdfast_proto::v1::upgrade_server::UpgradeServer;
@@ -86,7 +89,7 @@ pub use snapshot_stream::remove_leftover_checkpoints;
 use crate::auth::TokenProvider;
 use crate::env::Disk;
 use crate::metrics::Metrics;
-use crate::ops::{Archiver, Ops};
+use crate::ops::{Archiver, Monitor, Ops};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, RaftService};
 use crate::rt;
 use crate::types::Limits;
@@ -112,6 +115,10 @@ pub struct ApiOptions {
     pub audit: AuditSettings,
     /// `None` if the member does not archive.
     pub archiver: Option<Archiver>,
+    pub monitor: Monitor,
+    pub allows_gameday: bool,
+    /// `None` if spans are not exported.
+    pub tracer: Option<rt::Tracer>,
     /// For reading checkpoint files.
     pub disk: Arc<dyn Disk>,
     /// Idle time after which a watcher gets a progress notice, if requested.
@@ -129,6 +136,7 @@ pub struct ClientServices {
     proxied: rt::Handler,
     context: RpcContext,
     archiver: Option<Archiver>,
+    monitor: Monitor,
 }
 
 pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
@@ -136,7 +144,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let authenticator = Authenticator::new(ops.clone(), options.tokens.clone(), options.hash_cost);
     let (member, requests) = (ops.member_id().to_string(), options.metrics.grpc.clone());
     let audit = AuditLog::start(&options.audit, member, &options.disk, ops.halt(), requests);
-    let context = RpcContext::new(ops.clone(), leader_monitor, &options.metrics, authenticator, audit);
+    let context = RpcContext::new(ops.clone(), leader_monitor, options, authenticator, audit);
     let decode_max = ops.limits().request_bytes_max + REQUEST_OVERHEAD_BYTES;
     // No limit on responses: clients choose the size of a range.
     let encode_max = usize::MAX;
@@ -156,7 +164,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let cluster = ClusterServer::new(cluster::ClusterService::new(&context));
     let maintenance = MaintenanceServer::new(maintenance::MaintenanceService::new(&context, options));
     let auth = AuthServer::new(auth::AuthService::new(&context));
-    let topology = TopologyServer::new(topology::TopologyService::new(&context, options.metrics.tls.clone()));
+    let topology = TopologyServer::new(topology::TopologyService::new(&context, options));
     let upgrade = UpgradeServer::new(upgrade::UpgradeService::new(&context));
     let policy = PolicyServer::new(policy::PolicyService::new(&context));
     let state_audit = AuditServer::new(state_audit::StateAuditService::new(&context, options));
@@ -186,6 +194,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(policy))
         .add_service(configured!(state_audit))
         .add_service(configured!(backup))
+        .add_service(configured!(OperationsServer::new(operations::OperationsService::new(&context, options))))
         .add_service(configured!(health));
     let handler = |routes| transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
@@ -193,13 +202,8 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         router: handler(reflection::add(routes)),
         direct: Box::new(move |path, head, message| direct::call(&direct_kv, path, head, message)),
     });
-    ClientServices {
-        grpc,
-        inbound_calls: InboundCalls::default(),
-        proxied,
-        context,
-        archiver: options.archiver.clone(),
-    }
+    let (archiver, monitor) = (options.archiver.clone(), options.monitor.clone());
+    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, archiver, monitor }
 }
 
 /// Largest message that a client may send, in bytes.
@@ -217,7 +221,9 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
     let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
     let archiver =
         ArchiverServer::new(backup::ArchiverService { ops: ops.clone(), archiver: clients.archiver.clone() });
-    let services = with_unknown_methods(Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver));
+    let monitor = MonitorServer::new(operations::MonitorService(clients.monitor.clone()));
+    let services = Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver).add_service(monitor);
+    let services = with_unknown_methods(services);
     let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
     with_http(proxy::accept_proxied(context, calls, clients.proxied.clone(), services), http)
 }

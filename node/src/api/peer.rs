@@ -67,7 +67,10 @@ impl Peer for PeerService {
         let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
         let commands = CommandBatch::from_wire(request.commands, request.count, request.checksum)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
-        let proposed = self.ops.propose_forwarded(commands, (request.term, request.propose_by_ms), deadline).await;
+        let proposed = self
+            .ops
+            .propose_forwarded(commands, (request.term, request.propose_by_ms), request.is_urgent, deadline)
+            .await;
         proposed.map(Response::new).map_err(grpc_status::from_proposal_error)
     }
 

@@ -66,9 +66,18 @@ impl PolicyService {
         let (response, user) = (self.change(Change::Limit(change), &call).await?, call.caller.name());
         let (tenant, keys, stored_bytes) = (describe_tenant(limit.tenant.as_ref()), limit.keys, limit.stored_bytes);
         if [limit.requests_per_s, limit.bytes_per_s, keys, stored_bytes] == [0; 4] {
-            tracing::info!(tenant, user, "limit removed");
+            tracing::info!(event = "configuration", tenant, user, "limit removed");
         } else {
-            tracing::info!(tenant, user, limit.requests_per_s, limit.bytes_per_s, keys, stored_bytes, "limit set");
+            tracing::info!(
+                event = "configuration",
+                tenant,
+                user,
+                limit.requests_per_s,
+                limit.bytes_per_s,
+                keys,
+                stored_bytes,
+                "limit set"
+            );
         }
         Ok(response)
     }
@@ -105,9 +114,9 @@ impl PolicyService {
         let response = self.change(change, &call).await?;
         if is_on {
             let (feature, tenant) = (feature_name(switch.feature()), describe_tenant(switch.tenant.as_ref()));
-            tracing::info!(feature, tenant, user = call.caller.name(), "switch turned on");
+            tracing::info!(event = "switch", feature, tenant, user = call.caller.name(), "switch turned on");
         } else {
-            tracing::warn!(switch = describe_switch(&switch), doc = DOC, "switch turned off");
+            tracing::warn!(event = "switch", switch = describe_switch(&switch), doc = DOC, "switch turned off");
         }
         Ok(response)
     }

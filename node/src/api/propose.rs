@@ -13,6 +13,7 @@ use super::rpc::{CallContext, RpcContext};
 use crate::auth;
 use crate::metrics::RejectionReason;
 use crate::ops::Tenants;
+use crate::rt;
 use crate::types::{FeatureLevel, RequestClass, Revision};
 
 impl RpcContext {
@@ -46,10 +47,11 @@ impl RpcContext {
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
         let class = tenants.as_ref().map(|_| call.class);
-        let outcome = self.ops().propose_in_turn(command, class, call.deadline).await.map_err(|error| {
-            self.raft_metrics().proposals_failed.inc();
-            Status::from(error)
-        })?;
+        let outcome =
+            self.ops().propose_in_turn(command, class, call.deadline, call.trace.as_ref()).await.map_err(|error| {
+                self.raft_metrics().proposals_failed.inc();
+                Status::from(error)
+            })?;
         tenants.unwrap_or_default().count_response(|| outcome.encoded_len());
         if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
             self.ops().state_metrics().admission.replays.inc();
@@ -97,10 +99,12 @@ impl RpcContext {
 
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
-        self.ops().read_barrier(call.deadline).await.map_err(|error| {
-            self.raft_metrics().read_indexes_failed.inc();
-            Status::from(error)
-        })
+        rt::Trace::in_span(call.trace.as_ref(), "read index", self.ops().read_barrier(call.deadline)).await.map_err(
+            |error| {
+                self.raft_metrics().read_indexes_failed.inc();
+                Status::from(error)
+            },
+        )
     }
 }
 

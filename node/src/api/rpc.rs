@@ -5,6 +5,7 @@
 
 mod call_record;
 mod idempotency;
+mod member_policy;
 mod options;
 mod overload_sample;
 mod request_head;
@@ -27,9 +28,9 @@ use super::audit::AuditLog;
 use super::authenticator::{Authenticator, Credentials};
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
-use super::{grpc_status, proxy, shutdown};
+use super::{ApiOptions, grpc_status, proxy, shutdown};
 use crate::auth::{Caller, RequiredAccess};
-use crate::metrics::{GrpcMetrics, MethodMetrics, Metrics, ReplicationMetrics, RpcKind};
+use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use crate::ops::{Deadline, Ops, Requester};
 use crate::rt;
 use crate::types::RequestClass;
@@ -66,6 +67,8 @@ struct Inner {
     request_count: AtomicU64,
     failure_log_limit: rt::LogLimit,
     overload_sample: Mutex<OverloadSample>,
+    tracer: Option<rt::Tracer>,
+    allows_gameday: bool,
 }
 
 /// Whether learners, whose state may lag far behind, serve the method.
@@ -123,6 +126,8 @@ pub struct CallContext {
     pub request_bytes: usize,
     pub class: RequestClass,
     pub idempotency: Option<Arc<KeyedCall>>,
+    /// Set if the call is sampled.
+    pub trace: Option<rt::Trace>,
 }
 
 impl CallContext {
@@ -142,6 +147,7 @@ impl CallContext {
             request_bytes,
             class: RequestClass::Essential,
             idempotency: None,
+            trace: None,
         }
     }
 
@@ -159,11 +165,11 @@ impl RpcContext {
     pub fn new(
         ops: Ops,
         leader_monitor: LeaderMonitor,
-        metrics: &Metrics,
+        options: &ApiOptions,
         authenticator: Authenticator,
         audit: AuditLog,
     ) -> Self {
-        let (grpc, raft) = (metrics.grpc.clone(), metrics.raft.clone());
+        let (grpc, raft) = (options.metrics.grpc.clone(), options.metrics.raft.clone());
         let (requests, failure_lines) = (AtomicU64::new(0), rt::LogLimit::new(FAILURE_LOG_INTERVAL));
         let inner = Inner {
             ops,
@@ -175,6 +181,8 @@ impl RpcContext {
             request_count: requests,
             failure_log_limit: failure_lines,
             overload_sample: Mutex::default(),
+            tracer: options.tracer.clone(),
+            allows_gameday: options.allows_gameday,
         };
         Self { inner: Arc::new(inner) }
     }
@@ -291,7 +299,11 @@ impl RpcMethod {
     {
         let (call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
         let (callers_end, keyed) = (call.client_deadline(), call.idempotency.clone());
-        let mut result = work(request, call).instrument(call_record.span.clone()).await.map(R::into);
+        let mut result = tokio::select! {
+            biased;
+            result = work(request, call).instrument(call_record.span.clone()) => result.map(R::into),
+            status = self.wait_until_cut_off() => Err(status),
+        };
         if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
             result = result.map_err(grpc_status::as_deadline_exceeded);
         }
@@ -324,10 +336,14 @@ impl RpcMethod {
     ) -> Result<(CallRecord, CallContext), Status> {
         let RequestHead { metadata, extensions, received_at } = head;
         let mut call_record = self.start(subject, proxy::client_address(extensions));
-        let call = self.call(metadata, *received_at, request.encoded_len());
+        let mut call = self.call(metadata, *received_at, request.encoded_len());
+        if let Some(tracer) = &self.context.inner.tracer {
+            call.trace = tracer.begin(self.service, self.method, metadata.as_ref());
+            call_record.trace.clone_from(&call.trace);
+        }
         self.record_request_bytes(call.request_bytes);
         let credentials = Credentials::from_request(metadata, extensions);
-        let checked = self.check_learner_policy(learner_policy).and_then(|()| self.require_leader_now(metadata));
+        let checked = self.check_member_policy(learner_policy).and_then(|()| self.require_leader_now(metadata));
         let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
             Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
             // Boxed, because its future is larger than all the rest of a call.
@@ -366,7 +382,7 @@ impl RpcMethod {
         let mut call_record = self.start(Subject::None, remote);
         let credentials = Credentials::from_request(metadata, extensions);
         shutdown::delay_if_removed(self.context.ops()).await;
-        let admitted = self.check_learner_policy(self.learner_policy).and_then(|()| {
+        let admitted = self.check_member_policy(self.learner_policy).and_then(|()| {
             if requires_leader(metadata) { self.context.inner.leader_monitor.require_leader() } else { Ok(()) }
         });
         let identified = match admitted {
@@ -442,24 +458,12 @@ impl RpcMethod {
         let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
         let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
         let (rpc, caller) = (self.clone(), Caller::Anonymous);
-        CallRecord { rpc, id, subject, remote, caller, span, started: rt::now(), is_finished: false }
+        CallRecord { rpc, id, subject, remote, caller, span, trace: None, started: rt::now(), is_finished: false }
     }
 
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
         CallContext::new(rt::timeout_of(metadata.as_ref()), usual, received_at, request_bytes)
-    }
-
-    fn check_learner_policy(&self, learner_policy: LearnerPolicy) -> Result<(), Status> {
-        // A removed member still serves Status, Topology and Health.
-        let is_monitoring = self.required_role == RequiredRole::Nothing && self.learner_policy == LearnerPolicy::Served;
-        if self.context.ops().is_removed() && !is_monitoring {
-            return Err(grpc_status::as_not_proposed(grpc_status::removed()));
-        }
-        if learner_policy == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {
-            return Err(grpc_status::rejected_by_learner());
-        }
-        Ok(())
     }
 
     fn require_leader_now(&self, metadata: &MetadataMap) -> Result<(), Status> {

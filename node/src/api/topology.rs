@@ -1,5 +1,6 @@
 //! Topology: members, zones and fault tolerance of the cluster, for `holdfastctl topology` and `status`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_proto::utc_text;
@@ -11,11 +12,12 @@ use holdfast_proto::v1::{
 };
 use tonic::{Request, Response, Status};
 
+use super::ApiOptions;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::RpcKind::Unary;
 use crate::metrics::TlsMetrics;
-use crate::ops::{Deadline, MemberHealth, Remedy};
+use crate::ops::{Archiver, Deadline, MemberHealth, Remedy};
 use crate::{ops, rt};
 
 /// As for the alert `HoldfastCertificateExpires`.
@@ -26,15 +28,17 @@ pub struct TopologyService {
     topology: RpcMethod,
     describe: RpcMethod,
     tls: TlsMetrics,
+    archiver: Option<Archiver>,
 }
 
 impl TopologyService {
-    pub fn new(context: &RpcContext, tls: TlsMetrics) -> Self {
+    pub fn new(context: &RpcContext, options: &ApiOptions) -> Self {
         // Useful for diagnosis also on learners and partitioned members.
         let method = |name| {
             context.rpc(Unary, "holdfast.v1.Topology", name).require_role(RequiredRole::Nothing).served_by_learners()
         };
-        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe"), tls }
+        let (tls, archiver) = (options.metrics.tls.clone(), options.archiver.clone());
+        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe"), tls, archiver }
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
@@ -70,10 +74,13 @@ impl TopologyService {
             wait_ms => call.deadline.min(Deadline::after_ms(wait_ms.into())),
         };
         let found = ops.topology(deadline).await;
-        let (assessment, local) = (found.assessment, self.certificate_problems());
+        let (assessment, mut local) = (found.assessment, self.certificate_problems());
+        local.extend(self.archiver.as_ref().and_then(Archiver::problem));
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
-        let problems =
-            shared.map(|it| problem_to_wire(it, false)).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
+        // The peers of a member that a game day has cut off do not know the reason.
+        let to_wire = |it: ops::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);
+        let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
+        let alarms: BTreeSet<_> = ops.alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
         Ok(TopologyResponse {
             header: Some(ops.header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
@@ -87,6 +94,9 @@ impl TopologyService {
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
             feature_level: ops.feature_level()?.0,
+            alarms: alarms.into_iter().map(str::to_owned).collect(),
+            preferred_leader_zones: ops.placement().leader_zones.clone(),
+            standby_delay_s: ops.placement().standby_delay.as_secs(),
             zones: assessment.zones.into_iter().map(zone_to_wire).collect(),
         })
     }
@@ -141,6 +151,7 @@ fn member_to_wire(found: ops::TopologyMember) -> TopologyMember {
         id: found.entry.id.0,
         feature_level: found.entry.member.feature_level.0,
         version: found.version,
+        member_role: found.entry.member.role.into(),
         name: found.entry.member.name,
         zone: found.entry.member.zone,
         role: role as i32,

@@ -27,6 +27,14 @@ impl UpgradeService {
             _ => None,
         });
         let raised = raised.await?;
+        if raised.level > raised.level_before {
+            tracing::info!(
+                event = "upgrade",
+                before = raised.level_before,
+                after = raised.level,
+                "feature level raised"
+            );
+        }
         Ok(FinishUpgradeResponse {
             header: Some(self.context.ops().header()?),
             feature_level_before: raised.level_before,

@@ -14,6 +14,7 @@ mod metrics;
 mod pending_parts;
 mod recent_outcomes;
 mod replay;
+mod steps;
 mod worker;
 
 use std::io;
@@ -39,6 +40,7 @@ pub use corrupt_entries::CorruptEntries;
 pub use markers::{MarkerPause, Markers};
 pub use metrics::ApplyMetrics;
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
+pub use steps::ApplySteps;
 pub use worker::{ApplyWorker, CommitIndex};
 
 /// The state, and everything that is updated with it.
@@ -68,6 +70,7 @@ pub struct Applier {
     /// What this member has proposed, and waits for.
     pub pending_parts: PendingParts,
     pub markers: Markers,
+    pub steps: ApplySteps,
     pub stops: ApplyStops,
 }
 
@@ -118,7 +121,7 @@ impl Applier {
 
     /// Applies consecutive entries. The caller holds `state_lock`. After an error, none of them is applied.
     pub fn apply(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
-        let _busy = self.busy_time.begin();
+        let (_busy, started) = (self.busy_time.begin(), rt::now());
         if entries.len() > 1 {
             sometimes!(EntriesGrouped);
         }
@@ -136,6 +139,9 @@ impl Applier {
         let written = CachedRows::from_batch(&effects.batch);
         engine.write(std::mem::take(&mut effects.batch)).map_err(io::Error::other)?;
         self.row_cache.insert(written);
+        if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
+            self.steps.record(first.log_id.index..=last.log_id.index, started..rt::now());
+        }
         self.publish(entries, effects);
         Ok(())
     }

@@ -10,20 +10,24 @@ use std::io;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::fmt::writer::MakeWriter;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Layer as _};
 
+use super::event_layer;
 use holdfast_node::config::{LogConfig, LogFormat, LogOutput};
 use holdfast_node::env::{Output, Priority, flush_outputs};
+use holdfast_node::journal::Journal;
 use holdfast_node::rt;
 use holdfast_node::types::Rfc3339;
 
-/// Installs the configured logger, and logs panics.
-pub fn install(config: &LogConfig) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+/// Installs the configured logger, and logs panics. Returns the journal that gets the member's events.
+pub fn install(config: &LogConfig, member: &str) -> Result<Journal, Box<dyn std::error::Error + Send + Sync>> {
     let open = |output: &LogOutput| match output {
         LogOutput::Stderr => Ok(Output::stderr()),
         LogOutput::Stdout => Ok(Output::stdout()),
@@ -34,17 +38,16 @@ pub fn install(config: &LogConfig) -> Result<(), Box<dyn std::error::Error + Sen
         outputs.push(Output::stderr());
     }
     // The library would print its own errors past the outputs, where it may block or panic.
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_new(&config.filter)?)
-        .with_writer(ToOutputs(outputs))
-        .log_internal_errors(false)
-        .with_ansi(false);
-    match config.format {
-        LogFormat::Json => builder.event_format(ZapFormat).try_init(),
-        LogFormat::Console => builder.with_timer(WallClock).with_target(true).try_init(),
-    }?;
+    let lines =
+        tracing_subscriber::fmt::layer().with_writer(ToOutputs(outputs)).log_internal_errors(false).with_ansi(false);
+    let lines = match config.format {
+        LogFormat::Json => lines.event_format(ZapFormat).boxed(),
+        LogFormat::Console => lines.with_timer(WallClock).with_target(true).boxed(),
+    };
+    let (lines, journal) = (lines.with_filter(EnvFilter::try_new(&config.filter)?), Journal::new(member));
+    tracing_subscriber::registry().with(lines).with(event_layer::layer(journal.clone())).try_init()?;
     rt::log_panics();
-    Ok(())
+    Ok(journal)
 }
 
 /// Logs to standard error in etcd's format, for a process that ends before it has a configuration.

@@ -14,13 +14,16 @@
 
 mod dev;
 mod etcd;
+mod event_layer;
 mod logging;
+mod manual;
 mod notify;
 mod print;
 mod restore;
 mod serve;
 mod signals;
 mod snapshot;
+mod traces;
 mod verify;
 
 use std::process::ExitCode;
@@ -58,6 +61,8 @@ pub fn run() -> ExitCode {
         Some(("restore", matches)) => restore::run(matches),
         Some(("snapshot", matches)) => snapshot::run(matches),
         Some(("verify", matches)) => verify::run(matches),
+        Some(("completion", matches)) => manual::completion(matches),
+        Some(("man", matches)) => manual::man(matches),
         _ => print::output(&version_text()),
     };
     ExitCode::from(code)
@@ -76,6 +81,7 @@ fn command() -> Command {
         .subcommand(restore::command())
         .subcommand(snapshot::command())
         .subcommand(verify::command())
+        .subcommands(manual::commands())
         .subcommand(Command::new("version").about("Print the versions"))
 }
 

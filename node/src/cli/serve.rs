@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 
 use super::signals::StopSignals;
-use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, flags_of, logging, notify, print};
+use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, flags_of, logging, notify, print, traces};
 use holdfast_node::config::{CompatMode, Config, ConfigError, Sources, config_file_of, resolve};
 use holdfast_node::env::{RealDisk, exit_now, read_file};
+use holdfast_node::journal::Journal;
 use holdfast_node::node::io::{EXIT_HALTED, Io};
 use holdfast_node::node::{Node, has_data};
 use holdfast_node::rt;
@@ -37,16 +38,19 @@ pub fn run(matches: &ArgMatches) -> u8 {
             return EXIT_USAGE;
         }
     };
-    if let Err(error) = logging::install(&config.log) {
-        print::error(&format!("holdfast: log setup failed: {error}"));
-        return EXIT_USAGE;
-    }
+    let journal = match logging::install(&config.log, &config.settings.name) {
+        Ok(journal) => journal,
+        Err(error) => {
+            print::error(&format!("holdfast: log setup failed: {error}"));
+            return EXIT_USAGE;
+        }
+    };
     let stop_trigger = if matches.get_flag(STOP_WITH_PARENT) { StopTrigger::Parent } else { StopTrigger::Signals };
-    run_member(config, stop_trigger)
+    run_member(config, journal, stop_trigger)
 }
 
 /// Runs a member until it is stopped. The logger must be installed.
-pub fn run_member(config: Config, stop_trigger: StopTrigger) -> u8 {
+pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {
     for warning in &config.warnings {
         tracing::warn!(detail = warning, "configuration warning");
     }
@@ -57,8 +61,8 @@ pub fn run_member(config: Config, stop_trigger: StopTrigger) -> u8 {
             return EXIT_START_FAILED;
         }
     };
-    let code = runtime.block_on(rt::catch_panic(serve(config, stop_trigger))).unwrap_or_else(|panic| {
-        tracing::error!(reason = %panic, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
+    let code = runtime.block_on(rt::catch_panic(serve(config, journal, stop_trigger))).unwrap_or_else(|panic| {
+        tracing::error!(event = "crash", reason = %panic, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
         EXIT_HALTED
     });
     // Do not wait for threads that read standard input or belong to RocksDB.
@@ -97,7 +101,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     String::from_utf8(bytes).map_err(|_| unreadable("configuration file is not UTF-8".to_owned()))
 }
 
-async fn serve(config: Config, stop_trigger: StopTrigger) -> u8 {
+async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u8 {
     let mut signals = match StopSignals::install() {
         Ok(signals) => signals,
         Err(error) => {
@@ -105,7 +109,11 @@ async fn serve(config: Config, stop_trigger: StopTrigger) -> u8 {
             return EXIT_START_FAILED;
         }
     };
-    let starting = Node::start(config.settings, Io::real());
+    let tracer = config.traces.as_ref().and_then(|traces| {
+        let installed = traces::install(traces, &config.settings);
+        installed.inspect_err(|error| tracing::error!(%error, "trace export unavailable")).ok()
+    });
+    let starting = Node::start(config.settings, Io { journal: Some(journal), tracer, ..Io::real() });
     let node = tokio::select! {
         biased;
         signal = signals.next() => {
@@ -115,7 +123,7 @@ async fn serve(config: Config, stop_trigger: StopTrigger) -> u8 {
         started = starting => match started {
             Ok(node) => node,
             Err(error) => {
-                tracing::error!(%error, doc = "docs/OPERATIONS.md#startup-errors", "startup failed");
+                tracing::error!(event = "member", %error, doc = "docs/OPERATIONS.md#startup-errors", "startup failed");
                 return EXIT_START_FAILED;
             }
         },
@@ -127,7 +135,7 @@ async fn serve(config: Config, stop_trigger: StopTrigger) -> u8 {
     };
     tokio::select! {
         biased;
-        signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
+        signal = signals.next() => tracing::info!(event = "member", signal, "received signal; shutting down"),
         () = wait_parent_exit(stop_trigger) => tracing::info!("parent process exited, shutting down"),
         () = running => {}
     }

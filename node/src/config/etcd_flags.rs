@@ -102,7 +102,7 @@ const fn fixed_value(name: &'static str, value: &'static str, instead: &'static 
 
 const NO_BBOLT: &str = "state is kept in RocksDB, not in bbolt";
 const NO_V2: &str = "no v2 API and no v2 proxy";
-const NO_TRACING: &str = "no tracing export; see log and metrics";
+const NO_TRACING: &str = "use --traces-endpoint and --traces-per-million";
 const NO_DISCOVERY: &str = "list the members with --initial-cluster";
 const DISCOVERY_OPTION: &str = "no discovery";
 const ADAPTIVE_TIMEOUTS: &str = "timeouts between members follow the measured rate of the link";

@@ -33,7 +33,7 @@ const CLIENT_TLS: &str = "TLS of the client port (URLs with https)";
 const PEER_TLS: &str = "TLS between members (URLs with https)";
 const TLS: &str = "TLS of both";
 const AUTH: &str = "Authentication and audit";
-const LOGGING: &str = "Logging";
+const LOGGING: &str = "Logging and traces";
 const COMPATIBILITY: &str = "Accepted for etcd's start scripts, without effect";
 
 const fn value(group: &'static str, name: &'static str, placeholder: &'static str, help: &'static str) -> FlagSpec {
@@ -52,6 +52,7 @@ const fn duration(group: &'static str, name: &'static str, help: &'static str) -
 pub const SETTINGS: &[FlagSpec] = &[
     value(MEMBER, "name", "NAME", "Name of this member, unique in the cluster [default: default]"),
     value(MEMBER, "zone", "ZONE", "Availability zone of this member"),
+    value(MEMBER, "role", "ROLE", "data, witness, standby or read-replica; see docs/ZONES.md [default: data]"),
     value(MEMBER, "data-dir", "DIR", "Data directory [default: <name>.holdfast]"),
     value(MEMBER, "wal-dir", "DIR", "Directory of the Raft log, best on its own disk [default: wal in the data dir]"),
     value(ADDRESSES, "listen-client-urls", "URLS", "URLs to serve clients on [default: http://localhost:2379]"),
@@ -108,6 +109,9 @@ pub const SETTINGS: &[FlagSpec] = &[
         "audit-interval",
         "Time between the comparisons of all members' data that this member starts as leader; 0: never [default: 24h]",
     ),
+    value(CLUSTER, "preferred-leader-zones", "ZONES", "Zones for the leader, best first [default: any]"),
+    duration(CLUSTER, "standby-delay", "Time that a voter is down before a standby replaces it [default: 10m]"),
+    switch(CLUSTER, "allow-gameday", "Let `holdfastctl gameday` inject faults into this member [default: false]"),
     value(TIMING, "heartbeat-interval", "MS", "Heartbeat interval of the leader in milliseconds [default: 100]"),
     value(
         TIMING,
@@ -242,6 +246,13 @@ pub const SETTINGS: &[FlagSpec] = &[
         "log-outputs",
         "OUTPUTS",
         "stderr, stdout, or files with a path, separated by commas [default: stderr]",
+    ),
+    value(LOGGING, "traces-endpoint", "URL", "OpenTelemetry collector, like http://localhost:4317 [default: none]"),
+    value(
+        LOGGING,
+        "traces-per-million",
+        "N",
+        "Sampled requests among those that have no trace context of their client [default: 0]",
     ),
     value(COMPATIBILITY, "logger", "zap", "There is one logger"),
     duration(COMPATIBILITY, "grpc-keepalive-min-time", "Clients may ping at any rate"),

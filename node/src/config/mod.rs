@@ -25,6 +25,8 @@ mod file;
 mod flags;
 mod http_access;
 mod initial_cluster;
+mod logging;
+mod placement;
 mod resolve;
 mod sources;
 mod tls;
@@ -64,6 +66,7 @@ pub fn all_peer_urls_by_name(initial_cluster: &str) -> Result<BTreeMap<String, V
 pub struct Config {
     pub settings: Settings,
     pub log: LogConfig,
+    pub traces: Option<TraceConfig>,
     /// Warnings for the log, such as settings without effect.
     pub warnings: Vec<String>,
 }
@@ -74,6 +77,14 @@ pub struct LogConfig {
     pub filter: String,
     pub format: LogFormat,
     pub outputs: Vec<LogOutput>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TraceConfig {
+    /// Of a collector that takes OTLP over gRPC.
+    pub endpoint: String,
+    /// Of the requests without a trace context.
+    pub sampled_per_million: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,8 +8,7 @@ use super::flags::{SETTINGS, has_no_effect, setting};
 use super::sources::{RawValue, Sources};
 use super::values::{InvalidValue, Switch};
 use super::{
-    CompatMode, Config, ConfigError, LogConfig, LogFormat, LogOutput, archive, auth, http_access, initial_cluster, tls,
-    urls, values,
+    CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls, urls, values,
 };
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
 use crate::auth::{AuthSettings, TokenSettings};
@@ -18,7 +17,7 @@ use crate::node::settings::{ClusterState, Keepalive, Settings};
 use crate::ops::{AutoCompaction, LearnerPromotion};
 use crate::raft::PEER_MESSAGE_BYTES_MAX;
 use crate::raft::Timing;
-use crate::types::{AuditLimits, FeatureLevel, Limits};
+use crate::types::{AuditLimits, FeatureLevel, Limits, MemberRole};
 use crate::wal::WalOptions;
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.
@@ -51,9 +50,15 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         Some(given) => reader.parse("wal-dir", given, path)?,
         None => data_dir.join("wal"),
     };
+    let role = placement::role(&reader)?;
     let settings = Settings {
         zone: reader.read("zone", "", zone)?,
-        archive: archive::settings(&reader, &data_dir)?,
+        // All members may share one file.
+        archive: archive::settings(&reader, &data_dir)?.filter(|_| role != MemberRole::Witness),
+        role,
+        placement: placement::placement(&reader)?,
+        allows_gameday: reader.read("allow-gameday", "false", values::switch)? == Switch::On,
+        given: given_settings(sources),
         data_dir,
         wal_dir,
         listen_client_urls: addresses.listen_client,
@@ -83,18 +88,28 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         feature_level: FeatureLevel::SUPPORTED,
         name,
     };
-    for (name, urls) in [
-        ("advertise-client-urls", &settings.advertise_client_urls),
-        ("initial-advertise-peer-urls", &settings.advertise_peer_urls),
-    ] {
-        if let Some(url) = urls::unreachable(urls) {
-            warnings.push(format!("unreachable URL in --{name}: {url}; use a host and port that others can reach"));
-        }
-    }
+    warnings.extend(url_warnings(&settings));
     for name in ["strict-reconfig-check", "pre-vote"] {
         warnings.extend(always_on(&reader, name)?);
     }
-    Ok(Config { settings, log: log(&reader)?, warnings })
+    Ok(Config { settings, log: logging::log(&reader)?, traces: logging::traces(&reader)?, warnings })
+}
+
+fn url_warnings(settings: &Settings) -> impl Iterator<Item = String> {
+    let advertised = [
+        ("advertise-client-urls", &settings.advertise_client_urls),
+        ("initial-advertise-peer-urls", &settings.advertise_peer_urls),
+    ];
+    advertised.into_iter().filter_map(|(name, urls)| {
+        let url = urls::unreachable(urls)?;
+        Some(format!("unreachable URL in --{name}: {url}; use a host and port that others can reach"))
+    })
+}
+
+/// Without those that have no effect after the first start, which are often removed then.
+fn given_settings(sources: &Sources) -> BTreeMap<String, String> {
+    let names = SETTINGS.iter().map(|setting| setting.name).filter(|name| !name.starts_with("initial-"));
+    names.filter_map(|name| Some((name.to_owned(), sources.get(name)?.text.clone()))).collect()
 }
 
 /// Parses settings and adds their names to errors.
@@ -359,59 +374,6 @@ fn periodic(keep: Duration) -> AutoCompaction {
     }
 }
 
-fn log(reader: &FlagReader<'_>) -> Result<LogConfig, ConfigError> {
-    Ok(LogConfig {
-        filter: reader.read("log-level", "info", log_filter)?,
-        format: reader.read("log-format", "json", |text| match text {
-            "json" => Ok(LogFormat::Json),
-            "console" => Ok(LogFormat::Console),
-            _ => values::expected("json or console"),
-        })?,
-        outputs: reader.read("log-outputs", "default", log_outputs)?,
-    })
-}
-
-/// Parses etcd's format: names of streams, and files.
-fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
-    const EXPECTED_FORMAT: &str = "stderr, stdout or files with a path, separated by commas";
-    let mut outputs = Vec::new();
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        let output = match part {
-            // Standard error of a service goes to the journal.
-            "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
-            "stdout" => LogOutput::Stdout,
-            file if file.contains('/') => LogOutput::File(path(file)?),
-            _ => return values::expected(EXPECTED_FORMAT),
-        };
-        if !outputs.contains(&output) {
-            outputs.push(output);
-        }
-    }
-    if outputs.is_empty() { values::expected(EXPECTED_FORMAT) } else { Ok(outputs) }
-}
-
-/// The filter for one level. Libraries are limited further, because their messages rarely concern the node.
-fn log_filter(text: &str) -> Result<String, InvalidValue> {
-    // These libraries log a warning for every client error.
-    const LIBRARY_FILTER: &str = "h2=off,hyper=off,hyper_util=off,tonic=off,tower=off,axum=off,rustls=off";
-    let filter = match text {
-        "error" | "warn" => format!("{text},{LIBRARY_FILTER}"),
-        "trace" => text.to_owned(),
-        // openraft logs the same events in more detail; raft/ logs the important ones.
-        "info" => format!("info,openraft=error,openraft::raft::api=off,{LIBRARY_FILTER}"),
-        "debug" => "debug,openraft=info,h2=info,hyper=info,hyper_util=info,tower=info".to_owned(),
-        // Levels of etcd without an equivalent here.
-        "dpanic" | "panic" | "fatal" => format!("error,{LIBRARY_FILTER}"),
-        _ if text.contains('=') && tracing_subscriber::EnvFilter::try_new(text).is_ok() => text.to_owned(),
-        _ => {
-            return values::expected(
-                "error, warn, info, debug or trace, or a list like info,holdfast_node::raft=debug",
-            );
-        }
-    };
-    Ok(filter)
-}
-
 fn collect_warnings(sources: &Sources) -> Vec<String> {
     let mut warnings = sources.warnings().to_vec();
     for setting in SETTINGS.iter().filter(|setting| has_no_effect(setting)) {
@@ -440,7 +402,7 @@ fn token(text: &str) -> Result<String, InvalidValue> {
     if text.is_empty() { values::expected("a word that no other cluster nearby uses") } else { Ok(text.to_owned()) }
 }
 
-fn path(text: &str) -> Result<PathBuf, InvalidValue> {
+pub(super) fn path(text: &str) -> Result<PathBuf, InvalidValue> {
     std::path::absolute(text).or_else(|_| values::expected("a directory"))
 }
 

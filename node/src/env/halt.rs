@@ -62,7 +62,7 @@ impl Halt {
     pub fn trigger(&self, reason: &str) {
         if !self.inner.triggered.swap(true, Ordering::SeqCst) {
             super::sometimes!(NodeHalted);
-            tracing::error!(reason, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
+            tracing::error!(event = "crash", reason, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
             (self.inner.action)(reason);
         }
     }
@@ -71,7 +71,7 @@ impl Halt {
     pub fn restart(&self, reason: &str) {
         if !self.is_stopping() && !self.inner.triggered.swap(true, Ordering::SeqCst) {
             super::sometimes!(NodeRestartedItself);
-            tracing::warn!(reason, doc = "docs/OPERATIONS.md#raft-log-corrupt", "node restarting");
+            tracing::warn!(event = "member", reason, doc = "docs/OPERATIONS.md#raft-log-corrupt", "node restarting");
             (self.inner.restart)(reason);
         }
     }

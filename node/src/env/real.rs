@@ -206,6 +206,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        crate::rt::wait_for_injected_disk();
         self.file.sync_data()
     }
 }

@@ -70,6 +70,12 @@ const ROWS: &[Row] = &[
     ("/v3/election/leader", ELECTION, "Leader"),
     ("/v3/election/observe", ELECTION, "Observe"),
     ("/v3/election/resign", ELECTION, "Resign"),
+    // For the console. All are reads.
+    ("/v3/holdfast/topology", "holdfast.v1.Topology", "Topology"),
+    ("/v3/holdfast/events", "holdfast.v1.Operations", "Events"),
+    ("/v3/holdfast/traffic", "holdfast.v1.Operations", "Traffic"),
+    ("/v3/holdfast/audit", "holdfast.v1.Audit", "Last"),
+    ("/v3/holdfast/backup", "holdfast.v1.Backup", "Status"),
 ];
 
 #[derive(Clone, Debug)]
@@ -153,7 +159,11 @@ mod tests {
         for (path, service, name) in ROWS {
             let found = methods.find(path).unwrap();
             assert_eq!((found.service, found.name), (*service, *name));
-            assert_eq!(found.types.is_some(), described.contains(service), "{path}");
+            assert_eq!(
+                found.types.is_some(),
+                described.contains(service) || service.starts_with("holdfast."),
+                "{path}"
+            );
         }
         for service in described {
             for method in pool.get_service_by_name(service).unwrap().methods() {

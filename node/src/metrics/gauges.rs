@@ -8,8 +8,9 @@ use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 use super::{NodeLabels, register};
 
 /// The declared node states, as shown to operators.
-pub const STATE_NAMES: [&str; 10] = [
+pub const STATE_NAMES: [&str; 11] = [
     "ok",
+    "witness",
     "log-corrupt",
     "state-corrupt",
     "disk-stalled",

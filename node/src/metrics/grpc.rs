@@ -71,8 +71,8 @@ pub struct GrpcMetrics {
 pub struct MethodMetrics {
     started: IntCounter,
     /// By status code.
-    handled: Vec<IntCounter>,
-    seconds: Histogram,
+    pub(super) handled: Vec<IntCounter>,
+    pub(super) seconds: Histogram,
     /// Messages of requests and responses: one each for a unary call, any number for a stream.
     pub messages_received: IntCounter,
     pub messages_sent: IntCounter,

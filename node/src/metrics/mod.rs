@@ -27,6 +27,7 @@ mod repair;
 mod space;
 mod state;
 mod tls;
+mod traffic;
 
 use prometheus::core::Collector;
 use prometheus::{Registry, TextEncoder};
@@ -46,6 +47,7 @@ pub use repair::RepairMetrics;
 pub use space::SpaceMetrics;
 pub use state::StateMetrics;
 pub use tls::TlsMetrics;
+pub use traffic::{SERVER_ERROR_CODES, TrafficMeter, TrafficTotals};
 
 use gauges::NodeGauges;
 

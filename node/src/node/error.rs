@@ -23,6 +23,10 @@ pub enum StartError {
          `holdfast snapshot restore`"
     )]
     EtcdDataDir { dir: PathBuf },
+    #[error("data directory of a witness: {dir}; start it with --role witness, or replace the member")]
+    WitnessState { dir: PathBuf },
+    #[error("data directory with data: {dir}; a witness starts with an empty one, see docs/ZONES.md#witness")]
+    DataState { dir: PathBuf },
     #[error("incomplete restore: {dir}; empty it, and run `holdfast snapshot restore` again")]
     IncompleteRestore { dir: PathBuf },
     #[error("data directory locked: {dir}; stop the other process, or use another --data-dir and --wal-dir")]

@@ -104,7 +104,12 @@ impl FileCheck {
             if let Err(error) = rt::spawn_blocking(restore).await.and_then(|restored| restored)
                 && error_lines.admit(rt::now()).is_some()
             {
-                tracing::error!(%error, doc = "docs/OPERATIONS.md#raft-log-corrupt", "raft log files missing");
+                tracing::error!(
+                    event = "damage",
+                    %error,
+                    doc = "docs/OPERATIONS.md#raft-log-corrupt",
+                    "raft log files missing"
+                );
             }
         }
     }
@@ -141,7 +146,7 @@ impl FileCheck {
         // Loading restores a file from its copy.
         if NodeIdentity::load(disk, &self.data_dir).ok().flatten().as_ref() != Some(&self.identity) {
             self.identity.store(disk, &self.data_dir).map_err(io::Error::other)?;
-            tracing::warn!(file = "IDENTITY", "file restored from memory");
+            tracing::warn!(event = "repair", file = "IDENTITY", "file restored from memory");
         }
         NodeIdentity::mark_log_created(disk, &self.data_dir).map_err(io::Error::other)?;
         self.ops.bootstrap_record().verify()?;

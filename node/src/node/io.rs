@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use crate::archive::ObjectStoreFactory;
 use crate::env::{Disk, Halt};
+use crate::journal::Journal;
+use crate::rt::Tracer;
 use crate::storage::EngineFactory;
 
 /// The disk, storage engine and halt of one node. Time, tasks and connections come from [`crate::rt`].
@@ -16,6 +18,10 @@ pub struct Io {
     pub engines: Arc<dyn EngineFactory>,
     pub object_stores: Arc<dyn ObjectStoreFactory>,
     pub halt: Halt,
+    /// `None` unless the logger of the process records into it.
+    pub journal: Option<Journal>,
+    /// `None` unless the process exports spans.
+    pub tracer: Option<Tracer>,
 }
 
 #[cfg(not(madsim))]
@@ -42,6 +48,8 @@ impl Io {
             engines: Arc::new(engines),
             object_stores: Arc::new(crate::archive::RemoteStores),
             halt,
+            journal: None,
+            tracer: None,
         }
     }
 }

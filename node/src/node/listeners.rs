@@ -72,6 +72,7 @@ impl PortOptions {
             ping_timeout: settings.keepalive.timeout,
             windows: rt::Windows::CLIENTS,
             partial_bytes_max: Some(PARTIAL_BYTES_MAX),
+            is_peer_port: false,
         };
         Self {
             client: options("client", client_connections_max),
@@ -82,6 +83,7 @@ impl PortOptions {
                 ping_timeout: PEER_PING_TIMEOUT,
                 windows: rt::Windows::MEMBERS,
                 partial_bytes_max: None,
+                is_peer_port: true,
                 ..options("peer", budget.peer_connections)
             },
         }

@@ -31,7 +31,8 @@ pub async fn fetch(
     next: LogId,
 ) -> Option<BTreeMap<u64, u64>> {
     let identity = &resolved.identity;
-    let peers = PeerPool::new(identity.cluster, identity.member, tls.clone(), Arc::clone(acknowledged));
+    let peers =
+        PeerPool::new(identity.cluster, (identity.member, settings.role), tls.clone(), Arc::clone(acknowledged));
     let pending_call = async {
         loop {
             for (url, answer) in bootstrap::query_peers(settings, tls, HelloRequest::default()).await {

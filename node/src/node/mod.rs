@@ -52,6 +52,7 @@ pub use restore::{
 pub use verify::{Finding, Integrity, bytes_to_verify, verify};
 
 use crate::apply::{Applier, ApplyMetrics, ApplyStops, Markers, PendingParts};
+use crate::auth::TokenProvider;
 use crate::env::{Disk, DiskLock};
 use crate::metrics::{self, EarlyMetrics, Metrics};
 use crate::node::io::Io;
@@ -63,9 +64,9 @@ use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::state;
 use crate::storage::{RowCache, Store};
 use crate::tls::NodeTls;
-use crate::types::{FeatureLevel, LogId, MemberId};
+use crate::types::{FeatureLevel, LogId, MemberId, MemberRole};
 use crate::watch::WatchHub;
-use crate::{admin, api, gateway};
+use crate::{admin, api, gateway, journal};
 use file_check::FileCheck;
 use identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
@@ -118,7 +119,8 @@ async fn open_member(
     let (network, status) = ((dial, &acknowledged), startup.status());
     let context = OpenContext { resolved: &resolved, network, status, metrics: &early_metrics.repair };
     let opened = open_all(settings, io, context).await?;
-    let peers = PeerPool::new(resolved.identity.cluster, resolved.identity.member, dial.clone(), acknowledged);
+    let peers =
+        PeerPool::new(resolved.identity.cluster, (resolved.identity.member, settings.role), dial.clone(), acknowledged);
     peers.acknowledged().watch_log(Arc::clone(&opened.log), io.halt.clone());
     resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));
     if resolved.ran_before {
@@ -149,6 +151,7 @@ impl Node {
         let tls = NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
         let locks = open::lock_directories(&settings, &io).await?;
         let settings = open::apply_markers(settings, &io).await?;
+        open_journal(&settings, &io).await;
         let dial = tls.dial();
         let (stopping, stopping_seen) = rt::watch::channel(false);
         if rt::KEEPS_CONNECTIONS {
@@ -182,20 +185,14 @@ impl Node {
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
-        let options = api::ApiOptions {
-            metrics: metrics.clone(),
-            tokens,
-            hash_cost: settings.auth.hash_cost,
-            audit: settings.audit.clone(),
-            archiver: archiver.clone(),
-            disk: Arc::clone(&io.disk),
-            watch_progress_interval: settings.watch_progress_interval,
-            stopping: stopping_seen,
-        };
+        let options = api_options(&settings, &io, (&ops, archiver.clone()), &metrics, tokens, stopping_seen);
         let services = api::client_services(&ops, &options);
         let admin = admin::routes(&ops, &metrics);
         let json = gateway::routes(&services.grpc, ops.limits(), &metrics);
-        let http = gateway::with_access_rules(admin.clone().merge(json), settings.access.clone());
+        let http = gateway::with_access_rules(
+            admin.clone().merge(json).merge(admin::console_routes()),
+            settings.access.clone(),
+        );
         // The peer port first: elections need it.
         router.replace(api::peer_routes(&services, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
         if let Some(first_members) = resolved.first_members
@@ -258,7 +255,7 @@ impl Node {
         let store = Arc::clone(&self.store);
         let flushing = rt::spawn_blocking(move || store.engine().flush());
         match in_time("state flush", FLUSH_TIMEOUT, flushing).await {
-            Some(Ok(Ok(()))) => tracing::info!("node stopped"),
+            Some(Ok(Ok(()))) => tracing::info!(event = "member", "node stopped"),
             Some(Ok(Err(error))) => tracing::error!(
                 %error,
                 doc = "docs/OPERATIONS.md#failed-writes",
@@ -267,6 +264,42 @@ impl Node {
             Some(Err(error)) => tracing::error!(%error, doc = "docs/OPERATIONS.md#failed-writes", "state flush failed"),
             None => {}
         }
+    }
+}
+
+/// The member works without its files, for example if the disk is full.
+async fn open_journal(settings: &Settings, io: &Io) {
+    let Some(journal) = io.journal.clone() else { return };
+    let (disk, data_dir, given) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.given.clone());
+    let open = move || {
+        journal.open(disk.as_ref(), &data_dir)?;
+        journal::record_changed_settings(disk.as_ref(), &data_dir, &given)
+    };
+    if let Err(error) = rt::spawn_blocking(open).await.and_then(|opened| opened) {
+        tracing::warn!(%error, doc = "docs/MONITORING.md#events", "journal files unavailable");
+    }
+}
+
+fn api_options(
+    settings: &Settings,
+    io: &Io,
+    (ops, archiver): (&Ops, Option<Archiver>),
+    metrics: &Metrics,
+    tokens: TokenProvider,
+    stopping: rt::watch::Receiver<bool>,
+) -> api::ApiOptions {
+    api::ApiOptions {
+        metrics: metrics.clone(),
+        tokens,
+        hash_cost: settings.auth.hash_cost,
+        audit: settings.audit.clone(),
+        archiver,
+        monitor: ops::Monitor::start(ops, io.journal.clone(), metrics::TrafficMeter::new(&metrics.grpc)),
+        allows_gameday: settings.allows_gameday,
+        tracer: io.tracer.clone(),
+        disk: Arc::clone(&io.disk),
+        watch_progress_interval: settings.watch_progress_interval,
+        stopping,
     }
 }
 
@@ -302,7 +335,10 @@ fn new_applier(
     let applier = Arc::new(Applier {
         store: Arc::clone(&opened.store),
         row_cache: RowCache::new(ROW_CACHE_BYTES_MAX),
-        state_machine: state::StateMachine { supported: settings.feature_level },
+        state_machine: state::StateMachine {
+            supported: settings.feature_level,
+            is_witness: settings.role == MemberRole::Witness,
+        },
         leases,
         hub: WatchHub::new(opened.revision, settings.limits.clone()),
         auth_cache: Arc::clone(&opened.auth),
@@ -317,6 +353,7 @@ fn new_applier(
         applied: applied_seen,
         pending_parts: PendingParts::new(member),
         markers: Markers::default(),
+        steps: Default::default(),
         stops: ApplyStops::default(),
     });
     (applier, applied)
@@ -372,6 +409,9 @@ async fn build(
         bootstrap_record: Arc::clone(&resolved.bootstrap_record),
         halt: io.halt.clone(),
         markers: applier.markers.clone(),
+        apply_steps: applier.steps.clone(),
+        zone: settings.zone.clone(),
+        placement: settings.placement.clone(),
         apply_needs_space: Arc::clone(&applier.stops.needs_space),
         metrics: metrics.raft.clone(),
         space_metrics: metrics.space.clone(),
@@ -405,12 +445,13 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
         client_urls: settings.advertise_client_urls.clone(),
         zone: settings.zone.clone(),
         feature_level: settings.feature_level,
+        role: settings.role,
         incarnation: ops.bootstrap_record().incarnation().0,
         ..Member::default()
     };
     let started = rt::now();
     tracing::info!("waiting for leader");
-    ops.publish(member).await;
+    ops.publish(member.clone()).await;
     // These log lines are etcd's: its own tests, and scripts, wait for them.
     tracing::info!(
         "local-member-id" = %ops.member_id(),
@@ -420,7 +461,7 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
     );
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
     let urls = settings.advertise_client_urls.join(",");
-    tracing::info!(name = settings.name, urls, "ready to serve client requests");
+    tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {
         if let Some(address) = url.strip_prefix("http://") {
             tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
@@ -433,4 +474,5 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
     if is_new_cluster && settings.feature_level > FeatureLevel::FIRST {
         ops.raise_initial_level().await;
     }
+    ops.publish_role(member).await;
 }

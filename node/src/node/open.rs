@@ -29,7 +29,7 @@ use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
 use crate::rt;
 use crate::state;
 use crate::storage::{CheckpointError, EngineError, Store, is_no_space};
-use crate::types::{LogId, Revision};
+use crate::types::{LogId, MemberRole, Revision};
 use crate::wal::{self, CorruptEntry, Origin, Wal};
 
 /// Delay before log and state are opened again after the disk was full.
@@ -256,6 +256,7 @@ fn log_corrupt_entries(covered: &[LogId], corrupt_entries: &[LogId]) {
     if let Some(newest) = covered.last() {
         sometimes!(CoveredCorruptEntryPurged);
         tracing::error!(
+            event = "damage",
             entries = covered.len(),
             %newest,
             doc = "docs/OPERATIONS.md#raft-log-corrupt",
@@ -264,6 +265,7 @@ fn log_corrupt_entries(covered: &[LogId], corrupt_entries: &[LogId]) {
     }
     if let Some(first) = corrupt_entries.first() {
         tracing::error!(
+            event = "damage",
             entries = corrupt_entries.len(),
             %first,
             doc = "docs/OPERATIONS.md#raft-log-corrupt",
@@ -286,6 +288,7 @@ pub struct OpenContext<'a> {
 pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) -> Result<OpenedData, StartError> {
     let OpenContext { resolved, network, status, .. } = context;
     tracing::info!(
+        event = "member",
         name = settings.name,
         zone = settings.zone,
         cluster_id = %resolved.identity.cluster,
@@ -397,6 +400,16 @@ fn discard_conflicting_tail(log: &Wal, applied: Option<LogId>) -> Result<(), wal
     log.truncate_after(applied.index.checked_sub(1).and_then(|before| log.log_id_at(before)))
 }
 
+/// A data member would serve the empty state of a witness, and a witness would let a copy of the data go stale.
+fn check_role(settings: &Settings, applied: Option<LogId>, is_of_witness: bool) -> Result<(), StartError> {
+    let dir = settings.data_dir.clone();
+    match (settings.role == MemberRole::Witness, is_of_witness) {
+        (false, true) => Err(StartError::WitnessState { dir }),
+        (true, false) if applied.is_some() => Err(StartError::DataState { dir }),
+        _ => Ok(()),
+    }
+}
+
 async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) -> Result<OpenedData, StartError> {
     let (settings, io) = (settings.clone(), io.clone());
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
@@ -413,6 +426,7 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let engine = store.engine();
         let view = engine.view();
         let applied = state::applied(view.as_ref()).map_err(in_state)?;
+        check_role(&settings, applied, state::is_of_witness(view.as_ref()).map_err(in_state)?)?;
         let had_log = NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?;
         let begins_restored = !had_log
             && applied == Some(marker::BOOTSTRAP_LOG_ID)
@@ -445,6 +459,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let (applied_index, took_ms) = (applied.map_or(0, |last| last.index), rt::elapsed_since(started).as_millis());
         tracing::info!(applied_index, revision = revision.0, took_ms, "state opened");
         let (covered, corrupt_entries) = split_corrupt_entries(&found.corrupt_entries, applied);
+        // The state of a witness cannot stand in for them: see `raft/witness_log.rs`.
+        let covered = if settings.role == MemberRole::Witness { Vec::new() } else { covered };
         if let Some(newest) = covered.last() {
             // Flushed first, because the purged entries could not be replayed.
             store.engine().flush().map_err(in_state)?;

@@ -78,7 +78,7 @@ pub async fn run(
         return Err(error);
     }
     let doc = "docs/OPERATIONS.md#automatic-rejoin";
-    tracing::error!(%error, doc, "data lost, replacing this member");
+    tracing::error!(event = "membership", %error, doc, "data lost, replacing this member");
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir).ok().flatten())).await?;
     let closed = || axum::Router::new().fallback(reject_early_request);
@@ -106,7 +106,7 @@ pub async fn run(
     })
     .await?;
     sometimes!(MemberReplacedItself);
-    tracing::warn!(doc, "member replaced");
+    tracing::warn!(event = "membership", doc, "member replaced");
     Ok(())
 }
 

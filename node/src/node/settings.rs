@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::api::AuditSettings;
 use crate::auth::AuthSettings;
 use crate::gateway::HttpAccess;
-use crate::ops::{ArchiveSettings, AutoCompaction, LearnerPromotion};
+use crate::ops::{ArchiveSettings, AutoCompaction, LearnerPromotion, Placement};
 use crate::raft::Timing;
-use crate::types::{FeatureLevel, Limits, TlsSettings};
+use crate::types::{FeatureLevel, Limits, MemberRole, TlsSettings};
 use crate::wal::WalOptions;
 
 /// Whether a node bootstraps a cluster or joins one.
@@ -39,6 +39,9 @@ pub struct Settings {
     pub name: String,
     /// Availability zone; empty if none was given.
     pub zone: String,
+    pub role: MemberRole,
+    pub placement: Placement,
+    pub allows_gameday: bool,
     pub data_dir: PathBuf,
     /// Directory of the Raft log; below `data_dir` by default.
     pub wal_dir: PathBuf,
@@ -71,6 +74,8 @@ pub struct Settings {
     pub auth: AuthSettings,
     pub audit: AuditSettings,
     pub archive: Option<ArchiveSettings>,
+    /// What does not have its default, as text by name, for the journal.
+    pub given: BTreeMap<String, String>,
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which
     /// the node represents an earlier or later version.
     pub feature_level: FeatureLevel,

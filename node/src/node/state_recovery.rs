@@ -53,11 +53,11 @@ pub async fn recover(
 ) -> Result<(), StartError> {
     let OpenContext { resolved, network: (tls, acknowledged), status, metrics } = context;
     let doc = "docs/OPERATIONS.md#state-corrupt";
-    tracing::error!(%error, doc, "state corrupt");
+    tracing::error!(event = "damage", %error, doc, "state corrupt");
     let log = read_log(settings, io, resolved).await?;
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     if log.has_every_entry {
-        tracing::warn!(source = "raft log", "state rebuild started");
+        tracing::warn!(event = "repair", source = "raft log", "state rebuild started");
         metrics.states.inc();
         return spawn_disk_work(move || {
             let set_aside = Store::set_aside(disk.as_ref(), &data_dir);
@@ -66,8 +66,12 @@ pub async fn recover(
         })
         .await;
     }
-    let peers =
-        PeerPool::new(resolved.identity.cluster, resolved.identity.member, tls.clone(), Arc::clone(acknowledged));
+    let peers = PeerPool::new(
+        resolved.identity.cluster,
+        (resolved.identity.member, settings.role),
+        tls.clone(),
+        Arc::clone(acknowledged),
+    );
     peers.set_addresses(log.addresses.clone());
     let incoming = data_dir.join("incoming");
     let (receiver_disk, root) = (Arc::clone(&disk), incoming.clone());
@@ -93,7 +97,7 @@ pub async fn recover(
     })
     .await?;
     metrics.states.inc();
-    tracing::warn!(source = "snapshot", doc, "state repaired");
+    tracing::warn!(event = "repair", source = "snapshot", doc, "state repaired");
     status.clear();
     Ok(())
 }

@@ -9,6 +9,7 @@ use holdfast_proto::v1::{LimitStatus, Switch};
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::proposal_queue::Lane;
 use super::{Deadline, Ops, OpsError};
 use crate::admission::{BusyTime, NotAdmitted, TokenBucket, WriteGate};
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
@@ -164,15 +165,18 @@ impl Ops {
         command: Command,
         class: Option<RequestClass>,
         deadline: Deadline,
+        trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
         let admit = |class| self.inner.admission.gate.admit(class, command.encoded_len(), deadline.instant());
-        let _permit = match OptionFuture::from(class.map(admit)).await.transpose() {
+        let admitted = rt::Trace::in_span(trace, "wait for turn", OptionFuture::from(class.map(admit))).await;
+        let permit = match admitted.transpose() {
             Ok(permit) => permit,
             // Writes pile up because they cannot be committed.
             Err(_) if self.replica().live_leader().is_none() => return Err(OpsError::NoLeader),
             Err(NotAdmitted(priority)) => return Err(self.reject_by_overload(priority)),
         };
-        self.propose(command, deadline).await
+        let is_urgent = permit.as_ref().is_some_and(|permit| permit.priority() == Priority::P0);
+        self.propose_in(if is_urgent { Lane::Urgent } else { Lane::Normal }, command, deadline, trace).await
     }
 }
 

@@ -6,11 +6,13 @@
 //!   can lead           yes                          only if it leads now         no
 //! ```
 //!
-//! A voter in the state disk-full or space-paused would acknowledge if its disk had space.
+//! A witness acknowledges, and cannot lead. A voter in the state disk-full or space-paused would acknowledge if its
+//! disk had space.
 //!
 //! Pure functions; [`super::topology`] queries the members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::AlarmType;
 
@@ -56,6 +58,8 @@ pub struct Assessment {
     pub full_disks: Vec<String>,
     /// The use of the quota, if it caused the alarm.
     pub quota_excess: Option<String>,
+    /// How long writes have failed, at least.
+    outage_age: Option<Duration>,
 }
 
 struct Voter<'a> {
@@ -79,12 +83,17 @@ impl Voter<'_> {
         let needs_space = [NodeState::DiskFull, NodeState::SpacePaused].iter().any(|full| state == full.name());
         // A damaged leader stays while no other voter is healthy.
         let can_lead = can_lead || (is_repairing && member.is_leader);
-        Voter { id: member.entry.id, member, acknowledges: can_lead || is_repairing, can_lead, needs_space }
+        let acknowledges = can_lead || is_repairing || state == NodeState::Witness.name();
+        let can_lead = can_lead && !member.entry.is_witness();
+        Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space }
     }
 
     /// This voter, if its disk had space.
     fn with_space(&self) -> Voter<'_> {
-        let (acknowledges, can_lead) = (self.acknowledges || self.needs_space, self.can_lead || self.needs_space);
+        let (acknowledges, can_lead) = (
+            self.acknowledges || self.needs_space,
+            self.can_lead || (self.needs_space && !self.member.entry.is_witness()),
+        );
         Voter { acknowledges, can_lead, ..*self }
     }
 
@@ -127,7 +136,7 @@ fn spare_voters(voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> usize {
 /// `sets` are Raft's voter sets; `alarm` is the one that rejects writes.
 pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Option<&'static str>) -> Assessment {
     let voters: Vec<Voter<'_>> = members.iter().filter(|member| member.entry.is_voter).map(Voter::of).collect();
-    let has_leader = voters.iter().any(|voter| voter.member.is_leader && voter.acknowledges);
+    let has_leader = voters.iter().any(|voter| voter.member.is_leader && voter.can_lead);
     let with_space: Vec<Voter<'_>> = voters.iter().map(Voter::with_space).collect();
     let availability = match (is_quorum(voters.iter(), sets), has_leader, alarm) {
         (false, _, _) if is_quorum(with_space.iter(), sets) => Availability::NoSpace,
@@ -147,6 +156,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         zone,
     });
     Assessment {
+        outage_age: outage_age(availability, &voters, sets),
         availability,
         voters: voters.len(),
         voters_up: voters.iter().filter(|voter| voter.acknowledges).count(),
@@ -155,6 +165,23 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         zones: zones.collect(),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
         quota_excess: None,
+    }
+}
+
+fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> Option<Duration> {
+    let ages_of = |is_cause: fn(&Voter<'_>) -> bool| {
+        voters.iter().filter(move |voter| is_cause(voter)).filter_map(|voter| voter.member.health_age)
+    };
+    match availability {
+        Availability::NoQuorum | Availability::NoSpace => {
+            let was_up = |voter: &&Voter<'_>, age| voter.acknowledges || voter.member.health_age < Some(age);
+            let had_no_quorum = |age: &Duration| !is_quorum(voters.iter().filter(|voter| was_up(voter, *age)), sets);
+            ages_of(|voter| !voter.acknowledges).filter(had_no_quorum).max()
+        }
+        Availability::ReadOnly(_) => {
+            ages_of(|it| matches!(&it.member.health, MemberHealth::Reported(s) if s == NodeState::NoSpace.name())).max()
+        }
+        Availability::Available | Availability::NoLeader => None,
     }
 }
 
@@ -174,7 +201,7 @@ impl Assessment {
             Availability::NoSpace => Remedy::DISK_FULL,
             Availability::NoQuorum => Remedy::NO_QUORUM,
         };
-        Some(Problem::new(self.summary(), remedy))
+        Some(Problem { age: self.outage_age, ..Problem::new(self.summary(), remedy) })
     }
 
     pub fn summary(&self) -> String {

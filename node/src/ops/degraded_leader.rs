@@ -1,4 +1,5 @@
 //! Transfers leadership when the leader's state is damaged, or does not follow its log. All writes wait for that state.
+//! A witness always does.
 
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(8);
 fn reason_to_transfer(ops: &Ops) -> Option<(&'static str, &'static str)> {
     if !ops.replica().is_live_leader() || ops.is_disk_stalled() {
         None
+    } else if ops.is_witness() {
+        Some(("witness", "docs/ZONES.md#witness"))
     } else if ops.store().damage().is_some() {
         Some(("state corrupt", "docs/OPERATIONS.md#state-corrupt"))
     } else {
@@ -32,8 +35,10 @@ pub async fn run(ops: Ops) {
         match ops.transfer_to_healthy_voter().await {
             Ok(Some(to)) => {
                 let peer_name = ops.peers().name_of(to);
-                tracing::warn!(target_id = %to, peer_name, reason, doc, "leadership transferred");
+                tracing::warn!(event = "leader", target_id = %to, peer_name, reason, doc, "leadership transferred");
             }
+            // Writes wait until a data member has caught up.
+            Ok(None) if ops.is_witness() => retry_interval = POLL_INTERVAL,
             // Better this leader than none.
             Ok(None) => {}
             Err(error) => tracing::warn!(reason, %error, "leadership transfer failed"),

@@ -221,9 +221,14 @@ pub async fn run(ops: Ops) {
         *ops.inner.space.status.lock() = SpaceStatus { is_full: ops.replica().admission().is_full(), ..now };
         if (mode == AdmissionMode::Paused) != (mode_before == AdmissionMode::Paused) {
             if mode == AdmissionMode::Paused {
-                tracing::warn!(reason = "disk almost full", doc = "docs/OPERATIONS.md#disk-full", "replication paused");
+                tracing::warn!(
+                    event = "disk",
+                    reason = "disk almost full",
+                    doc = "docs/OPERATIONS.md#disk-full",
+                    "replication paused"
+                );
             } else {
-                tracing::info!("replication resumed");
+                tracing::info!(event = "disk", "replication resumed");
             }
         }
         if level == SpaceLevel::Enough {
@@ -254,7 +259,7 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
     let SpaceStatus { level, dir, free_bytes, missing_bytes, cause, .. } = now;
     let dir = dir.display();
     match level {
-        SpaceLevel::Enough => tracing::info!(%dir, free_bytes, "disk space sufficient again"),
+        SpaceLevel::Enough => tracing::info!(event = "disk", %dir, free_bytes, "disk space sufficient again"),
         SpaceLevel::Short if before == SpaceLevel::Critical => {
             tracing::warn!(
                 %dir,
@@ -265,11 +270,11 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
             );
         }
         SpaceLevel::Short => {
-            tracing::warn!(%dir, free_bytes, missing_bytes, doc = DOC, "disk space low");
+            tracing::warn!(event = "disk", %dir, free_bytes, missing_bytes, doc = DOC, "disk space low");
         }
         SpaceLevel::Critical => {
             let cause = (!cause.is_empty()).then_some(cause.as_str());
-            tracing::error!(%dir, free_bytes, missing_bytes, cause, doc = DOC, "disk almost full");
+            tracing::error!(event = "disk", %dir, free_bytes, missing_bytes, cause, doc = DOC, "disk almost full");
         }
     }
 }

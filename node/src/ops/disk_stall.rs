@@ -47,7 +47,7 @@ pub async fn run(ops: Ops) {
         rt::sleep(TICK).await;
         if !ops.is_disk_stalled() {
             if stall.take().is_some() {
-                tracing::info!("disk stall ended");
+                tracing::info!(event = "disk", "disk stall ended");
             }
             continue;
         }
@@ -55,6 +55,7 @@ pub async fn run(ops: Ops) {
             ops.inner.metrics.fsync_stalls.inc();
             let waiting_ms = ops.replica().fsync_monitor().current_wait(rt::now()).as_millis();
             tracing::warn!(
+                event = "disk",
                 waiting_ms,
                 is_leader = ops.replica().is_leader(),
                 doc = "docs/OPERATIONS.md#disk-stall",
@@ -76,6 +77,7 @@ async fn transfer_leadership(ops: Ops) {
         Ok(Some(to)) => {
             let peer_name = ops.peers().name_of(to);
             tracing::warn!(
+                event = "leader",
                 target_id = %to,
                 peer_name,
                 reason = "disk stall",

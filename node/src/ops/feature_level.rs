@@ -46,7 +46,7 @@ impl Ops {
                 let raise = command::as_internal(command::raise_feature_level(level));
                 let raised = self.propose(raise, Deadline::after_ms(PROPOSAL_TIMEOUT_MS)).await;
                 if let Ok(Some(outcome::Result::RaiseFeatureLevel(raised))) = raised.map(|outcome| outcome.result) {
-                    tracing::info!(feature_level = raised.level, "feature level of new cluster set");
+                    tracing::info!(event = "upgrade", feature_level = raised.level, "feature level of new cluster set");
                     return;
                 }
             }

@@ -4,7 +4,7 @@ use holdfast_proto::log::Outcome;
 use holdfast_proto::peer::ProposeResponse;
 use prost::Message as _;
 
-use super::proposal_queue::{CommandBatch, ProposalOrigin, ProposalResult};
+use super::proposal_queue::{CommandBatch, Lane, ProposalOrigin, ProposalResult};
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
 
@@ -19,11 +19,13 @@ impl Ops {
         &self,
         commands: CommandBatch,
         (term, propose_by_ms): (u64, u64),
+        is_urgent: bool,
         deadline: Deadline,
     ) -> Result<ProposeResponse, OpsError> {
         self.check_write_stop()?;
         let (clock, now) = (&self.inner.leader_clock, self.replica().leadership());
-        if !now.is_leader || now.term != term {
+        // A witness has no outcomes, and more entries would delay the data member that is to lead.
+        if !now.is_leader || now.term != term || self.is_witness() {
             return Err(OpsError::NotLeader { leader: now.leader });
         }
         let is_bounded = propose_by_ms > 0 && !mutant_active!(LateWriteProposed);
@@ -31,7 +33,8 @@ impl Ops {
         let proposed = if propose_by.is_expired() {
             Err(OpsError::DeadlineExceeded)
         } else {
-            self.inner.proposals.submit(commands, deadline, ProposalOrigin::Forwarded { term, propose_by }).await
+            let lane = if is_urgent { Lane::Urgent } else { Lane::Normal };
+            self.queue(lane).submit(commands, deadline, ProposalOrigin::Forwarded { term, propose_by }).await
         };
         let response = match proposed {
             Ok(ProposalResult { outcomes, term, index }) => {

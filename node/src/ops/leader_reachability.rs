@@ -76,7 +76,7 @@ async fn log_unreachable_leader(ops: &Ops, known: &mut Option<MemberId>) {
     let before = std::mem::replace(known, leader);
     let Some(leader) = leader else {
         if let Some(peer_id) = before.filter(|before| ops.replica().live_leader() == Some(*before)) {
-            tracing::info!(%peer_id, "leader reachable, requests accepted");
+            tracing::info!(event = "network", %peer_id, "leader reachable, requests accepted");
         }
         return;
     };
@@ -89,7 +89,15 @@ async fn log_unreachable_leader(ops: &Ops, known: &mut Option<MemberId>) {
     };
     let (peer_name, urls) = (ops.peers().name_of(leader), ops.peers().addresses_of(leader.0));
     let urls = urls.join(",");
-    tracing::warn!(peer_id = %leader, peer_name, urls, error, doc = DOC, "leader unreachable, requests rejected");
+    tracing::warn!(
+        event = "network",
+        peer_id = %leader,
+        peer_name,
+        urls,
+        error,
+        doc = DOC,
+        "leader unreachable, requests rejected"
+    );
 }
 
 pub async fn run(ops: Ops) {
@@ -108,7 +116,14 @@ pub async fn run(ops: Ops) {
         match ops.transfer_to_one_of(&successors).await {
             Ok(Some(to)) => {
                 let (peer_name, reason) = (ops.peers().name_of(to), "peer port unreachable");
-                tracing::warn!(target_id = %to, peer_name, reason, doc = DOC, "leadership transferred");
+                tracing::warn!(
+                    event = "leader",
+                    target_id = %to,
+                    peer_name,
+                    reason,
+                    doc = DOC,
+                    "leadership transferred"
+                );
             }
             // Already logged by `transfer_to_one_of`.
             Ok(None) => {}

@@ -30,6 +30,10 @@ struct TransferCandidate {
     /// Longest recent disk wait of its log.
     disk_wait: Duration,
     space: SpaceLevel,
+    /// By its zone.
+    priority: u32,
+    /// It connects to every member that this one does.
+    is_connected: bool,
 }
 
 impl TransferCandidate {
@@ -47,10 +51,10 @@ fn describe(candidates: &[TransferCandidate]) -> String {
     if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
 }
 
-/// The most up-to-date candidate that can lead. One with low disk space only if there is no other.
+/// The most up-to-date candidate of the best zone that can lead. One with low disk space only if there is no other.
 fn successor(candidates: &[TransferCandidate], last_index: u64) -> Option<MemberId> {
     let able = candidates.iter().filter(|candidate| candidate.can_lead(last_index));
-    able.max_by_key(|candidate| (std::cmp::Reverse(candidate.space), candidate.last_index))
+    able.max_by_key(|candidate| (std::cmp::Reverse(candidate.space), candidate.priority, candidate.last_index))
         .map(|candidate| candidate.id)
 }
 
@@ -84,7 +88,7 @@ impl Ops {
     async fn transfer(&self, to: MemberId, deadline: Deadline) -> Result<(), OpsError> {
         let mut status_watcher = self.replica().watch_status();
         let peer_name = self.peers().name_of(to);
-        tracing::info!("transferee-member-id" = %to, peer_name, "leadership transfer starting");
+        tracing::info!(event = "leader", "transferee-member-id" = %to, peer_name, "leadership transfer starting");
         self.replica().transfer_to(to).await?;
         let moved = async {
             while self.replica().leader() != Some(to) {
@@ -179,6 +183,16 @@ impl Ops {
         self.transfer_to_best(&candidates).await
     }
 
+    /// The best voter in a zone that is preferred to this member's, if it would have no reason to give leadership back.
+    pub(super) async fn preferred_successor(&self) -> Option<MemberId> {
+        let mut candidates = self.candidates(&self.other_voters(), CANDIDATE_STATUS_TIMEOUT_MS).await;
+        candidates.retain(|one| {
+            let is_sound = one.is_connected && one.disk_wait < self.stall_threshold() / 2;
+            is_sound && one.space <= self.space().level && one.priority > self.inner.leader_priority
+        });
+        successor(&candidates, self.status().last_log_index)
+    }
+
     pub(super) fn other_voters(&self) -> Vec<MemberId> {
         self.members().voters().map(|voter| voter.id).filter(|id| *id != self.member_id()).collect()
     }
@@ -212,7 +226,7 @@ impl Ops {
         let members = self.members();
         let voters = ids.iter().filter(|id| members.voters().any(|voter| voter.id == **id));
         let progress = self.replica().replication();
-        let progress = &progress;
+        let (progress, unreachable) = (&progress, &self.peers().unreachable());
         let queries = voters.map(|id| async move {
             let answer = self.query_status(*id, Deadline::after_ms(timeout_ms)).await?;
             // Either the acknowledged or the reported index may be newer.
@@ -220,6 +234,8 @@ impl Ops {
             Some(TransferCandidate {
                 id: *id,
                 name: self.peers().name_of(*id),
+                priority: answer.leader_priority,
+                is_connected: answer.unreachable.iter().all(|id| unreachable.contains(id)),
                 state: answer.state,
                 last_index,
                 disk_wait: Duration::from_millis(answer.disk_wait_ms),
@@ -242,6 +258,8 @@ mod tests {
             last_index,
             disk_wait: Duration::ZERO,
             space: SpaceLevel::Enough,
+            priority: 0,
+            is_connected: true,
         }
     }
 

@@ -7,14 +7,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Ops;
-use crate::raft::MemberChange;
+use crate::raft::{MemberChange, MemberEntry};
 use crate::rt;
-use crate::types::MemberId;
+use crate::types::{MemberId, MemberRole};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum lag in sync, in entries. Under load this many are in flight.
 const LAG_ENTRIES_MAX: u64 = 1000;
 const IN_SYNC_CHECKS: u32 = 3;
+
+/// A learner publishes its role together with its name.
+fn is_to_vote(learner: &&MemberEntry) -> bool {
+    !learner.member.name.is_empty() && matches!(learner.member.role, MemberRole::Data | MemberRole::Witness)
+}
 
 pub async fn run(ops: Ops) {
     let mut in_sync: BTreeMap<MemberId, u32> = BTreeMap::new();
@@ -26,7 +31,7 @@ pub async fn run(ops: Ops) {
         }
         let last = ops.status().last_log_index;
         let matched = ops.replica().replication();
-        let learners: Vec<MemberId> = ops.members().learners().map(|learner| learner.id).collect();
+        let learners: Vec<MemberId> = ops.members().learners().filter(is_to_vote).map(|learner| learner.id).collect();
         in_sync.retain(|id, _| learners.contains(id));
         for id in learners {
             let is_close = matched
@@ -41,7 +46,13 @@ pub async fn run(ops: Ops) {
             match ops.change_members_as_leader(MemberChange::Promote(id)).await {
                 Ok(()) => {
                     let peer_name = ops.peers().name_of(id);
-                    tracing::info!(member_id = %id, peer_name, trigger = "auto-promote", "member promoted to voter");
+                    tracing::info!(
+                        event = "membership",
+                        member_id = %id,
+                        peer_name,
+                        trigger = "auto-promote",
+                        "member promoted to voter"
+                    );
                 }
                 Err(error) => tracing::info!(member_id = %id, %error, "learner promotion failed"),
             }

@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::leader_call::{LEADER_WAIT, WhenReplaced};
 use super::proposal_queue::CommandBatch;
+use super::proposal_queue::Lane;
 use super::propose::{with_timeout, write_entry};
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
@@ -145,6 +146,10 @@ impl Ops {
 
     /// Confirms leadership, applies all earlier entries and sets the deadlines.
     async fn confirm_leadership(&self, deadline: Deadline) -> Result<(), OpsError> {
+        // A witness has no leases. The caller retries with the next leader.
+        if self.is_witness() {
+            return Err(OpsError::NotLeader { leader: None });
+        }
         let before = self.replica().leadership();
         let position = self.read_index_as_leader(deadline).await?;
         match rt::timeout(deadline.remaining(), self.replica().wait_applied(position.index)).await {
@@ -235,7 +240,8 @@ async fn expire(ops: &Ops, term: u64) {
         return;
     }
     let commands = CommandBatch::of(vec![command::lease_expire(&expired, term)]);
-    let result = write_entry(ops, &commands, commands.count, term, Deadline::after(EXPIRE_DEADLINE)).await;
+    let result =
+        write_entry(ops, Lane::Urgent, &commands, commands.count, term, Deadline::after(EXPIRE_DEADLINE)).await;
     match result {
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             tracing::warn!(

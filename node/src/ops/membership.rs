@@ -9,10 +9,10 @@ use super::leader_call::WhenReplaced;
 use super::leader_log::{LeaderEvent, LeaderLog};
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
-use crate::raft::{Member, MemberChange, MemberChangeError, MemberList, member_from_wire, member_to_wire};
+use crate::raft::{Member, MemberChange, MemberChangeError, MemberEntry, MemberList, member_from_wire, member_to_wire};
 use crate::rt;
 use crate::state;
-use crate::types::MemberId;
+use crate::types::{FeatureLevel, MemberId, MemberRole};
 
 /// How long the leader has to confirm a restarted member.
 const CONFIRM_TIMEOUT_MS: u64 = 1_000;
@@ -50,6 +50,13 @@ impl Ops {
             // Nothing was applied yet. All initial members start with the same list.
             None => Ok(self.members()),
         }
+    }
+
+    /// The known members except this one and witnesses.
+    pub(super) fn other_data_members(&self) -> impl Iterator<Item = MemberId> + use<> {
+        let members = self.members();
+        let others = self.peers().others().into_iter().map(MemberId);
+        others.filter(move |id| !members.get(*id).is_some_and(MemberEntry::is_witness))
     }
 
     /// Returns the applied members.
@@ -95,7 +102,7 @@ impl Ops {
         let is_publication = matches!(change, MemberChange::Publish(..));
         match &change {
             MemberChange::Publish(id, member) => self.check_published_level(*id, member)?,
-            _ => tracing::info!(change = description, "membership change started"),
+            _ => tracing::info!(event = "membership", change = description, "membership change started"),
         }
         let promotes = matches!(change, MemberChange::Promote(_));
         // In its own task, so that a canceled call does not interrupt a joint change.
@@ -135,16 +142,33 @@ impl Ops {
         Err(OpsError::Member(MemberChangeError::FeatureLevelUnsupported))
     }
 
-    /// Publishes this member's name, zone, client URLs and feature level until they are committed.
-    pub async fn publish(&self, attributes: Member) {
+    fn has_member_roles(&self) -> bool {
+        self.feature_level().is_ok_and(|level| level >= FeatureLevel::MEMBER_ROLES)
+    }
+
+    /// Publishes the role as soon as the cluster's feature level allows it.
+    pub async fn publish_role(&self, attributes: Member) {
+        while attributes.role != MemberRole::Data && !self.has_member_roles() {
+            rt::sleep(RECONCILE_INTERVAL).await;
+        }
+        if attributes.role != MemberRole::Data {
+            self.publish(attributes).await;
+        }
+    }
+
+    /// Publishes this member's name, zone, client URLs, feature level and role until they are committed.
+    pub async fn publish(&self, mut attributes: Member) {
+        let role = attributes.role;
         loop {
             // An uncommitted change may be rolled back.
             let agreed = self.applied_members().unwrap_or_default();
+            attributes.role = if self.has_member_roles() { role } else { MemberRole::Data };
             let known = agreed.get(self.member_id()).map(|view| view.member.clone());
             if let Some(known) = known {
                 let is_same = (known.name == attributes.name)
                     && (known.client_urls == attributes.client_urls)
                     && (known.zone == attributes.zone)
+                    && (known.role == attributes.role)
                     && (known.feature_level == attributes.feature_level);
                 // The initial list may have the same attributes, but no history id.
                 if is_same && known.history_id != 0 {
@@ -233,10 +257,15 @@ fn log_member_changes(before: &MemberList, after: &MemberList) {
         return;
     }
     for added in after.members.iter().filter(|entry| before.get(entry.id).is_none()) {
-        tracing::info!(peer_id = %added.id, urls = added.member.peer_urls.join(","), "added member");
+        tracing::info!(
+            event = "membership",
+            peer_id = %added.id,
+            urls = added.member.peer_urls.join(","),
+            "added member"
+        );
     }
     for removed in before.members.iter().filter(|entry| after.get(entry.id).is_none()) {
-        tracing::info!(peer_id = %removed.id, peer_name = removed.member.name, "removed member");
+        tracing::info!(event = "membership", peer_id = %removed.id, peer_name = removed.member.name, "removed member");
     }
 }
 
@@ -245,18 +274,36 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
     match event {
         LeaderEvent::Elected(leader) => {
             ops.inner.metrics.leader_changes.inc();
-            tracing::info!(leader_id = %leader, peer_name = ops.peers().name_of(leader), term, "leader elected");
+            tracing::info!(
+                event = "leader",
+                leader_id = %leader,
+                peer_name = ops.peers().name_of(leader),
+                term,
+                "leader elected"
+            );
         }
         LeaderEvent::Back(leader) => {
-            tracing::info!(leader_id = %leader, peer_name = ops.peers().name_of(leader), term, "leader reachable");
+            tracing::info!(
+                event = "leader",
+                leader_id = %leader,
+                peer_name = ops.peers().name_of(leader),
+                term,
+                "leader reachable"
+            );
         }
         LeaderEvent::Election => tracing::info!(term, "leader election started"),
         LeaderEvent::Lost if ops.is_disk_stalled() => {
-            tracing::warn!(term, reason = "disk stall", doc = "docs/OPERATIONS.md#disk-stall", "leader lost");
+            tracing::warn!(
+                event = "leader",
+                term,
+                reason = "disk stall",
+                doc = "docs/OPERATIONS.md#disk-stall",
+                "leader lost"
+            );
         }
         LeaderEvent::Lost => {
             let reason = if ops.replica().is_leader() { "no quorum" } else { "no heartbeat" };
-            tracing::warn!(term, reason, doc = "docs/OPERATIONS.md#quorum-loss", "leader lost");
+            tracing::warn!(event = "leader", term, reason, doc = "docs/OPERATIONS.md#quorum-loss", "leader lost");
         }
     }
 }
@@ -309,6 +356,7 @@ pub fn change_error_name(rejection: &MemberChangeError) -> &'static str {
         MemberChangeError::TooManyLearners => "too-many-learners",
         MemberChangeError::TooFewStarted => "too-few-started",
         MemberChangeError::UnhealthyCluster => "unhealthy-cluster",
+        MemberChangeError::LastDataVoter => "last-data-voter",
         MemberChangeError::InProgress => "in-progress",
         MemberChangeError::StaleIncarnation => STALE_INCARNATION,
         MemberChangeError::FeatureLevelUnsupported => "feature-level-unsupported",
@@ -329,6 +377,7 @@ fn change_error_from_name(name: &str) -> Option<MemberChangeError> {
         "too-many-learners" => MemberChangeError::TooManyLearners,
         "too-few-started" => MemberChangeError::TooFewStarted,
         "unhealthy-cluster" => MemberChangeError::UnhealthyCluster,
+        "last-data-voter" => MemberChangeError::LastDataVoter,
         "in-progress" => MemberChangeError::InProgress,
         STALE_INCARNATION => MemberChangeError::StaleIncarnation,
         "feature-level-unsupported" => MemberChangeError::FeatureLevelUnsupported,
@@ -355,6 +404,7 @@ mod tests {
             MemberChangeError::TooManyLearners,
             MemberChangeError::TooFewStarted,
             MemberChangeError::UnhealthyCluster,
+            MemberChangeError::LastDataVoter,
             MemberChangeError::InProgress,
             MemberChangeError::StaleIncarnation,
             MemberChangeError::FeatureLevelUnsupported,

@@ -29,12 +29,15 @@ mod internal_watch;
 mod leader_call;
 mod leader_clock;
 mod leader_log;
+mod leader_preference;
 mod leader_reachability;
 mod leader_transfer;
 mod learner_promotion;
 mod leases;
 mod lock_wait;
 mod membership;
+mod monitor;
+mod node_state;
 mod outcome_lookup;
 mod problem;
 mod proposal_queue;
@@ -42,6 +45,7 @@ mod propose;
 mod read_index;
 mod reads;
 mod removal;
+mod standby;
 mod topology;
 mod upstreams;
 #[cfg(test)]
@@ -68,70 +72,28 @@ pub use leader_transfer::LEADER_CAPABLE_STATES;
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};
 pub use membership::{STALE_INCARNATION, STILL_RUNNING, change_error_name, change_from_wire, publish_change};
+pub use monitor::Monitor;
+pub use node_state::NodeState;
 pub use problem::{Problem, Remedy};
 pub use proposal_queue::CommandBatch;
 pub use propose::NO_SPACE;
 pub use reads::{ReadKind, read_kind};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
-use self::proposal_queue::ProposalOrigin;
+use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};
 use crate::admission::BusyTime;
-use crate::apply::{CorruptEntries, Markers, PendingParts};
+use crate::apply::{ApplySteps, CorruptEntries, Markers, PendingParts};
 use crate::auth::AuthCache;
 use crate::env::{Disk, DiskLock, Halt};
 use crate::lease::LeaseTable;
 use crate::metrics::{ReplicationMetrics, SpaceMetrics, StateMetrics};
 use crate::mvcc;
 use crate::policy::PolicyCache;
-use crate::raft::{AdmissionMode, BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Timing};
+use crate::raft::{BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Timing};
 use crate::rt;
 use crate::storage::{EngineError, Store, Usage};
 use crate::types::{Limits, LogId, MemberId, Revision};
 use crate::watch::WatchHub;
-
-/// State of a node, as shown to operators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NodeState {
-    Ok,
-    /// Removed from the cluster, but still running. Serves only its own status.
-    Removed,
-    /// The log has corrupt entries. Votes, does not lead, serves serializable reads up to the first one.
-    LogCorrupt {
-        corrupt_entries: Vec<LogId>,
-    },
-    /// A part of the state is damaged, and being replaced. Votes, and serves what it can read.
-    StateCorrupt,
-    /// The log's disk does not respond. Nothing is acknowledged, and leadership is transferred if possible.
-    DiskStalled,
-    /// The disk is nearly full and the others have a quorum. Votes, but accepts no entries.
-    SpacePaused,
-    /// The disk is full, and the log's reserve used up. Votes, but accepts no entries, even if the quorum needs it.
-    DiskFull,
-    /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
-    Lagging,
-    /// The NOSPACE alarm is raised: the cluster rejects growing writes.
-    NoSpace,
-    /// Disk space is low. Does not lead if another member can.
-    LowSpace,
-}
-
-impl NodeState {
-    /// Part of the protocol between members and of the API, so a name never changes.
-    pub fn name(&self) -> &'static str {
-        match self {
-            NodeState::Ok => "ok",
-            NodeState::Removed => "removed",
-            NodeState::LogCorrupt { .. } => "log-corrupt",
-            NodeState::StateCorrupt => "state-corrupt",
-            NodeState::DiskStalled => "disk-stalled",
-            NodeState::SpacePaused => "space-paused",
-            NodeState::DiskFull => "disk-full",
-            NodeState::Lagging => "lagging",
-            NodeState::NoSpace => "no-space",
-            NodeState::LowSpace => "low-space",
-        }
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
@@ -155,6 +117,21 @@ pub enum LearnerPromotion {
     BecomeVoters,
 }
 
+/// How the leader reacts to zones and to lost voters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// Best first. Empty: any zone.
+    pub leader_zones: Vec<String>,
+    /// How long a voter must be down before a standby replaces it.
+    pub standby_delay: Duration,
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self { leader_zones: Vec::new(), standby_delay: Duration::from_secs(600) }
+    }
+}
+
 pub struct OpsDeps {
     pub replica: Replica,
     pub peers: PeerPool,
@@ -175,9 +152,12 @@ pub struct OpsDeps {
     pub timing: Timing,
     pub auto_compaction: AutoCompaction,
     pub learners: LearnerPromotion,
+    pub zone: String,
+    pub placement: Placement,
     pub corrupt_entries: CorruptEntries,
     pub pending_parts: PendingParts,
     pub markers: Markers,
+    pub apply_steps: ApplySteps,
     pub bootstrap_record: Arc<BootstrapRecord>,
     pub halt: Halt,
     /// Apply waits, because the state's disk is full.
@@ -220,6 +200,11 @@ struct Inner {
     space: disk_space::DiskSpace,
     admission: admission::Admission,
     proposals: proposal_queue::ProposalQueue,
+    /// For writes of P0, so that they do not wait until a batch of others is applied.
+    urgent_proposals: proposal_queue::ProposalQueue,
+    apply_steps: ApplySteps,
+    leader_priority: u32,
+    placement: Placement,
     leader_clock: leader_clock::LeaderClock,
     state_metrics: StateMetrics,
     read_index_queue: read_index::ReadIndexQueue,
@@ -237,6 +222,7 @@ impl Ops {
     /// Also starts the background tasks.
     pub fn start(deps: OpsDeps) -> Self {
         let (proposals, queued) = proposal_queue::ProposalQueue::new(&deps.limits);
+        let (urgent_proposals, urgent) = proposal_queue::ProposalQueue::new(&deps.limits);
         let (reads, readers) = read_index::ReadIndexQueue::new();
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
         let inner = Arc::new(Inner {
@@ -267,6 +253,10 @@ impl Ops {
             state_metrics: deps.state_metrics,
             space: disk_space::DiskSpace::default(),
             proposals,
+            urgent_proposals,
+            apply_steps: deps.apply_steps,
+            leader_priority: leader_preference::priority(&deps.placement.leader_zones, &deps.zone),
+            placement: deps.placement,
             read_index_queue: reads,
             gc_trigger,
             lease_promotion: leases::LeasePromotion::default(),
@@ -278,30 +268,40 @@ impl Ops {
         });
         let ops = Self { inner };
         let halt = ops.halt();
-        halt.supervise("proposals", propose::run(ops.clone(), queued));
+        halt.supervise("proposals", propose::run(ops.clone(), Lane::Normal, queued));
+        halt.supervise("urgent-proposals", propose::run(ops.clone(), Lane::Urgent, urgent));
         halt.supervise("read-index", read_index::run(ops.clone(), readers));
-        halt.supervise("lease-expiry", leases::run(ops.clone()));
         halt.supervise("mvcc-gc", compaction::run_gc(ops.clone(), gc_wakeups));
-        halt.supervise_job("auto-compaction", compaction::run_auto(ops.clone()));
+        ops.start_tasks(deps.learners);
+        ops
+    }
+
+    fn start_tasks(&self, learners: LearnerPromotion) {
+        let (ops, halt) = (self, self.halt());
+        if !ops.is_witness() {
+            halt.supervise("lease-expiry", leases::run(ops.clone()));
+            halt.supervise_job("auto-compaction", compaction::run_auto(ops.clone()));
+            halt.supervise("audit", audit::run(ops.clone()));
+        }
         halt.supervise("disk-space", disk_space::run(ops.clone()));
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));
         halt.supervise("membership-monitor", membership::run_status_log(ops.clone()));
-        if deps.learners == LearnerPromotion::BecomeVoters {
+        if learners == LearnerPromotion::BecomeVoters {
             halt.supervise("learner-promotion", learner_promotion::run(ops.clone()));
         }
         halt.supervise("membership-changes", membership::run_membership_reconciler(ops.clone()));
+        halt.supervise("standbys", standby::run(ops.clone()));
+        halt.supervise_job("leader-preference", leader_preference::run(ops.clone()));
         halt.supervise("disk-stalls", disk_stall::run(ops.clone()));
         halt.supervise("apply-lag", apply_lag::run(ops.clone()));
         halt.supervise("upstreams", upstreams::run(ops.clone()));
         halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));
-        halt.supervise("audit", audit::run(ops.clone()));
         halt.supervise("audit-markers", audit::run_metadata_hashes(ops.clone()));
         if rt::KEEPS_CONNECTIONS {
             halt.supervise("leader-reachability", leader_reachability::run(ops.clone()));
         }
         halt.supervise_job("removal-monitor", removal::run(ops.clone()));
-        ops
     }
 
     pub fn halt(&self) -> &Halt {
@@ -368,7 +368,7 @@ impl Ops {
     }
 
     pub fn proposals_waiting(&self) -> usize {
-        self.inner.proposals.waiting() + self.inner.admission.gate.waiting()
+        self.inner.proposals.waiting() + self.inner.urgent_proposals.waiting() + self.inner.admission.gate.waiting()
     }
 
     pub fn timing(&self) -> &Timing {
@@ -377,6 +377,21 @@ impl Ops {
 
     pub fn member_id(&self) -> MemberId {
         self.inner.peers.member_id()
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.inner.peers.is_witness()
+    }
+
+    pub fn placement(&self) -> &Placement {
+        &self.inner.placement
+    }
+
+    fn queue(&self, lane: Lane) -> &ProposalQueue {
+        match lane {
+            Lane::Normal => &self.inner.proposals,
+            Lane::Urgent => &self.inner.urgent_proposals,
+        }
     }
 
     pub fn status(&self) -> RaftStatus {
@@ -396,56 +411,32 @@ impl Ops {
         self.inner.store.engine().usage()
     }
 
-    pub fn node_state(&self) -> NodeState {
-        if self.is_removed() {
-            return NodeState::Removed;
-        }
-        let corrupt_entries = self.inner.corrupt_entries.list();
-        if !corrupt_entries.is_empty() {
-            return NodeState::LogCorrupt { corrupt_entries };
-        }
-        if self.store().damage().is_some() {
-            return NodeState::StateCorrupt;
-        }
-        if self.replica().admission().mode() == AdmissionMode::Paused {
-            return NodeState::SpacePaused;
-        }
-        if self.space().is_full {
-            return NodeState::DiskFull;
-        }
-        if self.is_disk_stalled() {
-            return NodeState::DiskStalled;
-        }
-        if self.inner.apply_lag.is_lagging() {
-            return NodeState::Lagging;
-        }
-        if self.has_space_alarm() {
-            return NodeState::NoSpace;
-        }
-        if self.space().level == SpaceLevel::Enough { NodeState::Ok } else { NodeState::LowSpace }
-    }
-
-    /// What is damaged in the log or the state. With authentication, without the details, which may name keys.
-    pub fn damage(&self) -> Option<String> {
-        if let Some(first) = self.inner.corrupt_entries.first() {
-            return Some(format!("raft log corrupt from entry {first} on"));
-        }
-        let detail = self.store().damage()?;
-        let detail = if self.auth_cache().is_enabled() { "its log has the details" } else { &detail };
-        Some(format!("state corrupt: {detail}"))
-    }
-
     // ---- operations ----
 
     /// Proposes a command, through the leader if necessary.
     pub async fn propose(&self, command: Command, deadline: Deadline) -> Result<Outcome, OpsError> {
+        self.propose_in(Lane::Normal, command, deadline, None).await
+    }
+
+    async fn propose_in(
+        &self,
+        lane: Lane,
+        command: Command,
+        deadline: Deadline,
+        trace: Option<&rt::Trace>,
+    ) -> Result<Outcome, OpsError> {
         self.check_write_stop()?;
         if let Some(rejection) = self.rejection_for_space(&command, deadline).await {
             return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
-        let batch =
-            self.inner.proposals.submit(CommandBatch::of(vec![command]), deadline, ProposalOrigin::Local).await?;
-        batch.outcomes.into_iter().next().ok_or(OpsError::OutcomeUnknown)
+        let traced = trace.map(|trace| (trace, rt::now()));
+        let batch = self.queue(lane).submit(CommandBatch::of(vec![command]), deadline, ProposalOrigin::Local).await;
+        if let Some((trace, proposed_at)) = traced {
+            let apply = batch.as_ref().ok().and_then(|batch| self.inner.apply_steps.of_entry(batch.index));
+            trace.add_span("replicate", proposed_at..apply.as_ref().map_or_else(rt::now, |apply| apply.start));
+            apply.into_iter().for_each(|apply| trace.add_span("apply", apply));
+        }
+        batch?.outcomes.into_iter().next().ok_or(OpsError::OutcomeUnknown)
     }
 
     /// Waits until a local read is linearizable.

@@ -19,7 +19,8 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 impl Ops {
     /// For another member. `None` if the part is not applied here, was applied long ago, or this state is not right.
     pub fn recent_outcomes(&self, part: &Part) -> Option<peer::ProposeResponse> {
-        let (log_id, outcomes) = self.inner.pending_parts.recent(part).filter(|_| !self.store().is_different())?;
+        let is_right = !self.store().is_different() && !self.is_witness();
+        let (log_id, outcomes) = self.inner.pending_parts.recent(part).filter(|_| is_right)?;
         let outcomes = super::forwarded::without_large(outcomes);
         Some(peer::ProposeResponse { outcomes, raft_term: log_id.term, index: log_id.index, ..Default::default() })
     }

@@ -22,9 +22,11 @@ macro_rules! remedies {
 
 remedies! {
     CERTIFICATE "openssl x509 -noout -enddate -in <file>" "docs/OPERATIONS.md#renewing-certificates"
+    ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"
     DISK_FULL "df -h <data directory>" "docs/OPERATIONS.md#disk-full"
     DISK_STALL "iostat -x 1" "docs/OPERATIONS.md#disk-stall"
+    GAMEDAY "holdfastctl events --kind gameday" "docs/GAMEDAY.md#ending-a-fault"
     LAGGING "iostat -x 1" "docs/OPERATIONS.md#member-lagging"
     LOG_CORRUPT "dmesg | tail" "docs/OPERATIONS.md#raft-log-corrupt"
     MEMBER_DOWN "systemctl status holdfast" "docs/OPERATIONS.md#member-down"
@@ -36,8 +38,10 @@ remedies! {
     REMOVED "systemctl stop holdfast" "docs/OPERATIONS.md#replacing-a-member"
     SPACE_ALARM "holdfastctl endpoint status --cluster" "docs/OPERATIONS.md#nospace-alarm"
     STALE_DISK "holdfastctl member remove <id>" "docs/OPERATIONS.md#stale-data-directory"
+    STANDBY "holdfastctl topology" "docs/ZONES.md#standbys"
     STATE_CORRUPT "dmesg | tail" "docs/OPERATIONS.md#state-corrupt"
     SWITCH "holdfastctl switch list" "docs/OVERLOAD.md#switches"
+    WITNESS "holdfastctl topology" "docs/ZONES.md#witness"
 }
 
 impl Remedy {

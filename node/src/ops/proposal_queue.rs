@@ -12,6 +12,13 @@ use super::{Deadline, OpsError};
 use crate::rt;
 use crate::types::Limits;
 
+/// Each lane has its own queue and batcher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    Normal,
+    Urgent,
+}
+
 /// Who sent the commands.
 #[derive(Clone, Copy, Debug)]
 pub enum ProposalOrigin {

@@ -15,7 +15,8 @@
 //!
 //! No command is proposed after its deadline, also not by the leader for another member (`forwarded.rs`).
 //!
-//! A batch releases its slot early if it only waits for its outcome.
+//! Writes of P0 have a second queue and batcher, with slots of their own. A batch releases its slot early
+//! if it only waits for its outcome.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -29,9 +30,11 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::leader_call::LEADER_WAIT;
-use super::proposal_queue::{Answer, CommandBatch, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult};
+use super::proposal_queue::{
+    Answer, CommandBatch, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
+};
 use super::{Deadline, Ops, OpsError};
-use crate::apply::PartOutcome;
+use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
 use crate::rt;
@@ -46,18 +49,18 @@ const IN_FLIGHT_FORWARDS_MAX: usize = 1;
 const CATCH_UP_MAX: Duration = Duration::from_millis(5000);
 
 /// The batcher. Runs as long as the node.
-pub async fn run(ops: Ops, mut queued: ProposalReceiver) {
+pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
     let mut in_flight = FuturesUnordered::new();
     loop {
         // Commands that arrive while all slots are taken join the next batch.
         let slots = if ops.replica().is_leader() { IN_FLIGHT_ENTRIES_MAX } else { IN_FLIGHT_FORWARDS_MAX };
-        let has_space = in_flight.len().saturating_sub(ops.inner.proposals.in_flight_without_slot()) < slots;
+        let has_space = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot()) < slots;
         tokio::select! {
             biased;
             Some(()) = in_flight.next() => {}
-            () = ops.inner.proposals.wait_slot_released(), if !has_space => {}
+            () = ops.queue(lane).wait_slot_released(), if !has_space => {}
             batch = queued.next_batch(ops.limits()), if has_space => match batch {
-                Some(units) => in_flight.push(propose_batch(&ops, units)),
+                Some(units) => in_flight.push(propose_batch(&ops, lane, units)),
                 None => return,
             },
         }
@@ -65,7 +68,7 @@ pub async fn run(ops: Ops, mut queued: ProposalReceiver) {
 }
 
 /// Proposes the units. Retries while they were certainly not committed.
-async fn propose_batch(ops: &Ops, proposals: Vec<PendingProposal>) {
+async fn propose_batch(ops: &Ops, lane: Lane, proposals: Vec<PendingProposal>) {
     let mut status_watcher = ops.replica().watch_status();
     let mut units = without_expired(proposals);
     // The leader's own commands are the first part of an entry.
@@ -79,11 +82,11 @@ async fn propose_batch(ops: &Ops, proposals: Vec<PendingProposal>) {
         units = reject_forwarded(ops, without_expired(units), &now);
         let Some(deadline) = latest_deadline(&units) else { return };
         let result = if now.is_leader {
-            write_as_leader(ops, &units, now.term, deadline).await
+            write_as_leader(ops, lane, &units, now.term, deadline).await
         } else if ops.is_cut_off_from_leader() {
             return answer(ops, units, Err(OpsError::NoLeader));
         } else if let Some(leader) = now.leader {
-            forward(ops, leader, &units, now.term, deadline).await
+            forward(ops, lane, leader, &units, now.term, deadline).await
         } else {
             Err(OpsError::NoLeader)
         };
@@ -185,16 +188,17 @@ fn copy_error(error: &OpsError) -> OpsError {
     }
 }
 
-async fn write_as_leader(ops: &Ops, units: &[PendingProposal], term: u64, deadline: Deadline) -> Answer {
+async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term: u64, deadline: Deadline) -> Answer {
     let own = units.iter().filter(|unit| unit.is_local());
     let own_count = own.map(|unit| unit.commands.count).sum();
     let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
-    write_entry(ops, &commands, own_count, term, deadline).await
+    write_entry(ops, lane, &commands, own_count, term, deadline).await
 }
 
 /// Writes one log entry. `own_count` of its commands, the first ones, are this member's.
 pub(super) async fn write_entry(
     ops: &Ops,
+    lane: Lane,
     commands: &CommandBatch,
     own_count: usize,
     term: u64,
@@ -211,7 +215,7 @@ pub(super) async fn write_entry(
         let _slot = match ops.replica().write(EncodedBatch(entry), term).await {
             Ok(()) => None,
             // The next leader decides whether the entry is committed.
-            Err(WriteError::Unknown) => Some(ops.inner.proposals.release_slot()),
+            Err(WriteError::Unknown) => Some(ops.queue(lane).release_slot()),
             Err(error) => return Err(error.into()),
         };
         answer_of(ops.leader_outcome(&mut part, header).await)
@@ -232,24 +236,45 @@ fn answer_of(outcome: PartOutcome) -> Answer {
     }
 }
 
-/// Sends the units to the leader. Their outcomes come from this member's own apply: as with etcd, clients can read
-/// their writes through the same member.
-async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u64, deadline: Deadline) -> Answer {
-    sometimes!(WriteForwarded);
-    let Some(mut part) = ops.inner.pending_parts.register(term) else {
-        return Err(OpsError::NotLeader { leader: None });
-    };
+fn forwarded_request(
+    ops: &Ops,
+    part: &PendingPart,
+    units: &[PendingProposal],
+    term: u64,
+    deadline: Deadline,
+) -> peer::ProposeRequest {
     let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
     let header = Batch { parts: vec![part.header(commands.count)], ..Batch::default() };
     let commands = CommandBatch { encoded: commands.with_header(&header), count: commands.count };
     let propose_by = units.iter().map(PendingProposal::propose_by).fold(deadline, Deadline::min);
-    let request = peer::ProposeRequest {
-        envelope: Some(ops.peers().envelope(leader.0)),
+    peer::ProposeRequest {
         count: commands.count as u32,
         checksum: commands.checksum(),
         commands: commands.encoded,
         term,
         propose_by_ms: ops.inner.leader_clock.to_leader_ms(term, propose_by),
+        ..Default::default()
+    }
+}
+
+/// Sends the units to the leader. Their outcomes come from this member's own apply: as with etcd, clients can read
+/// their writes through the same member.
+async fn forward(
+    ops: &Ops,
+    lane: Lane,
+    leader: MemberId,
+    units: &[PendingProposal],
+    term: u64,
+    deadline: Deadline,
+) -> Answer {
+    sometimes!(WriteForwarded);
+    let Some(mut part) = ops.inner.pending_parts.register(term) else {
+        return Err(OpsError::NotLeader { leader: None });
+    };
+    let request = peer::ProposeRequest {
+        envelope: Some(ops.peers().envelope(leader.0)),
+        is_urgent: lane == Lane::Urgent,
+        ..forwarded_request(ops, &part, units, term, deadline)
     };
     let mut client = ops.client_of(leader)?;
     let call = rt::timeout(deadline.remaining(), client.propose(with_timeout(request, deadline)));
@@ -266,7 +291,7 @@ async fn forward(ops: &Ops, leader: MemberId, units: &[PendingProposal], term: u
         return Err(OpsError::NotLeader { leader: None });
     }
     // An unreachable zone closes no connections, and the new leader needs the slot.
-    let _slot = ops.inner.proposals.release_slot();
+    let _slot = ops.queue(lane).release_slot();
     let (answer, wait) = match called {
         Some(Ok(Ok(response))) => {
             let response = response.into_inner();

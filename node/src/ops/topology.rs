@@ -13,7 +13,7 @@ use super::availability::{self, Assessment};
 use super::disk_space::is_above_quota;
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
-use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus};
+use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus, standby};
 use crate::raft::{Incarnation, Member, MemberEntry, MemberList, member_to_wire};
 use crate::types::{ByteSize, MemberId};
 use crate::{policy, rt};
@@ -118,6 +118,8 @@ impl Ops {
             unreachable: self.peers().unreachable(),
             feature_level: self.feature_level().unwrap_or_default().0,
             damage: self.damage().unwrap_or_default(),
+            leader_priority: self.inner.leader_priority,
+            injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
             ..Default::default()
         }
     }
@@ -134,7 +136,7 @@ impl Ops {
             .filter(|(view, _)| Some(view.id) == leader)
             .find_map(|(_, answer)| answer.as_ref().map(|hello| hello.last_index))
             .unwrap_or_else(|| self.status().last_log_index);
-        let broken_links = link_warnings(&members, &answers);
+        let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
         let damage: Vec<_> =
             answers.iter().map(|it| it.as_ref().map(|it| it.damage.clone()).unwrap_or_default()).collect();
         let rows = members.members.iter().zip(answers).map(|(view, answer)| {
@@ -165,10 +167,32 @@ impl Ops {
             warnings.push(Problem { member: Some(id), ..Problem::new(text, Remedy::REMOVED) });
         }
         warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
+        warnings.extend(faults);
         warnings.extend(member_warnings(&rows, &damage));
+        warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(broken_links);
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
         Topology { members: rows, assessment, warnings }
+    }
+
+    /// What standbys and witnesses do about the voters that are down.
+    fn role_warnings(&self, members: &MemberList, rows: &[TopologyMember]) -> Vec<Problem> {
+        let is_up = |id| rows.iter().any(|row| row.entry.id == id && row.health != MemberHealth::Unreachable);
+        let is_fit = |id| rows.iter().any(|row| row.entry.id == id && is_ok(&row.health));
+        let lost = members.voters().filter(|voter| !is_up(voter.id) && standby::standbys(members).next().is_some());
+        let about_standby = lost.map(|voter| match (&voter.member.name, standby::choose(members, voter.id, is_fit)) {
+            (name, Some(standby)) => {
+                let (standby, delay_s) = (&standby.member.name, self.placement().standby_delay.as_secs());
+                format!("standby {standby} replaces {name} when a leader has missed it for {delay_s} s")
+            }
+            (name, None) => format!("no standby for {name}: none is healthy, or its zone would have too many voters"),
+        });
+        let leading = rows.iter().filter(|row| row.is_leader && row.entry.is_witness()).map(|row| {
+            let name = &row.entry.member.name;
+            format!("witness leads: {name}; writes wait for a data member to catch up; if that stays, start the others")
+        });
+        let leading = leading.map(|text| Problem::new(text, Remedy::WITNESS));
+        leading.chain(about_standby.map(|text| Problem::new(text, Remedy::STANDBY))).collect()
     }
 
     /// Describes the use of the quota if that may be the reason for a NOSPACE alarm.
@@ -264,6 +288,15 @@ fn switch_warning(policy: &Policy) -> Option<Problem> {
     Some(Problem { age: Some(age), ..Problem::new(text, Remedy::SWITCH) })
 }
 
+fn fault_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
+    let warning = |(view, answer): (&MemberEntry, &Option<peer::HelloResponse>)| {
+        let fault = answer.as_ref().map(|answer| &answer.injected_fault).filter(|fault| !fault.is_empty())?;
+        let text = format!("game day in progress: member {}, {fault}", view.member.name);
+        Some(Problem::new(text, Remedy::GAMEDAY))
+    };
+    members.members.iter().zip(answers).filter_map(warning).collect()
+}
+
 /// Names members that run, but that others cannot connect to.
 fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
     let running = || members.members.iter().zip(answers).filter_map(|(view, answer)| Some((view, answer.as_ref()?)));
@@ -304,7 +337,8 @@ fn member_warnings(rows: &[TopologyMember], damage: &[String]) -> Vec<Problem> {
 }
 
 fn is_ok(health: &MemberHealth) -> bool {
-    matches!(health, MemberHealth::Reported(state) if state == NodeState::Ok.name())
+    let ok = [NodeState::Ok.name(), NodeState::Witness.name()];
+    matches!(health, MemberHealth::Reported(state) if ok.contains(&state.as_str()))
 }
 
 fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(String, Remedy)> {

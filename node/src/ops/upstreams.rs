@@ -103,7 +103,7 @@ impl Ops {
     async fn poll_upstreams(&self) {
         let upstreams = &self.inner.upstreams;
         // An upstream would answer what these members must reject.
-        let is_learner = self.members().get(self.member_id()).is_none_or(MemberEntry::is_learner);
+        let is_learner = self.members().get(self.member_id()).is_none_or(MemberEntry::is_plain_learner);
         let voters = if is_learner || self.is_removed() { Vec::new() } else { self.other_voters() };
         let deadline = Deadline::after(STATUS_TIMEOUT);
         let query = |id| async move { (id, self.query_status(id, deadline).await) };

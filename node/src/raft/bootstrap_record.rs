@@ -108,7 +108,7 @@ impl BootstrapRecord {
             return Ok(());
         }
         write(self.disk.as_ref(), &self.data_dir, &record)?;
-        tracing::warn!(file = FILE, "file restored from memory");
+        tracing::warn!(event = "repair", file = FILE, "file restored from memory");
         Ok(())
     }
 

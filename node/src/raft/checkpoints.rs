@@ -11,14 +11,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::ReplicaDeps;
-use super::convert;
 use super::file_digests::FileDigests;
 use super::peers::PeerPool;
 use super::receivers::Receivers;
 use super::snapshot::SnapshotFiles;
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{SnapshotMeta, StoredMembership, TypeConfig};
+use super::{MemberEntry, MemberList, ReplicaDeps, convert};
 use crate::apply::Applier;
 use crate::env::{Disk, sometimes};
 use crate::rt;
@@ -47,6 +46,12 @@ pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 #[derive(Clone)]
 pub struct Checkpoints {
     inner: Arc<Inner>,
+}
+
+impl std::fmt::Debug for Checkpoints {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Checkpoints").finish_non_exhaustive()
+    }
 }
 
 struct Inner {
@@ -96,6 +101,13 @@ pub fn position(view: &dyn View) -> io::Result<(Option<LogId>, StoredMembership)
         None => StoredMembership::default(),
     };
     Ok((applied, membership))
+}
+
+fn check_covers(view: &dyn View, index: u64) -> io::Result<()> {
+    match position(view)?.0.unwrap_or_default() {
+        applied if applied.index >= index => Ok(()),
+        applied => Err(io::Error::other(format!("state too old: {applied} applied, entry {index} wanted"))),
+    }
 }
 
 impl Checkpoints {
@@ -149,6 +161,11 @@ impl Checkpoints {
         self.inner.store.check_space_to_flush().is_ok() && !self.inner.is_log_needed()
     }
 
+    /// Whether a data voter may lack the entry at `index`, and has all before this member's log.
+    pub fn is_data_member_behind(&self, index: u64) -> bool {
+        self.inner.log.first().is_some_and(|first| self.inner.is_log_needed_on_witness(first, index))
+    }
+
     /// Call once openraft has started.
     pub fn set_started(&self) {
         self.inner.is_started.store(true, Ordering::SeqCst);
@@ -192,10 +209,10 @@ impl Checkpoints {
     pub async fn whole(&self, index: u64) -> io::Result<(Snapshot, Vec<Bytes>)> {
         let inner = Arc::clone(&self.inner);
         let check = move || {
-            let applied = position(inner.store.engine().view().as_ref())?.0.unwrap_or_default();
-            if applied.index < index {
-                return Err(io::Error::other(format!("state too old: {applied} applied, entry {index} wanted")));
+            if inner.peers.is_witness() {
+                return Err(io::Error::other("a witness has no data"));
             }
+            check_covers(inner.store.engine().view().as_ref(), index)?;
             inner.store.engine().verify().map_err(io::Error::other)?;
             match inner.store.damage() {
                 Some(detail) => Err(io::Error::new(io::ErrorKind::InvalidData, detail)),
@@ -209,6 +226,12 @@ impl Checkpoints {
         let files = snapshot.snapshot.clone();
         let digests = rt::spawn_blocking(move || files.digest_all()).await??;
         Ok((snapshot, digests))
+    }
+
+    /// A snapshot of the current state without its keys, for the witness `member`. It must cover `index`.
+    pub async fn for_witness(&self, member: u64, index: u64) -> io::Result<(Snapshot, Vec<Bytes>)> {
+        let inner = Arc::clone(&self.inner);
+        rt::spawn_blocking(move || inner.make_for_witness(member, index)).await?
     }
 
     /// Replaces a damaged state by a whole one, while no entry is applied. Fails if that is older than what this member
@@ -229,16 +252,53 @@ impl Checkpoints {
 }
 
 impl Inner {
-    /// Whether a snapshot receiver or a repair needs entries that openraft would purge after the next checkpoint.
+    /// A witness cannot send a snapshot. If the leader fails, its log is all that can bring a data member up to date.
+    fn is_log_needed_on_witness(&self, first: LogId, kept_from: u64) -> bool {
+        let membership = state::membership(self.store.engine().view().as_ref()).ok().flatten();
+        let members = membership.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
+        let is_behind = |voter: &MemberEntry| match self.peers.acknowledged().of(voter.id.0).and_then(|it| it.last) {
+            // Its next entry is purged already.
+            Some(last) if last.index + 1 < first.index => false,
+            Some(last) => {
+                last.index < kept_from || self.log.log_id_at(last.index).is_some_and(|it| it.term != last.term)
+            }
+            None => true,
+        };
+        members.with_data().voters().filter(|voter| voter.id != self.peers.member_id()).any(is_behind)
+    }
+
+    fn make_for_witness(&self, member: u64, index: u64) -> io::Result<(Snapshot, Vec<Bytes>)> {
+        if let Some(detail) = self.store.damage() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
+        }
+        let rows = state::witness_rows(self.store.engine().view().as_ref()).map_err(io::Error::other)?;
+        let (dir, copy) =
+            self.store.checkpoint_of_rows(&format!("witness-{member:x}"), rows).map_err(io::Error::other)?;
+        check_covers(&copy.meta, index)?;
+        let (applied, last_membership) = position(&copy.meta)?;
+        let meta = SnapshotMeta { last_log_id: applied.map(convert::raft_log_id), last_membership };
+        let files =
+            SnapshotFiles { is_for_witness: true, ..SnapshotFiles::new(Arc::clone(&self.disk), dir, copy.files) };
+        let digests = files.digest_all()?;
+        Ok((Snapshot { meta, snapshot: files }, digests))
+    }
+
+    /// Whether another member or a repair needs entries that openraft would purge after the next checkpoint.
     fn is_log_needed(&self) -> bool {
         let log = &self.log;
         let (Some(first), Some(last)) = (log.first(), log.last()) else { return false };
         let acknowledged = |member| self.peers.acknowledged().of(member).and_then(|record| record.last);
         let kept_from = last.index.saturating_sub(self.catch_up_entries);
         let is_kept = Arc::strong_count(&self.log_keepers) > 1;
-        if !is_kept && !self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
+        let reason = if is_kept {
+            "the state is being rebuilt"
+        } else if self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
+            "a member receives the last one"
+        } else if self.peers.is_witness() && self.is_log_needed_on_witness(first, kept_from) {
+            "a data member is behind"
+        } else {
             return false;
-        }
+        };
         // Earlier entries wait for the archive, and have their own limit.
         let oldest = log.covered().map_or(0, |covered| covered.index.saturating_sub(self.catch_up_entries));
         let is_within_limits = log.stored_bytes() < KEPT_LOG_BYTES_MAX
@@ -252,10 +312,9 @@ impl Inner {
             );
         }
         // Entries that a follower cannot get otherwise need a checkpoint.
-        let is_needed = is_within_limits && !self.snapshot_fallback.is_active();
+        let is_needed = is_within_limits && (self.peers.is_witness() || !self.snapshot_fallback.is_active());
         if is_needed {
             sometimes!(CheckpointPostponed);
-            let reason = if is_kept { "the state is being rebuilt" } else { "a member receives the last one" };
             tracing::info!(reason, "checkpoint postponed");
         }
         is_needed
@@ -276,7 +335,8 @@ impl Inner {
         let files = copy.publish(&name).map_err(io::Error::other)?;
         digests.retain(&files);
         let dir = store.checkpoint_dir(&name).map_err(io::Error::other)?;
-        let files = SnapshotFiles { known: digests.clone(), ..SnapshotFiles::new(Arc::clone(&self.disk), dir, files) };
+        let (known, is_for_witness) = (digests.clone(), self.peers.is_witness());
+        let files = SnapshotFiles { known, is_for_witness, ..SnapshotFiles::new(Arc::clone(&self.disk), dir, files) };
         *files.unverified_in.lock() = Some(Arc::clone(store));
         let meta = SnapshotMeta { last_log_id: applied.map(convert::raft_log_id), last_membership };
         let snapshot = Snapshot { meta, snapshot: files };

@@ -80,11 +80,13 @@ pub fn member_to_wire(id: u64, member: &Member) -> peer::MemberInfo {
         is_pending_voter: member.is_pending_voter,
         history_id: member.history_id,
         feature_level: member.feature_level.0,
+        role: member.role.into(),
     }
 }
 
 pub fn member_from_wire(wire: peer::MemberInfo) -> Member {
     Member {
+        role: wire.role(),
         name: wire.name,
         peer_urls: wire.peer_urls,
         client_urls: wire.client_urls,

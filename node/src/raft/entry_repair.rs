@@ -19,7 +19,7 @@ use crate::env::{Disk, sometimes};
 use crate::metrics::RepairMetrics;
 use crate::rt;
 use crate::types::{LogId, MemberId};
-use crate::wal::{self, RawEntry, RestoreEntryError, Wal};
+use crate::wal::{self, RawEntry, RestoreEntryError, SalvagedEntries, Wal};
 
 /// Entries in one request.
 const ENTRIES_MAX: usize = 256;
@@ -42,9 +42,10 @@ pub async fn restore_from(
     for mut wanted in corrupt_entries.list().chunks(ENTRIES_MAX).map(<[LogId]>::to_vec) {
         while !wanted.is_empty() {
             let received = fetch(peers, member, &wanted).await?;
-            metrics.received_bytes.inc_by(received.iter().map(|entry| entry.payload.len() as u64).sum());
+            let all = || received.whole.iter().chain(&received.unlinked);
+            metrics.received_bytes.inc_by(all().map(|entry| entry.payload.len() as u64).sum());
             let before = wanted.len();
-            wanted.retain(|log_id| received.iter().all(|entry| entry.log_id != *log_id));
+            wanted.retain(|log_id| all().all(|entry| entry.log_id != *log_id));
             if wanted.len() == before {
                 break;
             }
@@ -57,12 +58,12 @@ pub async fn restore_from(
     if restored > 0 {
         let (peer_id, peer_name) = (MemberId(member), peers.name_of(MemberId(member)));
         let doc = "docs/OPERATIONS.md#raft-log-corrupt";
-        tracing::warn!(entries = restored, %peer_id, peer_name, doc, "raft log repaired");
+        tracing::warn!(event = "repair", entries = restored, %peer_id, peer_name, doc, "raft log repaired");
     }
     Ok(restored)
 }
 
-async fn fetch(peers: &PeerPool, member: u64, wanted: &[LogId]) -> Result<Vec<RawEntry>, Status> {
+async fn fetch(peers: &PeerPool, member: u64, wanted: &[LogId]) -> Result<SalvagedEntries, Status> {
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let request = peer::FetchEntriesRequest {
         envelope: Some(peers.envelope(member)),
@@ -71,7 +72,12 @@ async fn fetch(peers: &PeerPool, member: u64, wanted: &[LogId]) -> Result<Vec<Ra
     let response = rt::timeout(TIMEOUT, Box::pin(client.fetch_entries(request)))
         .await
         .map_err(|_elapsed| Status::deadline_exceeded("log entries timed out"))??;
-    response.into_inner().entries.into_iter().map(from_wire).collect()
+    response_from_wire(response.into_inner())
+}
+
+fn response_from_wire(response: peer::FetchEntriesResponse) -> Result<SalvagedEntries, Status> {
+    let convert = |entries: Vec<peer::StoredEntry>| entries.into_iter().map(from_wire).collect::<Result<_, _>>();
+    Ok(SalvagedEntries { whole: convert(response.entries)?, unlinked: convert(response.unlinked)? })
 }
 
 fn from_wire(entry: peer::StoredEntry) -> Result<RawEntry, Status> {
@@ -84,10 +90,12 @@ fn from_wire(entry: peer::StoredEntry) -> Result<RawEntry, Status> {
 }
 
 /// An entry that cannot be restored stays on the list, and another member is tried.
-fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &[RawEntry]) -> usize {
+fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &SalvagedEntries) -> usize {
+    let whole = received.whole.iter().map(|entry| (entry, log.restore_entry(entry)));
+    let unlinked = received.unlinked.iter().map(|entry| (entry, log.restore_unlinked_entry(entry)));
     let mut restored = 0;
-    for entry in received {
-        match log.restore_entry(entry) {
+    for (entry, result) in whole.chain(unlinked) {
+        match result {
             Ok(()) => {
                 sometimes!(CorruptEntryRestored);
                 corrupt_entries.remove(entry.log_id);
@@ -105,18 +113,26 @@ fn restore(log: &Wal, corrupt_entries: &CorruptEntries, received: &[RawEntry]) -
 
 /// Those of the wanted entries that this member's log has.
 pub fn read_wanted(log: &Wal, wanted: &[peer::LogId]) -> peer::FetchEntriesResponse {
+    let wanted = wanted_from_wire(wanted);
     // An entry that is purged or corrupt here too is left out.
-    let read = |id: &peer::LogId| log.read(id.index..id.index + 1, BYTES_MAX).ok()?.pop();
-    response_of(wanted.iter().take(ENTRIES_MAX).filter_map(|id| read(id).filter(|entry| entry.log_id.term == id.term)))
+    let read = |id: &LogId| log.read(id.index..id.index + 1, BYTES_MAX).ok()?.pop().filter(|entry| entry.log_id == *id);
+    let entries = up_to_limit(wanted.iter().filter_map(read));
+    // The search reads a whole segment, so it comes last.
+    let unlinked = if entries.is_empty() { log.find_unlinked(&wanted).unwrap_or_default() } else { Vec::new() };
+    peer::FetchEntriesResponse { entries, unlinked: up_to_limit(unlinked) }
 }
 
 /// The same from the files of a log that cannot be opened.
 pub fn salvage_wanted(disk: &dyn Disk, dir: &Path, wanted: &[peer::LogId]) -> io::Result<peer::FetchEntriesResponse> {
-    let wanted: Vec<_> = wanted.iter().take(ENTRIES_MAX).map(|id| LogId { term: id.term, index: id.index }).collect();
-    Ok(response_of(wal::salvage_entries(disk, dir, &wanted)?))
+    let SalvagedEntries { whole, unlinked } = wal::salvage_entries(disk, dir, &wanted_from_wire(wanted))?;
+    Ok(peer::FetchEntriesResponse { entries: up_to_limit(whole), unlinked: up_to_limit(unlinked) })
 }
 
-fn response_of(found: impl IntoIterator<Item = RawEntry>) -> peer::FetchEntriesResponse {
+fn wanted_from_wire(wanted: &[peer::LogId]) -> Vec<LogId> {
+    wanted.iter().take(ENTRIES_MAX).map(|id| LogId { term: id.term, index: id.index }).collect()
+}
+
+fn up_to_limit(found: impl IntoIterator<Item = RawEntry>) -> Vec<peer::StoredEntry> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for RawEntry { log_id, kind, payload } in found {
         bytes += payload.len();
@@ -125,7 +141,7 @@ fn response_of(found: impl IntoIterator<Item = RawEntry>) -> peer::FetchEntriesR
         }
         entries.push(to_wire(peer::LogId { term: log_id.term, index: log_id.index }, kind, payload));
     }
-    peer::FetchEntriesResponse { entries }
+    entries
 }
 
 /// The terms of the entries from `first` to before `next`, if this member's log has all of them and `next`.
@@ -189,11 +205,42 @@ mod tests {
         let answered = |term, index| read_wanted(&peer, &[peer::LogId { term, index }]).entries;
         assert!(answered(2, 2).is_empty() && answered(1, 4).is_empty(), "other entries than the wanted one");
         assert!(read_wanted(&log, &[peer::LogId { term: 1, index: 2 }]).entries.is_empty(), "corrupt here");
-        let received: Vec<_> = answered(1, 2).into_iter().map(|entry| from_wire(entry).unwrap()).collect();
+        let received = response_from_wire(read_wanted(&peer, &[peer::LogId { term: 1, index: 2 }])).unwrap();
         assert_eq!(restore(&log, &corrupt_entries, &received), 1);
         assert!(corrupt_entries.is_empty());
         assert_eq!(log.read(2..3, 1000).unwrap(), peer.read(2..3, 1000).unwrap());
         assert_eq!(open(&damaged).corrupt_entries(), []);
+    }
+
+    #[test]
+    fn frame_without_record_and_neighbours_restores_a_member_that_has_its_checksum() {
+        let segment = Path::new("/log").join(format!("{:020}.seg", 0));
+        let damaged = |records: &[u64], frames: &[u64]| {
+            let disk = FaultyDisk::new(1);
+            let log = written(&disk);
+            let last = RawEntry { log_id: LogId { term: 1, index: 4 }, kind: 1, payload: Bytes::new() };
+            log.append(&[last]).unwrap();
+            log.sync().unwrap();
+            drop(log);
+            records.iter().for_each(|index| disk.flip_bit(&segment, 4096 + index * 64, 0));
+            frames.iter().for_each(|index| disk.flip_bit(&segment, 4096 + u64::from(SLOTS) * 64 + index * 148 + 48, 0));
+            disk
+        };
+        let (source, wanted) = (damaged(&[1, 2, 3], &[1, 3]), [peer::LogId { term: 1, index: 2 }]);
+        let of_closed = salvage_wanted(&source, Path::new("/log"), &wanted).unwrap();
+        let of_open = read_wanted(&open(&source), &wanted);
+        for response in [of_closed, of_open] {
+            let received = response_from_wire(response).unwrap();
+            assert_eq!((received.whole.len(), received.unlinked.len()), (0, 1));
+            let restored = |records: &[u64], received: &SalvagedEntries| {
+                let log = open(&damaged(records, &[2]));
+                restore(&log, &CorruptEntries::new(vec![LogId { term: 1, index: 2 }]), received)
+            };
+            assert_eq!(restored(&[], &received), 1);
+            assert_eq!(restored(&[2], &received), 0, "the checksum is lost here too");
+            let forged = RawEntry { payload: Bytes::from(vec![9; 100]), ..received.unlinked[0].clone() };
+            assert_eq!(restored(&[], &SalvagedEntries { whole: Vec::new(), unlinked: vec![forged] }), 0);
+        }
     }
 
     #[test]

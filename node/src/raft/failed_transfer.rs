@@ -61,7 +61,15 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: D
         sometimes!(TransferFailed);
         let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
         let peer_name = peers.name_of(transfer.to);
-        tracing::warn!(target_id = %transfer.to, peer_name, term = transfer.term, reason, doc, "leader stepping down");
+        tracing::warn!(
+            event = "leader",
+            target_id = %transfer.to,
+            peer_name,
+            term = transfer.term,
+            reason,
+            doc,
+            "leader stepping down"
+        );
     }
     let last_log_id = raft.data_metrics().borrow_watched().last_log;
     let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);

@@ -19,7 +19,7 @@ use super::types::{Member, OpenraftMembership, TypeConfig};
 use super::{Replica, member_replacement};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
-use crate::types::{LogId, MemberId};
+use crate::types::{LogId, MemberId, MemberRole};
 use crate::wal::Wal;
 
 /// One member, as of the newest membership.
@@ -40,6 +40,15 @@ impl MemberEntry {
     /// Added as a voter, but not caught up yet.
     pub fn is_pending_voter(&self) -> bool {
         !self.is_voter && self.member.is_pending_voter
+    }
+
+    /// A learner that rejects most requests of clients: any but a read replica.
+    pub fn is_plain_learner(&self) -> bool {
+        self.is_learner() && self.member.role != MemberRole::ReadReplica
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.member.role == MemberRole::Witness
     }
 
     /// Whether this member takes the other one's place once it has caught up (`member_replacement.rs`).
@@ -97,6 +106,12 @@ impl MemberList {
 
     pub fn voters(&self) -> impl Iterator<Item = &MemberEntry> {
         self.members.iter().filter(|member| member.is_voter)
+    }
+
+    /// All members but the witnesses.
+    pub fn with_data(mut self) -> Self {
+        self.members.retain(|member| !member.is_witness());
+        self
     }
 
     pub fn learners(&self) -> impl Iterator<Item = &MemberEntry> {
@@ -203,6 +218,8 @@ pub enum MemberChangeError {
     TooFewStarted,
     #[error("not enough reachable members")]
     UnhealthyCluster,
+    #[error("last voter with data")]
+    LastDataVoter,
     #[error("membership change in progress")]
     InProgress,
     #[error("member ran before with another data directory")]
@@ -240,7 +257,7 @@ impl Replica {
 
     /// [`Replica::members`] once they are final, because the entry is applied. If that takes long, another change is
     /// still in progress.
-    async fn members_to_change(&self) -> Result<MemberList, MemberChangeError> {
+    pub(super) async fn members_to_change(&self) -> Result<MemberList, MemberChangeError> {
         let newest = || {
             let metrics = self.raft.server_metrics();
             Arc::clone(&metrics.borrow_watched().membership_config)
@@ -385,7 +402,11 @@ impl Replica {
         let staying: Vec<MemberId> = members.voters().map(|voter| voter.id).filter(|id| *id != leaving).collect();
         let active = staying.iter().filter(|id| started.contains(id)).count();
         let quorum_after = staying.len() / 2 + 1;
-        if !staying.is_empty() && active >= quorum_after {
+        if members.voters().all(|it| it.id == leaving || it.is_witness()) && !staying.is_empty() {
+            return Err(MemberChangeError::LastDataVoter);
+        }
+        let keeps_data = members.voters().any(|it| it.id != leaving && !it.is_witness() && started.contains(&it.id));
+        if keeps_data && active >= quorum_after {
             return Ok(());
         }
         Err(missing_quorum_error(members.voters().filter(|voter| voter.id != leaving), quorum_after))

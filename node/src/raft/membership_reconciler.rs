@@ -126,12 +126,39 @@ impl Replica {
         self.propose(promotion(&members, &ready)).await?;
         for view in ready {
             let peer_name = &view.member.name;
-            tracing::info!(member_id = %view.id, peer_name, trigger = "caught up", "member promoted to voter");
+            tracing::info!(
+                event = "membership",
+                member_id = %view.id,
+                peer_name,
+                trigger = "caught up",
+                "member promoted to voter"
+            );
         }
         Ok(())
     }
 
-    fn is_ready(&self, id: MemberId) -> bool {
+    /// Gives a standby the place of a voter, in one change. Leader only.
+    pub async fn promote_standby(&self, standby: MemberId, replaced: MemberId) -> Result<(), MemberChangeError> {
+        let members = self.members_to_change().await?;
+        let _changing = self.active_changes.begin_exclusive().ok_or(MemberChangeError::InProgress)?;
+        let has_both = members.get(standby).is_some_and(MemberEntry::is_learner)
+            && members.get(replaced).is_some_and(|entry| entry.is_voter);
+        if !has_both || pending_change(&members) == Some(PendingMemberChange::Joint) {
+            return Err(MemberChangeError::InProgress);
+        }
+        if !self.is_ready(standby) {
+            return Err(MemberChangeError::LearnerNotReady);
+        }
+        let (added, removed) = (BTreeSet::from([standby.0]), BTreeSet::from([replaced.0]));
+        self.propose(ChangeMembers::Batch(vec![
+            ChangeMembers::AddVoterIds(added),
+            ChangeMembers::RemoveVoters(removed),
+        ]))
+        .await
+    }
+
+    /// Whether a member without a vote is up, and has nearly the whole log. Only known to the leader.
+    pub fn is_ready(&self, id: MemberId) -> bool {
         let matched = self.replication().get(&id).copied().unwrap_or(0);
         matched + READY_LAG_ENTRIES_MAX >= self.status().last_log_index && self.check_learner_ready(id).is_ok()
     }

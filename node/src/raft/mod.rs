@@ -55,6 +55,7 @@ mod state_machine;
 mod state_merge;
 mod state_repair;
 mod types;
+mod witness_log;
 
 use std::collections::BTreeMap;
 use std::fmt;

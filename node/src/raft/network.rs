@@ -26,13 +26,13 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
+use super::checkpoints::Checkpoints;
 use super::convert;
 use super::election_backoff::ElectionBackoff;
 use super::entry_admission;
 use super::flow::{Flow, Flows};
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
-use super::receivers::Receivers;
 use super::runtime;
 use super::snapshot::{self, SnapshotFiles};
 use super::snapshot_fallback::SnapshotFallback;
@@ -54,7 +54,7 @@ const NEXT_ENTRY_UNREADABLE: &str = "next entry unreadable: a snapshot replaces 
 pub struct PeerNetwork {
     peers: PeerPool,
     snapshot_fallback: SnapshotFallback,
-    receivers: Receivers,
+    checkpoints: Checkpoints,
     election_backoff: ElectionBackoff,
     reachability: PeerReachability,
     flows: Flows,
@@ -66,7 +66,7 @@ impl PeerNetwork {
     pub fn new(
         peers: PeerPool,
         snapshot_fallback: SnapshotFallback,
-        receivers: Receivers,
+        checkpoints: Checkpoints,
         election_backoff: ElectionBackoff,
         metrics: ReplicationMetrics,
         peer_metrics: PeerMetrics,
@@ -74,7 +74,7 @@ impl PeerNetwork {
         Self {
             peers,
             snapshot_fallback,
-            receivers,
+            checkpoints,
             election_backoff,
             reachability: PeerReachability::default(),
             flows: Flows::default(),
@@ -93,7 +93,7 @@ impl PeerNetwork {
             reached: true,
             unanswered_since: None,
             snapshot_fallback: self.snapshot_fallback.clone(),
-            receivers: self.receivers.clone(),
+            checkpoints: self.checkpoints.clone(),
             election_backoff: self.election_backoff.clone(),
             reachability: self.reachability.clone(),
             flows: self.flows.clone(),
@@ -130,7 +130,7 @@ pub struct PeerConnection {
     /// When the first heartbeat after the last answered one was sent.
     unanswered_since: Option<rt::Instant>,
     snapshot_fallback: SnapshotFallback,
-    receivers: Receivers,
+    checkpoints: Checkpoints,
     election_backoff: ElectionBackoff,
     reachability: PeerReachability,
     flows: Flows,
@@ -436,9 +436,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let client = self.client(Purpose::Snapshot).map_err(|error| to_streaming(&error))?;
-        let envelope = self.peers.envelope(self.target);
-        let peer_name = self.peers.name_of(MemberId(self.target));
-        let sending = snapshot::send(client, envelope, vote, snapshot, self.receivers.begin(self.target), peer_name);
+        let sending = snapshot::send_to(self.target, client, &self.peers, &self.checkpoints, vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -502,7 +500,6 @@ mod tests {
     use super::super::types::OpenraftEntry;
     use super::*;
     use crate::apply::CorruptEntries;
-    use crate::metrics::{Metrics, NodeLabels};
     use crate::rt::Rt;
     use crate::types::{LogId, Vote};
 
@@ -583,29 +580,5 @@ mod tests {
         let results = with_answer_timeouts(answers, flow, 2).collect::<Vec<_>>();
         let results = Rt::run(async { rt::timeout(Duration::from_secs(30), results).await }).expect("the stream ends");
         assert!(matches!(results.as_slice(), [Ok(Ok(None))]), "{results:?}");
-    }
-
-    #[test]
-    fn connection_uses_the_new_address_of_its_member_if_the_old_one_fails() {
-        let peers = PeerPool::in_memory();
-        let metrics = Metrics::new(&NodeLabels::default());
-        let network = PeerNetwork::new(
-            peers.clone(),
-            empty_fallback(),
-            Receivers::default(),
-            ElectionBackoff::default(),
-            metrics.raft,
-            metrics.peers,
-        );
-        let at = |url: &str| Member { peer_urls: vec![url.to_owned()], ..Member::default() };
-        // The second address is invalid: the error shows its use.
-        let connection = network.to(2, &at("http://127.0.0.1:1"), Purpose::Append);
-        Rt::run(async {
-            assert!(connection.client(Purpose::Append).is_ok());
-            peers.set_addresses(std::collections::BTreeMap::from([(2, vec!["no address".to_owned()])]));
-            assert!(connection.client(Purpose::Append).is_ok());
-            peers.record_failure(2, Purpose::Append);
-            assert!(connection.client(Purpose::Append).is_err());
-        });
     }
 }

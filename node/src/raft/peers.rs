@@ -17,7 +17,7 @@ use tonic::Status;
 use super::acknowledged::Acknowledged;
 use super::peer_urls::PeerUrls;
 use crate::rt;
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, MemberId, MemberRole};
 
 /// A full read of the log, plus one request of maximum size.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -58,6 +58,7 @@ pub struct PeerPool {
 struct Inner {
     cluster: ClusterId,
     member_id: MemberId,
+    role: MemberRole,
     tls: rt::PeerTls,
     channels: Mutex<BTreeMap<(String, Purpose), rt::Channel>>,
     /// Replication reads them before each attempt, because openraft keeps a connection when only addresses change.
@@ -71,20 +72,39 @@ struct Inner {
 
 impl PeerPool {
     /// `tls` is for `https` URLs.
-    pub fn new(cluster: ClusterId, member_id: MemberId, tls: rt::PeerTls, acknowledged: Arc<Acknowledged>) -> Self {
+    pub fn new(
+        cluster: ClusterId,
+        (member_id, role): (MemberId, MemberRole),
+        tls: rt::PeerTls,
+        acknowledged: Arc<Acknowledged>,
+    ) -> Self {
         let (channels, urls) = (Mutex::default(), Mutex::default());
         let (names, last_leader_messages) = (Mutex::default(), Mutex::default());
-        let inner = Inner { cluster, member_id, tls, channels, urls, names, last_leader_messages, acknowledged };
+        let inner = Inner { cluster, member_id, role, tls, channels, urls, names, last_leader_messages, acknowledged };
         Self { inner: Arc::new(inner) }
     }
 
     #[cfg(test)]
     pub fn in_memory() -> Self {
-        Self::new(ClusterId(1), MemberId(1), rt::PeerTls::default(), Arc::new(Acknowledged::in_memory(1)))
+        Self::new(
+            ClusterId(1),
+            (MemberId(1), MemberRole::Data),
+            rt::PeerTls::default(),
+            Arc::new(Acknowledged::in_memory(1)),
+        )
     }
 
     pub fn member_id(&self) -> MemberId {
         self.inner.member_id
+    }
+
+    /// This member's own, from its settings. The membership may not have it yet.
+    pub fn role(&self) -> MemberRole {
+        self.inner.role
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.role() == MemberRole::Witness
     }
 
     pub fn tls(&self) -> &rt::PeerTls {
@@ -397,5 +417,19 @@ mod tests {
         assert!(peers.has_recent_leader_message(2, recently));
         peers.set_addresses(BTreeMap::from([(3, vec!["http://127.0.0.1:3".to_owned()])]));
         assert!(!peers.has_recent_leader_message(2, recently), "it was removed");
+    }
+
+    #[test]
+    fn connection_uses_the_new_address_of_its_member_if_the_old_one_fails() {
+        let peers = PeerPool::in_memory();
+        peers.set_address(2, &["http://127.0.0.1:1".to_owned()]);
+        Rt::run(async {
+            assert!(peers.raft(2, Purpose::Append).is_ok());
+            // This address is invalid: the error shows its use.
+            peers.set_addresses(BTreeMap::from([(2, vec!["no address".to_owned()])]));
+            assert!(peers.raft(2, Purpose::Append).is_ok());
+            peers.record_failure(2, Purpose::Append);
+            assert!(peers.raft(2, Purpose::Append).is_err());
+        });
     }
 }

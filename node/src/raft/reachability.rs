@@ -40,7 +40,7 @@ impl PeerReachability {
     /// Records that a member answered a call with entries.
     pub fn answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
         if self.ends_outage(member) {
-            tracing::info!(peer_id = %MemberId(member), peer_name = peer_name(), "peer reachable");
+            tracing::info!(event = "network", peer_id = %MemberId(member), peer_name = peer_name(), "peer reachable");
         }
     }
 
@@ -61,6 +61,7 @@ impl PeerReachability {
     pub fn failed(&self, member: u64, peer_name: &str, urls: &[String], why: &str) {
         if self.is_first_failure(member, rt::now()) {
             tracing::warn!(
+                event = "network",
                 peer_id = %MemberId(member),
                 peer_name,
                 urls = urls.join(","),

@@ -269,6 +269,13 @@ impl RaftApi for RaftService {
             sometimes!(StaleSnapshotRejected);
             return Ok(Response::new(peer::SnapshotMissing { higher_vote: Some(higher), ..Default::default() }));
         }
+        match (offer.is_for_witness, self.peers.is_witness()) {
+            (true, false) => return Err(Status::failed_precondition("snapshot of a witness: it has no data")),
+            (false, true) => {
+                return Ok(Response::new(peer::SnapshotMissing { is_witness: true, ..Default::default() }));
+            }
+            (true, true) | (false, false) => {}
+        }
         self.admission.admit_snapshot().await?;
         // Optional: saves sending files that exist here.
         let own_checkpoint = self.raft.get_snapshot().await.ok().flatten().map(|snapshot| snapshot.snapshot);
@@ -363,6 +370,9 @@ impl RaftApi for RaftService {
     ) -> Result<Response<peer::FetchRowsResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.envelope.as_ref())?;
+        if self.peers.is_witness() {
+            return Err(Status::failed_precondition("a witness has no data"));
+        }
         let wanted = message.wanted.ok_or_else(|| Status::invalid_argument("request without the wanted rows"))?;
         Ok(Response::new(state_merge::read_rows(self.checkpoints.store(), wanted).await?))
     }
@@ -380,7 +390,12 @@ impl RaftApi for RaftService {
         let (peer_id, peer_name) = (MemberId(receiver), self.peers.name_of(MemberId(receiver)));
         tracing::info!(%peer_id, peer_name, reason = "its state or log is corrupt", "snapshot requested");
         let checkpoints = self.checkpoints.clone();
-        let prepared = async move { checkpoints.whole(wanted.index).await };
+        let prepared = async move {
+            match wanted.is_for_witness {
+                true => checkpoints.for_witness(receiver, wanted.index).await,
+                false => checkpoints.whole(wanted.index).await,
+            }
+        };
         let parts = snapshot::serve(self.peers.envelope(receiver), self.vote(), prepared, requests);
         Ok(Response::new(Box::pin(parts)))
     }

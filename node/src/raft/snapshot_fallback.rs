@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Raft;
+use super::witness_log::WitnessLog;
 use crate::apply::CorruptEntries;
 use crate::env::sometimes;
 use crate::rt;
@@ -103,6 +104,15 @@ impl SnapshotFallback {
         self.newest().is_some()
     }
 
+    /// Ascending.
+    pub(super) fn list(&self) -> Vec<LogId> {
+        self.inner.list.lock().iter().copied().collect()
+    }
+
+    pub(super) fn remove_restored(&self, log_id: LogId) {
+        self.inner.list.lock().remove(&log_id);
+    }
+
     pub fn count(&self) -> usize {
         self.inner.list.lock().len()
     }
@@ -126,7 +136,7 @@ impl SnapshotFallback {
 }
 
 /// Replaces unreadable entries by snapshots, until Raft stops.
-pub async fn run_snapshot_fallback(raft: Raft, unreadable: SnapshotFallback) {
+pub async fn run_snapshot_fallback(raft: Raft, unreadable: SnapshotFallback, witness: Option<WitnessLog>) {
     let mut server_metrics = raft.server_metrics();
     let mut pause = RETRY_INTERVAL;
     loop {
@@ -152,7 +162,13 @@ pub async fn run_snapshot_fallback(raft: Raft, unreadable: SnapshotFallback) {
             unreadable.remove_purged(upto);
             continue;
         }
-        let result = if snapshot < Some(newest.index) {
+        let is_kept = match &witness {
+            Some(witness) if unreadable.inner.purged_early.lock().is_none() => witness.keeps(&unreadable).await,
+            _ => false,
+        };
+        let result = if is_kept {
+            Ok(())
+        } else if snapshot < Some(newest.index) {
             raft.trigger().snapshot().await
         } else {
             // Delayed by openraft while it sends these entries.

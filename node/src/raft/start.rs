@@ -14,6 +14,7 @@ use super::snapshot::SnapshotReceiver;
 use super::snapshot_fallback::{self, SnapshotFallback};
 use super::state_machine::StateMachineAdapter;
 use super::state_repair::StateRepair;
+use super::witness_log::WitnessLog;
 use super::{Raft, RaftStopped, Replica, ReplicaDeps, Timing};
 use super::{convert, core_monitor, failed_transfer, keep_connected, membership_reconciler, runtime};
 use crate::apply::entry::KIND_MEMBERSHIP;
@@ -21,11 +22,16 @@ use crate::apply::{Applier, ApplyWorker, CommitIndex, CorruptEntries};
 use crate::env::Disk;
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
+use crate::types::MemberRole;
 use crate::wal::Wal;
 
 /// openraft's settings, and why they differ from the defaults.
-fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries) -> Config {
-    let (election_min, election_max) = timing.openraft_election_ms();
+fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRole) -> Config {
+    let (mut election_min, election_max) = timing.openraft_election_ms();
+    if role == MemberRole::Witness {
+        // Always the longest timeout, so that a data member with the same log campaigns first.
+        election_min = election_min.max(election_max - 1);
+    }
     Config {
         cluster_name: "holdfast".to_owned(),
         heartbeat_interval: timing.heartbeat_ms,
@@ -131,17 +137,17 @@ async fn open_receiver(disk: Arc<dyn Disk>, incoming_dir: PathBuf) -> Result<Sna
 impl Replica {
     pub async fn start(deps: ReplicaDeps) -> Result<Self, RaftStopped> {
         let corrupt_entries = deps.applier.corrupt_entries.clone();
-        let config = validated(raft_config(&deps.timing, &corrupt_entries))?;
+        let config = validated(raft_config(&deps.timing, &corrupt_entries, deps.peers.role()))?;
         let snapshot_fallback = SnapshotFallback::new(deps.applied.clone(), corrupt_entries.clone());
         let admission = EntryAdmission::new(Arc::clone(&deps.log));
         let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
-        let wal = Arc::clone(&deps.log);
+        let (wal, witness) = (Arc::clone(&deps.log), WitnessLog::of(&deps, &checkpoints, &snapshot_fallback));
         let (log, committed) = start_log_and_apply(&deps, &snapshot_fallback)?;
         let (log_disk, flusher) = (log.fsync_monitor().clone(), log.flusher_queue());
         checkpoints.remove_old().map_err(|error| RaftStopped(error.to_string()))?;
         let (raft_metrics, peer_metrics) = (deps.metrics.raft.clone(), deps.metrics.peers.clone());
         let (peers, fallback, backoff) = (deps.peers.clone(), snapshot_fallback.clone(), log.election_backoff());
-        let network = PeerNetwork::new(peers, fallback, checkpoints.receivers(), backoff, raft_metrics, peer_metrics);
+        let network = PeerNetwork::new(peers, fallback, checkpoints.clone(), backoff, raft_metrics, peer_metrics);
         let machine = StateMachineAdapter::new(
             Arc::clone(&deps.applier),
             committed.clone(),
@@ -157,8 +163,8 @@ impl Replica {
         if rt::KEEPS_CONNECTIONS {
             halt.supervise_job("peer-connections", keep_connected::keep_connected(&deps.peers));
         }
-        let sending_snapshots = snapshot_fallback::run_snapshot_fallback(raft.clone(), snapshot_fallback.clone());
-        halt.supervise("unreadable-entries", sending_snapshots);
+        let purging = snapshot_fallback::run_snapshot_fallback(raft.clone(), snapshot_fallback.clone(), witness);
+        halt.supervise("unreadable-entries", purging);
         let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
@@ -208,7 +214,7 @@ mod tests {
 
     #[test]
     fn returned_member_gets_entries_after_a_constant_pause() {
-        let config = raft_config(&Timing::default(), &CorruptEntries::default()).validate().unwrap();
+        let config = raft_config(&Timing::default(), &CorruptEntries::default(), MemberRole::Data).validate().unwrap();
         let pauses: Vec<_> = config.build_backoff().take(50).collect();
         assert_eq!(pauses, [Duration::from_millis(100); 50]);
     }

@@ -106,7 +106,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             tracing::info!(index, reason = "state is newer", "snapshot install skipped");
             return Ok(());
         }
-        tracing::info!(index, dir = %snapshot.dir.display(), "snapshot install started");
+        tracing::info!(event = "repair", index, dir = %snapshot.dir.display(), "snapshot install started");
         self.halt_on_error(
             "snapshot install failed",
             self.checkpoints.install(snapshot, Arc::clone(&self.applier)).await,

@@ -127,7 +127,11 @@ impl StateRepair {
             }
             // Also if a snapshot of the leader has replaced the state.
             self.candidacy.update();
-            tracing::info!(took_ms = rt::elapsed_since(started).as_millis(), "state and raft log healthy again");
+            tracing::info!(
+                event = "repair",
+                took_ms = rt::elapsed_since(started).as_millis(),
+                "state and raft log healthy again"
+            );
             if self.candidacy.needs_restart() {
                 return self.halt.restart("a membership change in the raft log was corrupt at startup");
             }
@@ -192,7 +196,8 @@ impl StateRepair {
             return Ok(());
         };
         // A state that differs from the majority's has no part that can be trusted.
-        if sources.is_some() || self.applier.store.damage().is_none() || self.snapshot_receiver.is_leader_sending() {
+        let can_merge = sources.is_none() && self.applier.store.damage().is_some() && !self.peers.is_witness();
+        if !can_merge || self.snapshot_receiver.is_leader_sending() {
             return Err(RepairError::Peers(reasons));
         }
         if failed_merge.as_ref().is_none_or(|failed| rt::now() >= failed.retry_at) {
@@ -338,7 +343,13 @@ impl StateRepair {
         sometimes!(StateRepaired);
         self.metrics.states.inc();
         let applied_index = self.applier.applied.borrow_watched().index;
-        tracing::warn!(source, applied_index, doc = "docs/OPERATIONS.md#state-corrupt", "state repaired");
+        tracing::warn!(
+            event = "repair",
+            source,
+            applied_index,
+            doc = "docs/OPERATIONS.md#state-corrupt",
+            "state repaired"
+        );
         Ok(())
     }
 

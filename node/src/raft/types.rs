@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::vote::leader_id_std;
 
 use super::runtime::RaftRuntime;
-use crate::types::FeatureLevel;
+use crate::types::{FeatureLevel, MemberRole};
 
 /// An encoded [`holdfast_proto::log::Batch`]: encoded once when proposed, decoded once by each member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +35,8 @@ pub struct Member {
     pub history_id: u64,
     /// The highest level that the member supports; 0 until it has started once.
     pub feature_level: FeatureLevel,
+    /// `Data` until the member has published another one, which needs [`FeatureLevel::MEMBER_ROLES`].
+    pub role: MemberRole,
 }
 
 openraft::declare_raft_types!(

@@ -17,10 +17,12 @@
 use std::time::Duration;
 
 mod client_pool;
+mod injected;
 pub mod net;
 mod panics;
 mod queue_delay;
 mod test_rng;
+mod trace;
 
 #[cfg(not(madsim))]
 mod isolated;
@@ -48,6 +50,7 @@ pub use backend::{
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
 pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
+pub use injected::{InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk};
 #[cfg(not(madsim))]
 pub use isolated::IsolatedRuntime;
 pub use net::{
@@ -58,6 +61,7 @@ pub use net::{
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use queue_delay::{QueueDelay, Wait};
 pub use test_rng::TestRng;
+pub use trace::{Trace, Tracer};
 
 use openraft_rt::{AsyncRuntime, Instant as _};
 

@@ -67,6 +67,7 @@ fn log(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::capture();
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
     tracing::error!(
+        event = "crash",
         error = message(panic.payload()),
         location,
         thread = thread.name(),

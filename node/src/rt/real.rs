@@ -7,7 +7,7 @@ use std::future::Future;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::ThreadPriority;
+use super::{InjectedFault, ThreadPriority};
 
 pub use openraft_rt_tokio::{TokioInstant as Instant, TokioRuntime as Rt};
 pub use tokio::task::JoinHandle;
@@ -99,5 +99,9 @@ pub async fn sleep_blocking(duration: Duration) {
 /// May jump: only for timestamps and display.
 pub fn wall_unix_ms() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+    let behind = match super::injected_fault() {
+        Some(InjectedFault::ClockBehind(offset)) => offset,
+        _ => Duration::ZERO,
+    };
+    u64::try_from(since_epoch.saturating_sub(behind).as_millis()).unwrap_or(u64::MAX)
 }

@@ -24,9 +24,9 @@ use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
 use crate::types::MemberId;
 
-const PREFIX: &[u8] = b"alarm/";
+pub(super) const PREFIX: &[u8] = b"alarm/";
 /// End of the keys that start with [`PREFIX`].
-const PREFIX_END: &[u8] = b"alarm0";
+pub(super) const PREFIX_END: &[u8] = b"alarm0";
 
 /// Sorted by type, then by member.
 pub fn alarms(view: &dyn View) -> Result<Vec<AlarmMember>, EngineError> {

@@ -22,7 +22,7 @@ use super::command_error::CommandError;
 use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
 use super::idempotency::{self, KeyedWrite};
 use super::read_budget::{ReadBudget, ResponseUse};
-use super::{auth as users, command, feature_level, fencing, meta, policy as tenants, times, txn};
+use super::{auth as users, command, feature_level, fencing, meta, policy as tenants, times, txn, witness};
 use crate::auth::{self, AuthState, Caller};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::{self, LeaseChange};
@@ -34,16 +34,18 @@ use crate::types::{FeatureLevel, LeaseId, LogId, Revision};
 /// Larger outcomes of keyed writes stay in memory only for a caller.
 const UNAWAITED_OUTCOME_BYTES_MAX: usize = 1024;
 
-/// Without settings that change a result, and without state of its own, so that members cannot differ.
+/// Without settings that change a result, and without state of its own, so that data members cannot differ.
 #[derive(Clone, Copy, Debug)]
 pub struct StateMachine {
     /// It stops before the entry that raises the cluster above this level.
     pub supported: FeatureLevel,
+    /// Skips all commands about keys and leases (`witness.rs`).
+    pub is_witness: bool,
 }
 
 impl Default for StateMachine {
     fn default() -> Self {
-        Self { supported: FeatureLevel::SUPPORTED }
+        Self { supported: FeatureLevel::SUPPORTED, is_witness: false }
     }
 }
 
@@ -61,7 +63,7 @@ impl StateMachine {
         entries: &[CommittedEntry],
         is_awaited: &dyn Fn(&Batch) -> bool,
     ) -> Result<Effects, ApplyError> {
-        let mut run = ApplyRun::begin(view, self.supported)?;
+        let mut run = ApplyRun::begin(view, *self)?;
         for entry in entries {
             run.advance_to(entry.log_id)?;
             let outcomes = match &entry.payload {
@@ -104,7 +106,7 @@ struct ApplyRun<'v> {
     policy: Policy,
     /// The time in the current entry. It may be earlier than `leader_unix_ms`.
     stamp_unix_ms: u64,
-    supported: FeatureLevel,
+    machine: StateMachine,
     /// The current entry's outcomes.
     is_awaited: bool,
     /// For all outcomes together.
@@ -113,7 +115,7 @@ struct ApplyRun<'v> {
 }
 
 impl<'v> ApplyRun<'v> {
-    fn begin(view: &'v dyn View, supported: FeatureLevel) -> Result<Self, EngineError> {
+    fn begin(view: &'v dyn View, machine: StateMachine) -> Result<Self, EngineError> {
         Ok(Self {
             overlay: Overlay::new(view),
             revision_bounds: RevisionBounds::load(view)?,
@@ -123,7 +125,7 @@ impl<'v> ApplyRun<'v> {
             auth: AuthState::load(view)?,
             policy: policy::load(view)?,
             stamp_unix_ms: 0,
-            supported,
+            machine,
             is_awaited: true,
             reads: ReadBudget::default(),
             effects: Effects::default(),
@@ -145,7 +147,7 @@ impl<'v> ApplyRun<'v> {
 
     /// The time never goes back, whatever the leaders' clocks do.
     fn advance_clock(&mut self, leader_unix_ms: u64) -> Result<(), EngineError> {
-        if leader_unix_ms / 1000 > self.leader_unix_ms / 1000 {
+        if leader_unix_ms / 1000 > self.leader_unix_ms / 1000 && !self.machine.is_witness {
             times::record(&mut self.overlay, leader_unix_ms, self.revision_bounds.revision)?;
         }
         self.leader_unix_ms = self.leader_unix_ms.max(leader_unix_ms);
@@ -158,6 +160,9 @@ impl<'v> ApplyRun<'v> {
             meta::store_applied(&mut self.overlay, applied);
             meta::store_leader_unix_ms(&mut self.overlay, self.leader_unix_ms);
             self.revision_bounds.store(&mut self.overlay);
+            if self.machine.is_witness {
+                witness::mark(&mut self.overlay);
+            }
         }
         self.effects.revision = self.revision_bounds.revision;
         self.effects.batch = self.overlay.into_batch();
@@ -191,6 +196,9 @@ impl<'v> ApplyRun<'v> {
     /// Executes the command, unless it repeats an earlier one.
     fn outcome(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, CommandError> {
         let request = command.request.as_ref().ok_or(CommandError::Unknown)?;
+        if self.machine.is_witness && !witness::executes(request) {
+            return Ok(Outcome::default());
+        }
         // Authorize first, so that errors reveal nothing to unauthorized callers.
         if self.auth.is_enabled {
             let needs = auth::required_access_of_command(request, command.guard.as_ref());
@@ -330,7 +338,7 @@ impl<'v> ApplyRun<'v> {
     }
 
     fn raise_feature_level(&mut self, request: &RaiseFeatureLevel) -> Result<FeatureLevelRaised, CommandError> {
-        let raised = feature_level::raise(&mut self.overlay, self.supported, request)?;
+        let raised = feature_level::raise(&mut self.overlay, self.machine.supported, request)?;
         if FeatureLevel(raised.level_before) < FeatureLevel::TIME_INDEX {
             times::record(&mut self.overlay, self.leader_unix_ms, self.revision_bounds.revision)?;
         }

@@ -10,9 +10,9 @@ use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, View};
 use crate::types::LogId;
 
-const APPLIED: &[u8] = b"applied";
-const MEMBERSHIP: &[u8] = b"membership";
-const LEADER_TIME: &[u8] = b"stamped";
+pub(super) const APPLIED: &[u8] = b"applied";
+pub(super) const MEMBERSHIP: &[u8] = b"membership";
+pub(super) const LEADER_TIME: &[u8] = b"stamped";
 
 pub fn applied(view: &dyn View) -> Result<Option<LogId>, EngineError> {
     let Some(row) = view.get(Column::Meta, APPLIED)? else { return Ok(None) };

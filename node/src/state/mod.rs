@@ -37,6 +37,7 @@ mod read_budget;
 mod times;
 mod txn;
 pub mod validate;
+mod witness;
 
 #[cfg(test)]
 mod tests;
@@ -52,3 +53,4 @@ pub use metadata_hash::hash_metadata;
 pub use new_cluster::begin_cluster;
 pub use times::revision_at;
 pub use txn::{ReadTxnError, read_txn};
+pub use witness::{is_of_witness, witness_rows};

@@ -102,7 +102,7 @@ impl Damage {
             return;
         }
         sometimes!(StateDamageFound);
-        tracing::error!(detail, doc = "docs/OPERATIONS.md#state-corrupt", "state corrupt");
+        tracing::error!(event = "damage", detail, doc = "docs/OPERATIONS.md#state-corrupt", "state corrupt");
         let written = replace_file(self.disk.as_ref(), &self.marker, |file| file.write_all_at(text.as_bytes(), 0));
         if let Err(error) = written {
             // After a restart, the next read of the damaged part finds it again.

@@ -9,7 +9,7 @@ use crate::types::{FeatureLevel, UnsupportedLevel};
 use super::{Batch, Column, EngineError, View};
 
 /// The row with the level, a little-endian `u32`, and a version that supports it (UTF-8; none for the first level).
-const ROW: &[u8] = b"format";
+pub const ROW: &[u8] = b"format";
 
 /// Marks an empty state. Not with the newest level, which members with an earlier version could not read.
 pub(super) fn stamp() -> Batch {

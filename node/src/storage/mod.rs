@@ -48,7 +48,7 @@ pub use checkpoint::{Checkpoint, CheckpointFile, MetaRows};
 pub use column::Column;
 pub use counted_view::CountedView;
 pub use engine::{Engine, EngineError, EngineFactory, Scan, ScanStep, Usage, View};
-pub use format::{feature_level, feature_level_row};
+pub use format::{ROW as FORMAT_ROW, feature_level, feature_level_row};
 pub use manifest::{CheckpointManifest, FileDigest, MANIFEST, ManifestError, ManifestFile};
 pub use memory::MemoryEngineFactory;
 pub use merged_scan::{Change, ChangeCursor, merged_scan};

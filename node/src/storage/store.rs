@@ -18,13 +18,17 @@
 //!   reused.
 //! - A crash during an install leaves the whole old state or the whole new one.
 
+mod checkpoints;
+
+pub use checkpoints::{CheckpointError, UnnamedCheckpoint};
+
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use crate::env::Disk;
 use crate::types::FeatureLevel;
@@ -34,37 +38,18 @@ use super::damage::Damage;
 use super::generation::{
     Generation, POINTER, damage_marker, directory_name, generation_of, read_pointer, write_pointer,
 };
-use super::manifest::{CheckpointManifest, MANIFEST};
+use super::manifest::MANIFEST;
 use super::stored_twice::copy_of;
-use super::{Checkpoint, CheckpointFile, Engine, EngineError, EngineFactory, MetaRows, format};
+use super::{Engine, EngineError, EngineFactory, format};
 
 const STATE: &str = "state";
 /// A state that is being replaced because it cannot be opened.
 const DAMAGED_STATE: &str = "state.damaged";
 const UNCONFIRMED: &str = "state.unconfirmed";
 const SNAPSHOTS: &str = "snapshots";
-/// Without the suffix of temporary files.
-const NEW_CHECKPOINT: &str = "new";
 const FIRST_GENERATION: u64 = 1;
-const NAME_BYTES_MAX: usize = 128;
 /// Free space required for a flush that can wait. If it failed, RocksDB would reject writes until there is space.
 const FLUSH_FREE_BYTES_MIN: u64 = 96 * 1024 * 1024;
-
-/// Why a checkpoint was not written, read or removed.
-#[derive(Debug, thiserror::Error)]
-pub enum CheckpointError {
-    #[error(
-        "invalid checkpoint name: {name:?}; use 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, '-', '_' and '.', not '.' \
-         first and not '.tmp' last"
-    )]
-    BadName { name: String },
-    #[error("checkpoint exists: {name}; remove it first, or use another name")]
-    Exists { name: String },
-    #[error("checkpoint not found: {name}")]
-    Missing { name: String },
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-}
 
 /// Whether an operation failed only because the disk is full, and can be retried.
 pub fn is_no_space(error: &(dyn Error + 'static)) -> bool {
@@ -172,7 +157,7 @@ impl Store {
             return Ok(());
         }
         write_pointer(&*self.disk, &state, generation)?;
-        tracing::warn!(file = POINTER, "file restored from memory");
+        tracing::warn!(event = "repair", file = POINTER, "file restored from memory");
         Ok(())
     }
 
@@ -238,7 +223,7 @@ impl Store {
     }
 
     /// Makes received checkpoint files the current state, by moving the directory. They must be verified
-    /// ([`CheckpointManifest::verify`]), synced and on the same file system.
+    /// ([`super::CheckpointManifest::verify`]), synced and on the same file system.
     ///
     /// Concurrent writes would go to the old state, which is removed with its last reference. After an error other than
     /// [`EngineError::Corrupt`] or [`EngineError::Unsupported`], only the next open decides which state is current.
@@ -310,124 +295,12 @@ impl Store {
         self.disk.sync_dir(parent(received)?)
     }
 
-    /// Writes a durable copy of the state with digests, for which all files are read once.
-    pub fn checkpoint(&self, name: &str) -> Result<CheckpointManifest, CheckpointError> {
-        self.check_unused(name)?;
-        let copy = self.copy_state()?;
-        let unfinished = self.unfinished_checkpoint();
-        let manifest = CheckpointManifest::from_checkpoint(&*self.disk, &unfinished, &copy.copy.files)
-            .and_then(|manifest| manifest.write(&*self.disk, &unfinished).map(|()| manifest))
-            .and_then(|manifest| self.disk.sync_dir(&unfinished).map(|()| manifest));
-        let manifest = self.map_io_error(manifest)?;
-        copy.publish(name)?;
-        Ok(manifest)
-    }
-
-    /// Like [`Store::checkpoint`], but quick, because it computes no digests.
-    pub fn checkpoint_files(&self, name: &str) -> Result<Vec<CheckpointFile>, CheckpointError> {
-        self.check_unused(name)?;
-        self.copy_state()?.publish(name)
-    }
-
-    /// Writes a durable copy of the state, to be named after its position. Writes go on meanwhile.
-    pub fn copy_state(&self) -> Result<UnnamedCheckpoint<'_>, CheckpointError> {
-        let one_at_a_time = self.checkpointing.lock();
-        let unfinished = self.unfinished_checkpoint();
-        self.map_io_error(remove_dir_if_exists(&*self.disk, &unfinished))?;
-        // Otherwise the engine would take a removed directory for a missing file of the state.
-        self.map_io_error(self.disk.create_dir_all(&self.dir.join(SNAPSHOTS)))?;
-        let copy = self.engine().checkpoint(&unfinished)?;
-        Ok(UnnamedCheckpoint { store: self, copy, _one_at_a_time: one_at_a_time })
-    }
-
-    /// Opens an engine on a checkpoint, to read an earlier state. This changes its files, so it can no longer be sent.
-    pub fn open_checkpoint(&self, name: &str) -> Result<Arc<dyn Engine>, CheckpointError> {
-        Ok(self.factory.open(&self.existing_checkpoint(name)?)?)
-    }
-
-    /// Verifies the checksums of the checkpoint in `dir`. After a failure it verifies the state too, which records
-    /// damage if they share the file.
-    pub fn verify_checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        self.factory.verify_files(dir).inspect_err(|_| drop(self.engine().verify()))
-    }
-
-    fn unfinished_checkpoint(&self) -> PathBuf {
-        temporary(&self.dir.join(SNAPSHOTS).join(NEW_CHECKPOINT))
-    }
-
-    /// Returns the directory for a new checkpoint.
-    fn check_unused(&self, name: &str) -> Result<PathBuf, CheckpointError> {
-        let dir = self.checkpoint_dir(name)?;
-        if self.exists(&dir)? { Err(CheckpointError::Exists { name: name.to_owned() }) } else { Ok(dir) }
-    }
-
-    /// Names of the complete checkpoints, sorted.
-    pub fn list_checkpoints(&self) -> Result<Vec<String>, EngineError> {
-        let mut names = self.map_io_error(self.disk.list(&self.dir.join(SNAPSHOTS)))?;
-        names.retain(|name| is_checkpoint_name(name));
-        Ok(names)
-    }
-
-    /// The checkpoint need not exist.
-    pub fn checkpoint_dir(&self, name: &str) -> Result<PathBuf, CheckpointError> {
-        if !is_checkpoint_name(name) {
-            return Err(CheckpointError::BadName { name: name.to_owned() });
-        }
-        Ok(self.dir.join(SNAPSHOTS).join(name))
-    }
-
-    /// As written. The files may have been damaged since.
-    pub fn read_checkpoint_manifest(&self, name: &str) -> Result<CheckpointManifest, CheckpointError> {
-        let dir = self.existing_checkpoint(name)?;
-        Ok(CheckpointManifest::read(&*self.disk, &dir)?)
-    }
-
-    /// After a crash, the checkpoint is complete or no longer listed.
-    pub fn remove_checkpoint(&self, name: &str) -> Result<(), CheckpointError> {
-        let _one_at_a_time = self.checkpointing.lock();
-        let dir = self.existing_checkpoint(name)?;
-        let doomed = temporary(&dir);
-        let removed = remove_dir_if_exists(&*self.disk, &doomed)
-            .and_then(|()| self.disk.rename(&dir, &doomed))
-            .and_then(|()| self.disk.sync_dir(parent(&dir)?))
-            .and_then(|()| self.disk.remove_dir_all(&doomed));
-        Ok(self.map_io_error(removed)?)
-    }
-
-    fn existing_checkpoint(&self, name: &str) -> Result<PathBuf, CheckpointError> {
-        let dir = self.checkpoint_dir(name)?;
-        if self.exists(&dir)? { Ok(dir) } else { Err(CheckpointError::Missing { name: name.to_owned() }) }
-    }
-
     fn exists(&self, path: &Path) -> Result<bool, EngineError> {
         self.map_io_error(self.disk.exists(path))
     }
 
     fn map_io_error<T>(&self, result: io::Result<T>) -> Result<T, EngineError> {
         result.map_err(|error| EngineError::from_io(error, &self.dir))
-    }
-}
-
-/// A complete copy of the state, which is not listed yet. Without a name, the next one replaces it.
-pub struct UnnamedCheckpoint<'a> {
-    store: &'a Store,
-    copy: Checkpoint,
-    _one_at_a_time: MutexGuard<'a, ()>,
-}
-
-impl UnnamedCheckpoint<'_> {
-    /// The copy's own rows of [`super::Column::Meta`].
-    pub fn meta(&self) -> &MetaRows {
-        &self.copy.meta
-    }
-
-    /// Gives the checkpoint its name, durably.
-    pub fn publish(self, name: &str) -> Result<Vec<CheckpointFile>, CheckpointError> {
-        let (store, unfinished) = (self.store, self.store.unfinished_checkpoint());
-        let dir = store.check_unused(name)?;
-        let renamed = store.disk.rename(&unfinished, &dir).and_then(|()| store.disk.sync_dir(parent(&dir)?));
-        store.map_io_error(renamed)?;
-        Ok(self.copy.files)
     }
 }
 
@@ -481,13 +354,6 @@ fn remove_unfinished_checkpoints(disk: &dyn Disk, snapshots: &Path) -> io::Resul
 
 fn remove_dir_if_exists(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     if disk.exists(dir)? { disk.remove_dir_all(dir) } else { Ok(()) }
-}
-
-fn is_checkpoint_name(name: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&name.len())
-        && !name.starts_with('.')
-        && !name.ends_with(TEMPORARY_SUFFIX)
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 #[cfg(test)]

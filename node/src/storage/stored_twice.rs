@@ -67,7 +67,7 @@ fn restore_from<T, E>(
 /// A file that could not be restored, for example on a full disk, is restored at the next start.
 fn log_restored(path: &Path, restored: io::Result<()>) {
     match restored {
-        Ok(()) => tracing::warn!(path = %path.display(), "file restored from its copy"),
+        Ok(()) => tracing::warn!(event = "repair", path = %path.display(), "file restored from its copy"),
         Err(error) => tracing::warn!(path = %path.display(), %error, "file restore failed"),
     }
 }

@@ -61,7 +61,7 @@ impl ReloadingPort {
                 }
                 self.expiries = built.expiries;
                 metrics.reloads(self.name).inc();
-                tracing::info!(port = self.name, "certificates reloaded");
+                tracing::info!(event = "configuration", port = self.name, "certificates reloaded");
             }
             Err(error) => {
                 metrics.reload_failures(self.name).inc();

@@ -16,8 +16,10 @@ impl FeatureLevel {
     pub const TIME_INDEX: Self = Self(2);
     /// Adds idempotency keys, limits of tenants, and switches.
     pub const OVERLOAD_CONTROL: Self = Self(holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL);
+    /// Adds the roles of members to the membership.
+    pub const MEMBER_ROLES: Self = Self(4);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
-    pub const SUPPORTED: Self = Self::OVERLOAD_CONTROL;
+    pub const SUPPORTED: Self = Self::MEMBER_ROLES;
 }
 
 impl fmt::Display for FeatureLevel {

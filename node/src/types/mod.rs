@@ -16,6 +16,7 @@ mod tls;
 pub use checksum::value_checksum;
 pub use derive_id::{derive_cluster_id, derive_member_id};
 pub use feature_level::{FeatureLevel, UnsupportedLevel};
+pub use holdfast_proto::v1::MemberRole;
 pub use ids::{ClusterId, LeaseId, LogId, MemberId, Revision, Vote};
 pub use limits::{AuditLimits, Limits};
 pub use priority::{Priority, RequestClass};

@@ -113,7 +113,7 @@ use crate::types::{ClusterId, LogId, MemberId, Vote};
 pub use error::{RestoreEntryError, WalError, WalOpenError, WalReadError};
 pub use log::Wal;
 pub use preallocate::{FREE_BYTES_MIN, PreallocationStep, remove_spare};
-pub use recovery::salvage_entries;
+pub use recovery::{SalvagedEntries, salvage_entries};
 
 /// Locked while the log is open.
 pub const LOCK_NAME: &str = "LOCK";

@@ -6,7 +6,16 @@ use std::path::Path;
 use crate::finding::Finding;
 use crate::source::{Source, workspace_files};
 
-const PAGES: [&str; 3] = ["OPERATIONS.md", "OVERLOAD.md", "BACKUP.md"];
+const PAGES: [&str; 8] = [
+    "OPERATIONS.md",
+    "OVERLOAD.md",
+    "BACKUP.md",
+    "ZONES.md",
+    "MONITORING.md",
+    "UPGRADES.md",
+    "GAMEDAY.md",
+    "INSTALL.md",
+];
 const LINK_IN_PAGE: &str = "](#";
 const WHY: &str = "an operator follows the link during an outage: correct it, or add the heading";
 

@@ -22,7 +22,7 @@ const LAYERS: [Layer; 9] = [
         why: "layer 2 stores and counts bytes: it must not interpret them",
     },
     Layer {
-        modules: &["mvcc", "lock", "lease", "auth", "policy"],
+        modules: &["mvcc", "lock", "lease", "auth", "policy", "journal"],
         why: "layer 3 interprets rows with plain functions of a view, testable without a node",
     },
     Layer {

@@ -184,7 +184,7 @@ pub fn workspace_files(root: &Path) -> Vec<String> {
             let is_folder = entry.file_type().expect("a file has a type").is_dir();
             let hidden = name.starts_with('.') && !HIDDEN_OF_OURS.contains(&name.as_str());
             match is_folder {
-                true if hidden || name == "target" => {}
+                true if hidden || name == "target" || name == "node_modules" => {}
                 true => waiting.push(path),
                 // In a git worktree, `.git` is a file.
                 false if path == ".git" => {}

@@ -55,6 +55,12 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Endpoint(_)
         | Command::Status(_)
         | Command::Topology
+        | Command::Events(_)
+        | Command::Incident(_)
+        | Command::Probe(_)
+        | Command::Gameday(_)
+        | Command::Completion { .. }
+        | Command::Man { .. }
         | Command::Audit(_)
         | Command::Alarm(AlarmCommand::List)
         | Command::Snapshot(_)

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::output::{ByteStyle, Format, go};
 use crate::restore::{self, RestoreArgs};
 use crate::tls::TlsArgs;
-use crate::{input, lock, outbox, policy, request, txn};
+use crate::{events, gameday, input, lock, outbox, policy, probe, request, txn, upgrade};
 
 /// Output of `version` and `--version` after the program's name. The API version is etcd's.
 pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
@@ -161,9 +161,17 @@ pub(crate) enum Command {
     Switch(policy::SwitchCommand),
     /// The outbox in an application's directory: list, retry, drop
     Outbox(outbox::OutboxArgs),
-    /// Rolling upgrades: finish
+    /// Shows what has happened in the cluster: leaders, members, alarms, damage, repairs, changes
+    Events(events::EventsArgs),
+    /// Writes a post-incident report in Markdown: impact, duration, timeline, graphs
+    Incident(events::IncidentArgs),
+    /// Writes, reads, watches and locks like an application until interrupted, and serves the results as metrics
+    Probe(probe::ProbeArgs),
+    /// Injects a fault into members that allow it, and checks that clients do not suffer
+    Gameday(gameday::GamedayArgs),
+    /// Rolling upgrades: plan, run, finish
     #[command(subcommand)]
-    Upgrade(UpgradeCommand),
+    Upgrade(upgrade::UpgradeCommand),
     /// Compacts the history before a revision
     Compaction(CompactionArgs),
     /// Defragments members: returns free space to the file system
@@ -182,6 +190,11 @@ pub(crate) enum Command {
     Restore(RestoreArgs),
     /// Transfers leadership to another member
     MoveLeader(MoveLeaderArgs),
+    /// Prints the completion script for a shell
+    Completion { shell: clap_complete::Shell },
+    /// Writes the manual pages into a directory
+    #[command(hide = true)]
+    Man { dir: PathBuf },
     /// Shows the version
     Version,
 }
@@ -405,12 +418,6 @@ pub(crate) struct AuditArgs {
     /// With --now: as slowly as the daily audit, so that clients do not notice it
     #[arg(long, requires = "now")]
     pub(crate) paced: bool,
-}
-
-#[derive(Clone, Copy, Debug, Subcommand)]
-pub(crate) enum UpgradeCommand {
-    /// Enables the new features, once all members run the new version; then none can return to the old one
-    Finish,
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::{Member, ResponseHeader, StatusResponse};
+use holdfast_client::proto::v1::MemberRole;
 use holdfast_client::{Client, Code, Error};
 
 use crate::Session;
@@ -37,9 +38,22 @@ impl Endpoints {
     /// The given endpoints, or with `--cluster` all client URLs of all members.
     pub(crate) async fn select(session: &Session, args: &ClusterArgs) -> Result<Self, Failure> {
         if args.cluster {
-            return Ok(Self::of(known_members(session).await?.members));
+            let mut endpoints = Self::of(known_members(session).await?.members);
+            if !endpoints.silent.is_empty() {
+                endpoints.skip_witnesses(session).await;
+            }
+            return Ok(endpoints);
         }
         Ok(Self { urls: session.endpoints.clone(), silent: Vec::new() })
+    }
+
+    /// A witness has no client URL on purpose. etcd has no topology, and no witnesses.
+    async fn skip_witnesses(&mut self, session: &Session) {
+        let members = session.client.topology().await.map(|topology| topology.members).unwrap_or_default();
+        for witness in members.iter().filter(|member| member.member_role() == MemberRole::Witness) {
+            warn(&format!("Note: witness {} is skipped; `status` has its health", witness.name));
+            self.silent.retain(|member| member.id != witness.id);
+        }
     }
 
     fn of(members: Vec<Member>) -> Self {

@@ -9,12 +9,12 @@ use futures::StreamExt;
 use holdfast_client::Lock;
 use holdfast_client::proto::etcdserverpb::RangeResponse;
 use rustix::process;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::Session;
 use crate::args::{ElectArgs, LockArgs, bytes};
 use crate::failure::{Failure, warn};
+use crate::interruption::{Interruption, Interruptions};
 use crate::output::{Listing, ValueStyle};
 
 pub(crate) const HELP: &str = "\
@@ -23,33 +23,6 @@ number that whatever the lock protects should compare. Its exit code is the exit
 
 /// etcdctl has no flag for the TTL of an election.
 const ELECTION_TTL_S: i64 = 60;
-
-/// Signals with which a user or a supervisor ends a command.
-struct Interruptions {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Interruption {
-    Interrupt,
-    Terminate,
-}
-
-impl Interruptions {
-    fn listen() -> Result<Self, Failure> {
-        let on = |kind| signal(kind).map_err(|error| Failure::error(format!("signal handler setup failed: {error}")));
-        Ok(Self { interrupt: on(SignalKind::interrupt())?, terminate: on(SignalKind::terminate())? })
-    }
-
-    async fn next(&mut self) -> Interruption {
-        tokio::select! {
-            biased;
-            _ = self.terminate.recv() => Interruption::Terminate,
-            _ = self.interrupt.recv() => Interruption::Interrupt,
-        }
-    }
-}
 
 pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failure> {
     let mut interruptions = Interruptions::listen()?;
@@ -151,7 +124,7 @@ pub(crate) async fn elect(session: &Session, args: ElectArgs) -> Result<(), Fail
         (true, None) => listen(session, bytes(args.name)).await,
         (true, Some(_)) => Err(Failure::args("elect -l takes one election name and no proposal")),
         (false, Some(proposal)) => campaign(session, bytes(args.name), bytes(proposal)).await,
-        (false, None) => Err(Failure::error("no proposal argument but -l not set")),
+        (false, None) => Err(Failure::args("no proposal argument but -l not set")),
     }
 }
 

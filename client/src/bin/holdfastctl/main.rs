@@ -13,17 +13,23 @@ mod args;
 mod audit;
 mod auth;
 mod backup;
+mod canary;
 mod endpoint;
+mod events;
 mod failure;
+mod gameday;
 mod input;
+mod interruption;
 mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod manual;
 mod member;
 mod outbox;
 mod output;
 mod policy;
+mod probe;
 mod request;
 mod restore;
 mod snapshot;
@@ -32,15 +38,17 @@ mod tls;
 mod topology;
 mod txn;
 mod txn_script;
+mod upgrade;
 mod watch;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use holdfast_client::proto::v1::TopologyResponse;
 use holdfast_client::{Client, Options};
 
-use args::{Cli, Command, Globals, UpgradeCommand};
+use args::{Cli, Command, Globals};
 use failure::Failure;
 use output::Printer;
 
@@ -64,6 +72,12 @@ impl Session {
         let client = globals.request.apply(Client::connect(endpoints.clone(), options.clone())?);
         let printer = Printer::new(globals.write_out, globals.byte_style());
         Ok(Self { client, globals, options, endpoints, printer, begun: Instant::now() })
+    }
+
+    /// A client of all members too, for commands that outlast the given endpoints.
+    fn client_of_members(&self, topology: &TopologyResponse) -> Result<Client, Failure> {
+        let urls = topology.members.iter().filter_map(|member| member.client_urls.first().cloned());
+        Ok(Client::connect(urls.chain(self.endpoints.clone()), self.options.clone())?)
     }
 
     /// A client for only one endpoint, with the remaining time of the command.
@@ -127,7 +141,13 @@ async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Limits(command) => policy::limits(session, command).await,
         Command::Switch(command) => policy::switch(session, command).await,
         Command::Outbox(args) => outbox::outbox(session, args).await,
-        Command::Upgrade(UpgradeCommand::Finish) => maintenance::finish_upgrade(session).await,
+        Command::Events(args) => events::events(session, args).await,
+        Command::Incident(args) => events::incident(session, args).await,
+        Command::Probe(args) => probe::probe(session, args).await,
+        Command::Gameday(args) => gameday::gameday(session, args).await,
+        Command::Upgrade(command) => upgrade::upgrade(session, command).await,
+        Command::Completion { shell } => manual::completion(shell),
+        Command::Man { dir } => manual::man(&dir),
         Command::Alarm(command) => maintenance::alarm(session, command).await,
         Command::Defrag(args) => maintenance::defrag(session, args).await,
         Command::Snapshot(command) => snapshot::snapshot(session, command).await,

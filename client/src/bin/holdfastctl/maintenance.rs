@@ -56,10 +56,6 @@ pub(crate) async fn defrag(session: &Session, args: ClusterArgs) -> Result<(), F
     failed
 }
 
-pub(crate) async fn finish_upgrade(session: &Session) -> Result<(), Failure> {
-    session.printer.show(&session.client.finish_upgrade().await?)
-}
-
 pub(crate) async fn move_leader(session: &Session, args: MoveLeaderArgs) -> Result<(), Failure> {
     let target = member_id(&args.target)?;
     let before = session.client.find_leader().await.unwrap_or_default();

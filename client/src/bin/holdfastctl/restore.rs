@@ -86,6 +86,13 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
     let summary = restoring.await;
     drop(line);
     totals.summary = summary?;
+    if !args.dry_run {
+        let RestoreTotals { restored, deleted, .. } = totals;
+        let prefix = restore.prefix[..restore.prefix.len().min(200)].escape_ascii();
+        let detail = format!("prefix \"{prefix}\" to {target}: {restored} keys restored, {deleted} deleted");
+        // Only the role root may record events, and the restore is done.
+        let _recorded = session.client.record_event("restore", "prefix restored", &detail).await;
+    }
     printed?;
     session.printer.show(&totals)?;
     if totals.lease_gone + totals.not_written > 0 { Err(Failure::at_risk()) } else { Ok(()) }

@@ -7,8 +7,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::proto::v1::Availability;
-use holdfast_client::{Client, Diagnosis};
+use holdfast_client::Diagnosis;
+use holdfast_client::proto::v1::{Availability, TopologyMember};
 
 use crate::Session;
 use crate::failure::Failure;
@@ -39,10 +39,10 @@ pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Fa
             return outcome(&diagnosis);
         }
         // The given members may be the next to fail.
-        let members = diagnosis.topology.iter().flat_map(|topology| &topology.members);
-        let urls: Vec<String> = members.filter_map(|member| member.client_urls.first().cloned()).collect();
-        if urls.iter().any(|url| !client.endpoints().contains(url)) {
-            client = Client::connect([urls, session.endpoints.clone()].concat(), session.options.clone())?;
+        let known = client.endpoints();
+        let is_new = |member: &TopologyMember| member.client_urls.first().is_some_and(|url| !known.contains(url));
+        if let Some(topology) = diagnosis.topology.filter(|topology| topology.members.iter().any(is_new)) {
+            client = session.client_of_members(&topology)?;
         }
     }
 }

@@ -52,7 +52,7 @@ pub use node_process::{JoinMode, send_signal};
 pub use observe::Hash;
 pub use program::{Program, find, holdfast_bin, holdfastctl_bin, named_by};
 pub use run::{CommandOutput, run};
-pub use status_tool::expect_status;
+pub use status_tool::{expect_first_alert, expect_status};
 pub use testbed::{ProcessTestbed, ServerBinary};
 pub use wait::{WAIT_TIMEOUT, until};
 pub use write_log::{AckedWrite, Findings, KeyHistory, WriteLog};

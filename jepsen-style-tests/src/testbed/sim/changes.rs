@@ -34,7 +34,7 @@ pub(super) async fn add_voter(cluster: &mut SimCluster, trace: &Trace) -> NodeIn
     cluster.join("d")
 }
 
-async fn wait_for(cluster: &SimCluster, what: &str, mut is_so: impl FnMut(&SimCluster) -> bool) {
+pub(super) async fn wait_for(cluster: &SimCluster, what: &str, mut is_so: impl FnMut(&SimCluster) -> bool) {
     let waiting = async {
         while !is_so(cluster) {
             madsim::time::sleep(Duration::from_millis(1)).await;

@@ -18,7 +18,7 @@ use holdfast_node::node::{Node, StartError};
 use holdfast_node::ops::{AutoCompaction, LearnerPromotion};
 use holdfast_node::raft::{MemberList, Timing};
 use holdfast_node::storage::{BufferedEngineFactory, MemoryEngineFactory};
-use holdfast_node::types::{FeatureLevel, Revision, TlsSettings};
+use holdfast_node::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
 use holdfast_node::{mvcc, rt};
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
@@ -112,6 +112,10 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
     Settings {
         name: name(index),
         zone: options.zones[index].clone(),
+        role: options.roles.get(&index).copied().unwrap_or_default(),
+        placement: options.placement.clone(),
+        allows_gameday: false,
+        given: BTreeMap::new(),
         wal_dir: data_dir.join("wal"),
         data_dir,
         listen_client_urls: vec![url(index, CLIENT_PORT)],
@@ -132,7 +136,7 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
             catch_up_entries: (options.snapshot_entries / 2).min(CATCH_UP_ENTRIES),
             ..Timing::default()
         },
-        limits: limits::limits(),
+        limits: Limits { learners_max: options.roles.len().max(1), ..limits::limits() },
         log: options.log.clone(),
         auto_compaction: AutoCompaction::Off,
         learners: LearnerPromotion::Stay,
@@ -393,13 +397,19 @@ impl SimCluster {
         self.machine(index).handle.id()
     }
 
-    /// Waits until all nodes run with the same history. Panics if a node stopped by itself.
+    /// All but the witnesses.
+    pub fn data_nodes(&self) -> Vec<NodeIndex> {
+        (0..self.len()).filter(|index| self.machine_state(*index).settings.lock().role != MemberRole::Witness).collect()
+    }
+
+    /// Waits until all data nodes run with the same history. Panics if a node stopped by itself.
     pub async fn converge(&self) -> (Revision, u32) {
         loop {
             if let Some(reason) = (0..self.len()).find_map(|index| self.take_halted(index)) {
                 panic!("node halted: {reason}");
             }
-            let hashes: Vec<_> = (0..self.len()).map(|index| self.server(index).map(|node| hash(&node))).collect();
+            let hash_of = |index| self.server(index).map(|node| hash(&node));
+            let hashes: Vec<_> = self.data_nodes().into_iter().map(hash_of).collect();
             if let [Some(first), rest @ ..] = hashes.as_slice() {
                 if rest.iter().all(|other| *other == Some(*first)) {
                     return *first;
@@ -434,6 +444,8 @@ async fn serve(state: Arc<MachineState>, object_store: FaultyObjectStore) {
         disk: Arc::new(disk),
         engines: Arc::new(BufferedEngineFactory::new(Arc::new(engines), limits::MEMTABLE_BYTES_MAX)),
         object_stores: Arc::new(object_store),
+        journal: None,
+        tracer: None,
         halt: Halt::with_restart(
             move |reason| {
                 if let Some(state) = halting.upgrade() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_node::ops::ArchiveSettings;
-use holdfast_node::types::FeatureLevel;
+use holdfast_node::ops::{ArchiveSettings, Placement};
+use holdfast_node::types::{FeatureLevel, MemberRole};
 use holdfast_node::wal::WalOptions;
 
 use super::object_store::FaultyObjectStore;
@@ -21,6 +21,9 @@ pub struct ClusterOptions {
     pub log: WalOptions,
     /// Nodes that represent another version.
     pub feature_levels: BTreeMap<NodeIndex, FeatureLevel>,
+    /// Of nodes that are no ordinary data members.
+    pub roles: BTreeMap<NodeIndex, MemberRole>,
+    pub placement: Placement,
     pub archive: Option<ArchiveSettings>,
     /// Shared by all nodes.
     pub object_store: FaultyObjectStore,
@@ -33,6 +36,8 @@ impl Default for ClusterOptions {
             snapshot_entries: 100,
             log: WalOptions { slots: LOG_SLOTS, data_bytes: 16 * 1024, ..WalOptions::default() },
             feature_levels: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            placement: Placement::default(),
             archive: None,
             object_store: FaultyObjectStore::default(),
         }

@@ -48,7 +48,7 @@ fn flip_in(disk: &FaultyDisk, file: &Path, bit: u8, choose: impl FnOnce(usize) -
 }
 
 /// `choose` selects a byte, given their number.
-fn flip(disk: &FaultyDisk, bit: u8, choose: impl FnOnce(usize) -> usize) -> Option<String> {
+pub(super) fn flip(disk: &FaultyDisk, bit: u8, choose: impl FnOnce(usize) -> usize) -> Option<String> {
     let names = disk.list(Path::new(LOG_DIR)).ok()?;
     let segments = names.iter().filter(|name| name.ends_with(SEGMENT_ENDING)).map(|name| Path::new(LOG_DIR).join(name));
     let written = |path: PathBuf| {

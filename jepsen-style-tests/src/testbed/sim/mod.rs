@@ -31,6 +31,7 @@ mod testbed;
 mod trace;
 mod upgrade;
 mod watches;
+mod zones;
 
 pub use archive::{archive_gap, archive_outage};
 pub use bootstrap::{interrupted_bootstrap, lost_initial_member};
@@ -47,6 +48,7 @@ pub use testbed::SimTestbed;
 pub use trace::Trace;
 pub use upgrade::{initial_feature_level, rolling_upgrade};
 pub use watches::watch_on_lagging_member;
+pub use zones::{preferred_zones, standby, witness, witness_under_faults, witness_with_corrupt_log};
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -40,7 +40,12 @@ struct PutResult {
 }
 
 pub(super) async fn start(trace: &Trace) -> SimCluster {
-    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    start_with(&ClusterOptions::default(), trace).await
+}
+
+/// Returns when the cluster uses all features.
+pub(super) async fn start_with(options: &ClusterOptions, trace: &Trace) -> SimCluster {
+    let cluster = SimCluster::start(options, trace.clone());
     let level = |node| cluster.server(node)?.ops().feature_level().ok();
     while (0..cluster.len()).any(|node| level(node) != Some(FeatureLevel::SUPPORTED)) {
         sleep(Duration::from_millis(50)).await;
@@ -168,14 +173,18 @@ pub async fn late_write(trace: Trace) {
     let delay = Duration::from_millis(200);
     let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
     nemesis::set_link_faults(faults, [cluster.machine_id(follower)].into());
-    let timeouts = [("early", 5000), ("late", 150), ("neighbour", 5000)];
-    for order in [&timeouts[1..2], &timeouts[1..], &timeouts[..]] {
-        let puts = order.iter().map(|(key, ms)| put(&cluster, follower, key, &[], Duration::from_millis(*ms)));
-        for ((key, _), result) in order.iter().zip(join_all(puts).await) {
-            assert_eq!(result.is_ok(), *key != "late", "{key}: {:?}", result.err());
-        }
+    let send = async |key: &str, after_ms: u64, timeout_ms: u64| {
+        sleep(Duration::from_millis(after_ms)).await;
+        let result = put(&cluster, follower, key, &[], Duration::from_millis(timeout_ms)).await;
+        assert_eq!(result.is_ok(), key != "late", "{key}: {:?}", result.err());
+    };
+    send("late", 0, 150).await;
+    // The early write keeps the others waiting for 400 ms. They leave in one message, which arrives 200 ms later.
+    for timeout_ms in [150, 380, 430, 480, 530] {
         sleep(Duration::from_secs(1)).await;
+        futures::join!(send("early", 0, 5000), send("late", 50, timeout_ms), send("neighbour", 50, 5000));
     }
+    sleep(Duration::from_secs(1)).await;
     nemesis::set_link_faults(Default::default(), BTreeSet::new());
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
     check_everything(&cluster, &trace, &acked).await;
@@ -228,7 +237,8 @@ pub async fn overload(trace: Trace) {
             counted.set(counted.get() + 1);
         }
     };
-    select(pin!(join_all((0..8).map(write))), pin!(sleep(FLOOD))).await;
+    // Beside the locks, as in the flood: their entries take syncs too.
+    select(pin!(join_all((0..8).map(write))), pin!(lock_latency(&cluster, node, Instant::now() + FLOOD))).await;
     let served_alone: u32 = counted.get();
     sleep(Duration::from_secs(1)).await;
 

@@ -27,7 +27,7 @@ pub(super) async fn put_with_timeout(
     timeout: Duration,
     acked: &mut Acked,
 ) {
-    let nodes: Vec<NodeIndex> = (0..cluster.len()).filter(|index| Some(*index) != not).collect();
+    let nodes: Vec<NodeIndex> = cluster.data_nodes().into_iter().filter(|index| Some(*index) != not).collect();
     for attempt in 0.. {
         // A separate key for each attempt, as one without response may still take effect later.
         let key = Bytes::from(format!("key-{number:04}-{attempt}"));
@@ -139,8 +139,9 @@ pub(super) async fn put_without(
 pub(super) async fn check_everything(cluster: &SimCluster, trace: &Trace, acked: &Acked) {
     let (revision, hash) = cluster.converge().await;
     trace.log(format!("all nodes are at revision {revision} with hash {hash:08x}"));
+    let nodes = cluster.data_nodes();
     for (key, value) in acked {
-        let index = key.iter().copied().map(usize::from).sum::<usize>() % cluster.len();
+        let index = nodes[key.iter().copied().map(usize::from).sum::<usize>() % nodes.len()];
         let found = read(cluster, index, key.clone()).await;
         assert_eq!(found, Some(Some(value.clone())), "acknowledged write lost: {key:?}");
     }

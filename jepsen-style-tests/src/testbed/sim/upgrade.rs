@@ -95,7 +95,8 @@ fn has_new_format(node: &Node) -> bool {
 fn check_old_members(cluster: &SimCluster, versions: &BTreeMap<NodeIndex, FeatureLevel>) {
     for (node, _) in versions.iter().filter(|(_, level)| **level == OLD) {
         if let Some(server) = cluster.server(*node) {
-            assert_eq!(level_at(cluster, *node), Some(OLD), "n{}", node + 1);
+            // Lower while a state that was never flushed waits for its log.
+            assert!(level_at(cluster, *node) <= Some(OLD), "n{}", node + 1);
             assert!(!has_new_format(&server), "n{} cannot read its data", node + 1);
         }
         if let Some(reason) = cluster.take_halted(*node) {

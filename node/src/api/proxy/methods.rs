@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn all_calls_about_data_are_passed_on() {
-        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Backup", "Health"];
+        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Backup", "Health", "Operations"];
         for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
             for method in service.methods().filter(|method| !["MemberList", "FindRevision"].contains(&method.name())) {
                 let path = format!("/{}/{}", service.full_name(), method.name());

@@ -10,6 +10,7 @@ use super::overload_sample::Rejected;
 use crate::api::audit::{AuditKind, AuditRecord};
 use crate::api::{grpc_status, transport};
 use crate::auth::{AuthState, Caller};
+use crate::metrics::{SERVER_ERROR_CODES, status_name};
 use crate::rt;
 
 /// What a call is about.
@@ -30,6 +31,7 @@ pub struct CallRecord {
     pub(super) remote: Option<SocketAddr>,
     pub(super) caller: Caller,
     pub(super) span: tracing::Span,
+    pub(super) trace: Option<rt::Trace>,
     pub(super) started: rt::Instant,
     pub(super) is_finished: bool,
 }
@@ -39,6 +41,9 @@ impl CallRecord {
         let code = error.map_or(Code::Ok, Status::code);
         self.is_finished = true;
         self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+        if let Some(trace) = &self.trace {
+            trace.end(status_name(code as i32), SERVER_ERROR_CODES.contains(&(code as usize)));
+        }
         if let Some(status) = error {
             self.rpc.context.record_damage(status);
             self.span.in_scope(|| self.log(status));

@@ -50,11 +50,12 @@ pub fn run(words: &[String]) -> u8 {
 }
 
 fn start(config: Config, words: &[String]) -> u8 {
-    if let Err(error) = logging::install(&config.log) {
-        return report_invalid_flags(words, &format!("logging could not be set up: {error}"));
-    }
+    let journal = match logging::install(&config.log, &config.settings.name) {
+        Ok(journal) => journal,
+        Err(error) => return report_invalid_flags(words, &format!("logging could not be set up: {error}")),
+    };
     tracing::info!(args = ?words, "Running: ");
-    serve::run_member(config, serve::StopTrigger::Signals)
+    serve::run_member(config, journal, serve::StopTrigger::Signals)
 }
 
 /// Reports the error in etcd's format, before a logger is installed.

@@ -15,7 +15,9 @@ use tonic::Response;
 use crate::node::settings::{ClusterState, Settings};
 use crate::raft::{Member, peer_client};
 use crate::rt;
-use crate::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, derive_cluster_id, derive_member_id};
+use crate::types::{
+    ClusterId, FeatureLevel, MemberId, MemberRole, UnsupportedLevel, derive_cluster_id, derive_member_id,
+};
 
 use super::StartError;
 use super::identity::NodeIdentity;
@@ -53,6 +55,11 @@ pub enum BootstrapError {
          --name {found}"
     )]
     NameMismatch { found: String, member: MemberId, given: String },
+    #[error(
+        "--role needs feature level 4, the cluster has {level}; remove this member, run `holdfastctl upgrade finish`, \
+         and add it again"
+    )]
+    RolesUnsupported { level: u32 },
 }
 
 /// Rejects a data directory that belongs to another node.
@@ -109,7 +116,7 @@ pub fn check_feature_level(settings: &Settings, answer: &HelloResponse) -> Resul
 /// Requests this node's identity from the members of an existing cluster.
 pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity, StartError> {
     let own_urls = &settings.advertise_peer_urls;
-    let mut unknown_in = None;
+    let mut error = BootstrapError::NoPeerReachable { urls: other_urls(settings) };
     for _ in 0..JOIN_ATTEMPTS {
         let answers: Vec<_> =
             query_peers(settings, tls, HelloRequest::default()).await.into_iter().map(|(_, hello)| hello).collect();
@@ -119,6 +126,13 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
                 return Err(BootstrapError::ConflictingClusters { first, second }.into());
             }
             answers.iter().try_for_each(|answer| check_feature_level(settings, answer))?;
+            // Earlier versions take every member for one with data, and may return until the upgrade is finished.
+            let level = answers.iter().map(|answer| answer.feature_level).max().unwrap_or(0);
+            if settings.role != MemberRole::Data && level < FeatureLevel::MEMBER_ROLES.0 {
+                error = BootstrapError::RolesUnsupported { level };
+                rt::sleep(JOIN_RETRY_INTERVAL).await;
+                continue;
+            }
             let cluster = ClusterId(first.cluster_id);
             let known = answers.iter().flat_map(|hello| &hello.members);
             let here: Vec<_> = known.filter(|one| one.peer_urls.iter().any(|url| own_urls.contains(url))).collect();
@@ -131,14 +145,11 @@ pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity
                 }
                 return Ok(NodeIdentity { cluster, member, name });
             }
-            unknown_in = Some(cluster);
+            error = BootstrapError::NotAMember { cluster, urls: own_urls.clone() };
         }
         rt::sleep(JOIN_RETRY_INTERVAL).await;
     }
-    Err(StartError::Bootstrap(match unknown_in {
-        Some(cluster) => BootstrapError::NotAMember { cluster, urls: own_urls.clone() },
-        None => BootstrapError::NoPeerReachable { urls: other_urls(settings) },
-    }))
+    Err(error.into())
 }
 
 /// Of the other members in `--initial-cluster`, and of those when this member last ran.

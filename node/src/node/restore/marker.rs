@@ -106,7 +106,7 @@ pub fn apply_marker(settings: Settings, disk: &dyn Disk) -> Result<Settings, Sta
     if restored.name != settings.name {
         return Err(StartError::RestoredAs { dir: data_dir, name: restored.name, given: settings.name });
     }
-    tracing::info!(members = ?restored.members, "bootstrapping from restored snapshot");
+    tracing::info!(event = "restore", members = ?restored.members, "bootstrapping from restored snapshot");
     let own = restored.members.get(&restored.name).cloned().unwrap_or_default();
     Ok(Settings {
         advertise_peer_urls: own,

@@ -145,6 +145,7 @@ mod tests {
         connections_max: usize,
     ) -> (std::net::SocketAddr, oneshot::Sender<()>) {
         let options = rt::ServerOptions {
+            is_peer_port: false,
             connections: rt::Connections::new(connections_max, ConnectionMetrics::new().of_port("client")),
             streams_max: None,
             ping_interval: None,

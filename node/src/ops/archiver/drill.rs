@@ -38,10 +38,14 @@ impl Archiver {
             Err(error) => report.problems.push(error.to_string()),
         }
         if report.has_passed {
-            tracing::info!(took_ms = report.restores.first().map(|it| it.recovery_time_ms), "restore drill passed");
+            tracing::info!(
+                event = "archive",
+                took_ms = report.restores.first().map(|it| it.recovery_time_ms),
+                "restore drill passed"
+            );
         } else {
             let detail = report.problems.last().map_or("a restored state differs", String::as_str);
-            tracing::error!(detail, doc = "docs/OPERATIONS.md#drill-failed", "restore drill failed");
+            tracing::error!(event = "archive", detail, doc = "docs/OPERATIONS.md#drill-failed", "restore drill failed");
         }
         let drill_passed_unix_ms = if report.has_passed { report.started_unix_ms } else { 0 };
         self.learn(Summary { drill: Some(report.clone()), drill_passed_unix_ms, ..Summary::default() });

@@ -29,7 +29,7 @@ pub(super) async fn run(archiver: Archiver) {
 
 impl Archiver {
     pub(super) async fn exchange_with_all(&self) {
-        let others = self.ops().peers().others().into_iter().map(MemberId);
+        let others = self.ops().other_data_members();
         join_all(others.map(|member| rt::timeout(INTERVAL, Box::pin(self.exchange_with(member))))).await;
     }
 

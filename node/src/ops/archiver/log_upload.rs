@@ -69,7 +69,7 @@ pub(super) async fn run(archiver: Archiver) {
         match step {
             Ok(has_more) => {
                 if std::mem::take(&mut failures) > 0 {
-                    tracing::info!("archive upload resumed");
+                    tracing::info!(event = "archive", "archive upload resumed");
                     archiver.inner.knowledge.lock().has_resumed = true;
                 }
                 pause =
@@ -79,7 +79,12 @@ pub(super) async fn run(archiver: Archiver) {
                 sometimes!(ArchiveUploadFailed);
                 archiver.metrics().upload_failures.inc();
                 if error_lines.admit(rt::now()).is_some() {
-                    tracing::error!(%error, doc = "docs/OPERATIONS.md#archive-lag", "archive upload failed, retrying");
+                    tracing::error!(
+                        event = "archive",
+                        %error,
+                        doc = "docs/OPERATIONS.md#archive-lag",
+                        "archive upload failed, retrying"
+                    );
                 }
                 failures = failures.saturating_add(1);
                 pause = POLL_INTERVAL.saturating_mul(failures).min(RETRY_INTERVAL_MAX);
@@ -246,12 +251,23 @@ impl Archiver {
             return Ok(false);
         }
         let Some(known) = known else {
-            tracing::info!(timeline = archive.timeline(), index = previous.index + 1, "archive started");
+            tracing::info!(
+                event = "archive",
+                timeline = archive.timeline(),
+                index = previous.index + 1,
+                "archive started"
+            );
             return Ok(has_more);
         };
         sometimes!(ArchiveGap);
         let (first, last) = (known + 1, previous.index);
-        tracing::error!(first, last, doc = "docs/OPERATIONS.md#archive-gap", "log entries not archived");
+        tracing::error!(
+            event = "archive",
+            first,
+            last,
+            doc = "docs/OPERATIONS.md#archive-gap",
+            "log entries not archived"
+        );
         let detail = format!("entries {first} to {last} were purged before they were archived");
         let damage = Some(Damage { unix_ms: rt::wall_unix_ms(), base: String::new(), detail });
         self.learn(Summary { damage, ..Summary::default() });

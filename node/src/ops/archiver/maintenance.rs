@@ -173,7 +173,7 @@ impl Archiver {
             return;
         }
         sometimes!(ArchiveDamageFound);
-        tracing::error!(detail, doc = "docs/OPERATIONS.md#archive-gap", "archive damaged");
+        tracing::error!(event = "archive", detail, doc = "docs/OPERATIONS.md#archive-gap", "archive damaged");
         // It must replace the damage before, even if that member's clock is ahead.
         let earlier = knowledge.summary.damage.as_ref().map(|damage| damage.unix_ms).filter(|it| !is_future(*it));
         let unix_ms = rt::wall_unix_ms().max(earlier.map_or(0, |earlier| earlier + 1));
@@ -261,7 +261,7 @@ impl Archiver {
         let base = created?;
         let (revision, bytes, uploaded_bytes, took_ms) =
             (base.revision, base.bytes, base.uploaded_bytes, rt::elapsed_since(started).as_millis());
-        tracing::info!(revision, bytes, uploaded_bytes, took_ms, "base archived");
+        tracing::info!(event = "archive", revision, bytes, uploaded_bytes, took_ms, "base archived");
         self.learn(Summary { base: Some(base.clone()), ..Summary::default() });
         // Otherwise a listing shows the base apart from the log.
         let _not_yet = self.flush().await;

@@ -53,7 +53,11 @@ impl Archiver {
         progress.begin("testing the store", 0);
         let mut checks = self.archive()?.doctor().await;
         let (mut warnings, answering, peers) = (self.setup_warnings(), self.others(), self.ops().peers());
-        let silent = peers.others().into_iter().filter(|id| answering.iter().all(|(member, _)| member.0 != *id));
+        let silent = self
+            .ops()
+            .other_data_members()
+            .map(|id| id.0)
+            .filter(|id| answering.iter().all(|(member, _)| member.0 != *id));
         warnings.extend(silent.map(|id| format!("{} does not answer", peers.name_or_id(id))));
         let result = if warnings.is_empty() { CheckResult::Passed } else { CheckResult::Warning };
         checks.push(DoctorCheck { name: "members".to_owned(), result: result.into(), detail: warnings.join("; ") });

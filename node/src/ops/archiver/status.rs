@@ -1,11 +1,14 @@
 //! The state of the archive for operators and metrics, without access to the store.
 
+use std::time::Duration;
+
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::BackupStatusResponse;
 use holdfast_proto::v1::Switch;
 use holdfast_proto::v1::switch::Feature;
 
 use super::Archiver;
+use crate::ops::{Problem, Remedy};
 use crate::policy::describe_switch;
 use crate::types::FeatureLevel;
 use crate::{rt, state};
@@ -24,6 +27,13 @@ impl Archiver {
     }
 
     /// Without a header.
+    /// For `holdfastctl status`. The text is equal on all members, so that it is shown once.
+    pub fn problem(&self) -> Option<Problem> {
+        let age = Duration::from_millis(Some(self.lag_ms()).filter(|lag_ms| *lag_ms > LAG_MS_MAX)?);
+        let text = "archive behind: the newest writes could not be restored".to_owned();
+        Some(Problem { age: Some(age), ..Problem::new(text, Remedy::ARCHIVE_LAG) })
+    }
+
     pub fn status(&self) -> BackupStatusResponse {
         let (lag_ms, summary) = (self.lag_ms(), self.summary());
         let archived = summary.position.map_or(0, |position| position.revision);

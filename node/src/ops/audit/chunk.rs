@@ -39,6 +39,9 @@ pub struct ChunkRequest {
 
 impl Ops {
     pub async fn hash_chunk(&self, mut request: ChunkRequest) -> ChunkAnswer {
+        if self.is_witness() {
+            return ChunkAnswer::Unavailable("a witness has no data".to_owned());
+        }
         if mutant_active!(AuditAtWrongRevision) {
             request.at.revision = self.revision().unwrap_or(request.at.revision);
         }

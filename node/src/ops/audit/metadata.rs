@@ -80,6 +80,9 @@ impl Ops {
 
     /// Waits for this member's hash at the marker with this log index.
     pub async fn metadata_hash(&self, index: u64) -> ChunkAnswer {
+        if self.is_witness() {
+            return ChunkAnswer::Unavailable("a witness has no data".to_owned());
+        }
         let MetadataHashes { markers, results } = &self.inner.audit.metadata;
         let started = rt::now();
         loop {

@@ -150,7 +150,7 @@ impl Ops {
     /// A learner that is down may stay so for long, and decides nothing.
     fn are_voters_equal(&self, result: &AuditResult) -> bool {
         let verified = verified_members(result);
-        self.members().voters().all(|voter| verified.contains(&voter.id.0))
+        self.members().with_data().voters().all(|voter| verified.contains(&voter.id.0))
     }
 
     /// The pace of the next regular audit, if it is due.
@@ -175,9 +175,14 @@ impl Ops {
     pub async fn conclude_audit(&self, result: AuditResult) {
         let verified = verified_members(&result);
         if has_difference(&result.members) && verified.is_empty() {
-            tracing::error!(doc = "docs/OPERATIONS.md#members-differ", "members differ without a verified majority");
+            tracing::error!(
+                event = "damage",
+                doc = "docs/OPERATIONS.md#members-differ",
+                "members differ without a verified majority"
+            );
         }
         tracing::info!(
+            event = "audit",
             ranges = result.ranges,
             rows = result.rows,
             bytes = result.bytes,
@@ -213,7 +218,7 @@ impl Ops {
         let metrics = self.audit_metrics();
         let is_compared =
             |id| result.members.iter().any(|one| one.id == id && one.result() != MemberResult::NotCompared);
-        if self.members().voters().all(|voter| is_compared(voter.id.0)) {
+        if self.members().with_data().voters().all(|voter| is_compared(voter.id.0)) {
             metrics.completed_at.set(result.finished_unix_s);
         }
         metrics.unequal_members.set(i64::try_from(unequal_members(&result)).unwrap_or(i64::MAX));

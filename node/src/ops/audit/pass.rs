@@ -59,7 +59,7 @@ impl AuditPass {
 
     /// Compares the next range. `None` at the end.
     pub async fn next(&mut self) -> Result<Option<AuditedRange>, OpsError> {
-        let members = self.ops.members();
+        let members = self.ops.members().with_data();
         let range = match self.rest.take() {
             Some(chunk) => self.compare_keys(&members, chunk).await?,
             None if std::mem::take(&mut self.is_metadata_left) => self.compare_metadata(&members).await,
@@ -263,6 +263,7 @@ fn report_difference(range: &AuditedRange) {
         names(holdfast_proto::v1::audited_member::Result::Disputed),
     );
     tracing::error!(
+        event = "damage",
         different,
         disputed,
         start_key = %range.start.escape_ascii(),

@@ -248,6 +248,8 @@ pub async fn run(ops: Ops) {
             Err(error) => return ops.inner.halt.trigger(&format!("storage usage unavailable: {error}")),
         };
         let (disks, quota) = (decide_by_disks(&voters), decide_by_quota(&usage, ops.limits().quota_bytes_max));
+        // The size of a witness is not that of the data.
+        let quota = if ops.is_witness() { AlarmDecision::Unchanged } else { quota };
         let has_space = (disks, quota) == (AlarmDecision::Clear, AlarmDecision::Clear);
         polls_with_space = if has_space { polls_with_space + 1 } else { 0 };
         let mut short = BTreeSet::new();
@@ -328,6 +330,7 @@ impl Ops {
             Some(AlarmCause::Disk(SpaceStatus { dir, free_bytes, missing_bytes, .. })) => {
                 let dir = dir.display();
                 tracing::error!(
+                    event = "alarm",
                     alarm = ALARM, %member_id, name, zone, reason = "disk space", %dir, free_bytes, missing_bytes,
                     doc, "alarm raised"
                 );
@@ -337,11 +340,12 @@ impl Ops {
                 let dir = self.inner.data_dir.display();
                 let missing_bytes = used_bytes.saturating_sub(quota_bytes / 100 * QUOTA_PERCENT_ENOUGH);
                 tracing::error!(
+                    event = "alarm",
                     alarm = ALARM, %member_id, name, zone, reason = "quota", %dir, used_bytes, quota_bytes,
                     missing_bytes, doc, "alarm raised"
                 );
             }
-            None => tracing::info!(alarm = ALARM, %member_id, name, zone, "alarm disarmed"),
+            None => tracing::info!(event = "alarm", alarm = ALARM, %member_id, name, zone, "alarm disarmed"),
         }
     }
 }

@@ -10,9 +10,14 @@ impl DiskSpace {
         let mut current = self.write_stop.lock();
         match (&*current, &full_disks) {
             (None, Some(disks)) => {
-                tracing::error!(disks, doc = "docs/OPERATIONS.md#disk-full", "writes stopped, quorum has full disks");
+                tracing::error!(
+                    event = "alarm",
+                    disks,
+                    doc = "docs/OPERATIONS.md#disk-full",
+                    "writes stopped, quorum has full disks"
+                );
             }
-            (Some(_), None) => tracing::info!("writes no longer stopped by full disks"),
+            (Some(_), None) => tracing::info!(event = "alarm", "writes no longer stopped by full disks"),
             _ => {}
         }
         *current = full_disks;

@@ -64,7 +64,7 @@ pub async fn fetch(
 ) -> Result<IncomingSnapshot, FetchError> {
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let (requests, queued) = tokio::sync::mpsc::channel(2);
-    let wanted = Wanted { envelope: Some(peers.envelope(member)), index };
+    let wanted = Wanted { envelope: Some(peers.envelope(member)), index, is_for_witness: peers.is_witness() };
     // The channel has capacity for both requests.
     let _sent = requests.try_send(peer::SnapshotRequest { step: Some(Step::Wanted(wanted)) });
     let queued = futures::stream::unfold(queued, |mut queued| async { Some((queued.recv().await?, queued)) });
@@ -77,6 +77,9 @@ pub async fn fetch(
             _ => return Err(Status::internal("snapshot offer missing").into()),
         }
     };
+    if offer.is_for_witness != peers.is_witness() {
+        return Err(Status::failed_precondition("its version has no snapshots for a witness").into());
+    }
     let accepting = receiver.clone();
     let (transfer, missing) = rt::spawn_blocking(move || {
         // Not the files of this member's own checkpoint: they may be damaged too.

@@ -30,7 +30,7 @@ use crate::storage::{CheckpointFile, Store};
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
 pub use receive::{IncomingSnapshot, SnapshotReceiver};
-pub use send::send;
+pub use send::send_to;
 
 /// Chunk size for reading, sending and writing.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -52,6 +52,8 @@ pub struct SnapshotFiles {
     pub unverified_in: Arc<Mutex<Option<Arc<Store>>>>,
     /// The name of a file that was found damaged; empty if it is not known which.
     pub damaged_file: Arc<OnceLock<String>>,
+    /// The state has no keys.
+    pub is_for_witness: bool,
 }
 
 impl SnapshotFiles {
@@ -64,6 +66,7 @@ impl SnapshotFiles {
             known: FileDigests::default(),
             unverified_in: Arc::default(),
             damaged_file: Arc::default(),
+            is_for_witness: false,
         }
     }
 
@@ -109,7 +112,13 @@ impl SnapshotFiles {
     fn record_damage(&self, name: &str, error: &io::Error) {
         if self.damaged_file.set(name.to_owned()).is_ok() {
             let file = self.dir.join(name).display().to_string();
-            tracing::error!(file, %error, doc = "docs/OPERATIONS.md#state-corrupt", "checkpoint corrupt");
+            tracing::error!(
+                event = "damage",
+                file,
+                %error,
+                doc = "docs/OPERATIONS.md#state-corrupt",
+                "checkpoint corrupt"
+            );
         }
     }
 

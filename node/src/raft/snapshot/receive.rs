@@ -222,7 +222,7 @@ impl SnapshotReceiver {
                 _ => parts.push(peer::snapshot_missing::Part { name: file.name.clone(), offset: 0 }),
             }
         }
-        Ok(peer::SnapshotMissing { transfer_id: transfer.id.clone(), parts, higher_vote: None })
+        Ok(peer::SnapshotMissing { transfer_id: transfer.id.clone(), parts, ..Default::default() })
     }
 
     /// Rejects a snapshot that would fill the disk.

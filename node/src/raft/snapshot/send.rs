@@ -17,13 +17,15 @@ use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tonic::Status;
 
+use super::super::checkpoints::Checkpoints;
 use super::super::convert;
+use super::super::peers::PeerPool;
 use super::super::receivers::Transfer;
 use super::super::types::{OpenraftVote, SnapshotMeta, TypeConfig};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer};
 use crate::env::{Disk, OpenMode};
-use crate::rt;
-use crate::types::MemberId;
+use crate::types::{FeatureLevel, MemberId};
+use crate::{rt, storage};
 
 /// Time for the receiver to answer an offer, besides reading the files it has.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,15 +38,40 @@ const IN_TRANSIT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Minimum rate at which the receiver digests files.
 const DIGEST_BYTES_PER_S_MIN: u64 = 16 * 1024 * 1024;
 
-/// Offers a snapshot and sends the parts that the receiver lacks.
-pub async fn send(
+/// Sends the snapshot, or to a witness one without keys.
+pub async fn send_to(
+    member: u64,
+    client: RaftClient<rt::Channel>,
+    peers: &PeerPool,
+    checkpoints: &Checkpoints,
+    vote: OpenraftVote,
+    snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
+) -> Result<SnapshotResponse<TypeConfig>, Status> {
+    let level = || storage::feature_level(checkpoints.store().engine().view().as_ref()).unwrap_or_default();
+    if peers.is_witness() && level() < FeatureLevel::MEMBER_ROLES {
+        return Err(Status::failed_precondition("an earlier version would take the snapshot of a witness for data"));
+    }
+    let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+    let send = |snapshot| {
+        let (transfer, peer_name) = (checkpoints.receivers().begin(member), peers.name_of(MemberId(member)));
+        Box::pin(send(client.clone(), peers.envelope(member), vote, snapshot, transfer, peer_name))
+    };
+    if let Some(response) = send(snapshot).await? {
+        return Ok(response);
+    }
+    let (without_keys, _digests) = checkpoints.for_witness(member, index).await?;
+    send(without_keys).await?.ok_or_else(|| Status::internal("snapshot for a witness rejected"))
+}
+
+/// Offers a snapshot and sends the parts that the receiver lacks. `None` if the receiver wants one for a witness.
+async fn send(
     mut client: RaftClient<rt::Channel>,
     envelope: peer::Envelope,
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
     transfer: Transfer,
     peer_name: String,
-) -> Result<SnapshotResponse<TypeConfig>, Status> {
+) -> Result<Option<SnapshotResponse<TypeConfig>>, Status> {
     let data = snapshot.snapshot;
     data.check_whole()?;
     let to_digest = data.clone();
@@ -58,10 +85,13 @@ pub async fn send(
         .await
         .map_err(|_| Status::deadline_exceeded("snapshot offer timeout"))??
         .into_inner();
+    if missing.is_witness {
+        return Ok(None);
+    }
     transfer.answered();
     if let Some(higher) = missing.higher_vote {
         let vote = convert::vote_from_wire(Some(higher)).map_err(|error| Status::internal(error.to_string()))?;
-        return Ok(SnapshotResponse::new(vote));
+        return Ok(Some(SnapshotResponse::new(vote)));
     }
     // Only now, because it reads all files, and openraft offers each checkpoint to members that are down, too.
     let to_verify = data.clone();
@@ -82,7 +112,7 @@ pub async fn send(
         }
     };
     let vote = convert::vote_from_wire(installed.vote).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(SnapshotResponse::new(vote))
+    Ok(Some(SnapshotResponse::new(vote)))
 }
 
 /// Finds out whether a file that the receiver rejected is damaged here. The receiver's disk may be at fault too.
@@ -113,6 +143,7 @@ pub(super) fn offer_of(
         membership_log: convert::optional_log_id_to_wire(meta.last_membership.log_id().as_ref()),
         membership: Some(convert::membership_to_wire(meta.last_membership.membership())),
         files: files.collect(),
+        is_for_witness: data.is_for_witness,
     }
 }
 

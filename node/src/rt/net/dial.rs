@@ -21,6 +21,7 @@ use tower::ServiceExt;
 
 use super::batched_writes::BatchedWrites;
 use super::http2_preface::PrefacedStream;
+use super::injected_faults::WithInjectedFaults;
 use super::resolve::Resolver;
 use super::{Channel, NotConnected, PeerTls, Traffic, Windows};
 use crate::rt;
@@ -118,10 +119,10 @@ fn certificate_name(url: &Uri, tls: &PeerTls) -> Result<ServerName<'static>, Sta
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-type MemberStream = TokioIo<BatchedWrites<PrefacedStream<Box<dyn Stream>>>>;
+type MemberStream = TokioIo<WithInjectedFaults<BatchedWrites<PrefacedStream<Box<dyn Stream>>>>>;
 
 fn into_member_stream(stream: PrefacedStream<Box<dyn Stream>>) -> MemberStream {
-    TokioIo::new(BatchedWrites::new(stream))
+    TokioIo::new(WithInjectedFaults::new(BatchedWrites::new(stream), true))
 }
 
 impl Connector {

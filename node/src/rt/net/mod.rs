@@ -34,6 +34,8 @@ pub struct ServerOptions {
     pub windows: Windows,
     /// Total size of the partially received messages of all requests. `None`: no limit.
     pub partial_bytes_max: Option<usize>,
+    /// The faults of a game day apply to its connections.
+    pub is_peer_port: bool,
 }
 
 /// HTTP/2 flow control windows: how much a peer may send before it is read.
@@ -121,6 +123,8 @@ mod dial;
 mod hpack;
 #[cfg(not(madsim))]
 mod http2_preface;
+#[cfg(not(madsim))]
+mod injected_faults;
 #[cfg(not(madsim))]
 mod maybe_tls;
 #[cfg(not(madsim))]

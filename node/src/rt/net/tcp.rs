@@ -63,6 +63,7 @@ pub async fn serve(
     let mut incoming = Box::pin(accept::incoming(bound.listener, bound.tls, options.connections).take_until(stop));
     while let Some(stream) = incoming.next().await {
         let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone());
+        let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
         let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
         rt::spawn(async move {

@@ -75,7 +75,7 @@ fn unknown_command_is_an_error() {
 fn raise(engine: &dyn Engine, supported: u32, index: u64, level: u32) -> Result<Answer, ApplyError> {
     let raise = command::raise_feature_level(FeatureLevel(level));
     let entries = [entry(1, index, commands(0, vec![put("a"), raise, put("b")]))];
-    let machine = StateMachine { supported: FeatureLevel(supported) };
+    let machine = StateMachine { supported: FeatureLevel(supported), is_witness: false };
     let effects = machine.apply(&*engine.view(), &entries)?;
     engine.write(effects.batch).unwrap();
     Ok(effects.outcomes[0][1].result.clone().unwrap())

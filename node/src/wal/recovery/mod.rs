@@ -20,4 +20,4 @@ mod salvage;
 mod scan;
 pub(super) mod segment_image;
 
-pub use salvage::salvage_entries;
+pub use salvage::{SalvagedEntries, salvage_entries};

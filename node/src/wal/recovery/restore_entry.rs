@@ -12,6 +12,15 @@ use crate::wal::index_record::IndexRecord;
 use crate::wal::log::{RepairTarget, Wal};
 
 impl Wal {
+    /// Restores a corrupt entry from a frame that a peer could not verify, if the entry's checksum is known here.
+    pub fn restore_unlinked_entry(&self, entry: &RawEntry) -> Result<(), RestoreEntryError> {
+        let record = self.shared.read().record(entry.log_id.index);
+        if record.is_some_and(|record| record.offset.is_none()) {
+            return Err(RestoreEntryError::Mismatch { offered: entry.log_id });
+        }
+        self.restore_entry(entry)
+    }
+
     /// Restores a corrupt entry from a peer's data. Durable on return.
     pub fn restore_entry(&self, entry: &RawEntry) -> Result<(), RestoreEntryError> {
         let _writer = self.writer.lock();

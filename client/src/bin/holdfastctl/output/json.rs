@@ -326,7 +326,8 @@ to_json!(
         .always("client_urls", &member.client_urls)
         .always("peer_urls", &member.peer_urls)
         .always("version", &member.version)
-        .always("feature_level", member.feature_level),
+        .always("feature_level", member.feature_level)
+        .unless_zero("member_role", if member.member_role == 0 { "" } else { member.member_role().name() }),
 
     FinishUpgradeResponse: finished => Object::default()
         .message("header", finished.header.as_ref())

@@ -11,7 +11,10 @@
 mod audit;
 mod auth;
 mod backup;
+mod events;
+mod gameday;
 pub(crate) mod go;
+mod incident;
 mod json;
 mod outbox;
 mod policy;
@@ -29,11 +32,14 @@ use holdfast_client::proto::etcdserverpb::{
     AlarmResponse, HashKvResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Member, MemberAddResponse,
     RangeResponse, ResponseHeader, StatusResponse,
 };
-use holdfast_client::proto::v1::TopologyMember;
+use holdfast_client::proto::v1::{MemberRole, TopologyMember};
 
 use crate::failure::Failure;
 pub(crate) use audit::AuditOutcome;
 pub(crate) use auth::TextAnswer;
+pub(crate) use events::Timeline;
+pub(crate) use gameday::GamedayReport;
+pub(crate) use incident::Incident;
 pub(crate) use json::ToJson;
 pub(crate) use outbox::OutboxEntries;
 pub(crate) use policy::{Limits, Switches};
@@ -218,6 +224,14 @@ pub(crate) struct Alarms {
 impl Alarms {
     fn name_of(&self, member: u64) -> &str {
         self.names.get(&member).map_or("", String::as_str)
+    }
+}
+
+/// Its part in Raft, and its `--role` unless that is the usual one.
+pub(crate) fn role_text(member: &TopologyMember) -> String {
+    match (member.role().as_str_name().to_lowercase(), member.member_role()) {
+        (in_raft, MemberRole::Data) => in_raft,
+        (in_raft, role) => format!("{in_raft}, {}", role.name()),
     }
 }
 

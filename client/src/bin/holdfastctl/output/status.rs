@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use holdfast_client::Diagnosis;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;
-use holdfast_client::proto::v1::{Availability, Problem, TopologyResponse};
+use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResponse};
 
 use super::json::{Json, Object};
 use super::{ByteStyle, Simple, Tabular, ToJson, counted, go, lines};
@@ -39,7 +39,7 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         zones if zones.is_empty() => format!("the loss of {spare}, or of any one zone"),
         zones => format!("the loss of {spare}, but not of zone {}", zones.join(" or ")),
     };
-    vec![
+    let overview = [
         format!("Writes:    {}", if can_write(topology) { "yes" } else { "NO" }),
         format!("Reads:     {reads}"),
         format!(
@@ -47,7 +47,28 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
             topology.voters_up, topology.voters, topology.quorum
         ),
         format!("Survives:  {survives}"),
-    ]
+    ];
+    overview.into_iter().chain(roles(topology)).collect()
+}
+
+/// The preferred zones, and the members that are no ordinary voters.
+fn roles(topology: &TopologyResponse) -> Option<String> {
+    let zones = Some(topology.preferred_leader_zones.join(", then ")).filter(|zones| !zones.is_empty());
+    let special = topology.members.iter().filter_map(|member| {
+        let role = match (member.member_role(), member.role()) {
+            (MemberRole::Witness, _) => MemberRole::Witness.name(),
+            (MemberRole::Data, Role::Learner) => "learner",
+            (role, Role::Learner) => role.name(),
+            _ => return None,
+        };
+        Some(format!(
+            "{role} {}",
+            if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
+        ))
+    });
+    let parts: Vec<String> =
+        zones.map(|zones| format!("leader preferred in zone {zones}")).into_iter().chain(special).collect();
+    (!parts.is_empty()).then(|| format!("Roles:     {}", parts.join("; ")))
 }
 
 /// In Unix milliseconds. `None` if the age is unknown.

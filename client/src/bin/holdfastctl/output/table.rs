@@ -5,7 +5,6 @@ use holdfast_client::proto::etcdserverpb::{
     AlarmType, DeleteRangeResponse, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     MemberListResponse, PutResponse, TxnResponse,
 };
-use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, FinishUpgradeResponse, TopologyResponse};
 
 use super::simple::{member_cells, status_cells};
@@ -151,7 +150,7 @@ pub(super) fn topology(answer: &TopologyResponse) -> Vec<Table> {
     let mut members: Vec<_> = answer.members.iter().collect();
     members.sort_by(|a, b| (&a.zone, &a.name, a.id).cmp(&(&b.zone, &b.name, b.id)));
     let rows = members.into_iter().map(|member| {
-        let role = Role::try_from(member.role).unwrap_or_default().as_str_name().to_lowercase();
+        let role = super::role_text(member);
         let zone = if member.zone.is_empty() { "(none)" } else { &member.zone };
         let known = |number: u64| if is_reachable(member) { number.to_string() } else { "-".to_owned() };
         let (applied, lag) = (known(member.applied_index), known(member.lag_entries));
@@ -176,6 +175,7 @@ pub(super) fn topology(answer: &TopologyResponse) -> Vec<Table> {
 #[cfg(test)]
 mod tests {
     use holdfast_client::proto::etcdserverpb::ResponseHeader;
+    use holdfast_client::proto::v1::topology_member::Role;
     use holdfast_client::proto::v1::{TopologyMember, ZoneQuorum};
 
     use super::super::{Simple, ToJson, json};
@@ -194,6 +194,7 @@ mod tests {
             peer_urls: vec![],
             version: if health == "ok" { "0.2.0".into() } else { String::new() },
             feature_level: 2,
+            member_role: 0,
         };
         let zone = |zone: &str, voters_up, has_quorum_without_zone| ZoneQuorum {
             zone: zone.into(),

@@ -1,0 +1,180 @@
+#!/usr/bin/env python3
+"""Runs the commands in the code blocks of README.md and docs/, each page against its own cluster of three members.
+
+Examples like host names and placeholders are replaced by real ones. BIN is the directory of the binaries.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+BIN = Path(os.environ.get("BIN", ROOT / "target/debug")).resolve()
+PAGES = ["README.md", *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md")))]
+# install.sh runs the commands that need the package or systemd. Those that need containers are not run.
+RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint|make)")
+# These are stopped after some seconds.
+ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl (watch|make-mirror)|holdfastctl probe$")
+# Commands that end with another code than 0 here, and why.
+EXIT_CODES = {
+    "holdfastctl audit": (1, "the first one begins after ten minutes"),
+}
+
+
+def free_url():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return f"http://127.0.0.1:{server.getsockname()[1]}"
+
+
+def commands_of(page):
+    for language, block in re.findall(r"^ *```(\w*)\n(.*?)^ *```", (ROOT / page).read_text(), re.M | re.S):
+        for line in block.replace("\\\n", " ").splitlines() if not language else []:
+            if RUN.match(command := " ".join(re.sub(r"\s#.*", "", line).split())):
+                yield command
+
+
+class Cluster:
+    """Runs in `folder`, which is also the working directory of the commands."""
+
+    def __init__(self, folder, stack):
+        self.folder, self.stack = folder, stack
+        self.urls, self.peers = [free_url() for _ in range(3)], [free_url() for _ in range(3)]
+        self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": ",".join(self.urls)}
+        (folder / "deploy").symlink_to(ROOT / "deploy")
+        (folder / "archive").mkdir()
+        self.members = [self.start(number) for number in range(3)]
+        self.output("holdfastctl --command-timeout=60s put app/key value && holdfastctl backup now")
+        # KUBERNETES.md begins with a snapshot of etcd.
+        self.output(f"holdfastctl --endpoints={self.urls[0]} snapshot save kubernetes.db")
+        time.sleep(2)
+        self.written_at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        time.sleep(1)
+
+    def start(self, number):
+        flags = {
+            "name": f"n{number + 1}",
+            "zone": "abc"[number],
+            "listen-client-urls": self.urls[number],
+            "advertise-client-urls": self.urls[number],
+            "listen-peer-urls": self.peers[number],
+            "initial-advertise-peer-urls": self.peers[number],
+            "initial-cluster": ",".join(f"n{other + 1}={url}" for other, url in enumerate(self.peers)),
+            "archive-url": self.folder / "archive",
+            "allow-gameday": "true",
+            "max-learners": 9,
+        }
+        args = [BIN / "holdfast", "serve", *(f"--{name}={value}" for name, value in flags.items())]
+        member = self.stack.enter_context(subprocess.Popen(args, cwd=self.folder, stderr=subprocess.DEVNULL))
+        self.stack.callback(member.kill)
+        return member
+
+    def shell(self, command):
+        args = ["bash", "-o", "pipefail", "-c", command]
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return subprocess.Popen(args, cwd=self.folder, env=self.env, stdin=subprocess.PIPE, **pipes)
+
+    def output(self, command):
+        process = self.shell(command)
+        output = process.communicate(timeout=120)[0]
+        assert process.returncode == 0, f"{command}: {output}"
+        return output
+
+    def member_id(self, command):
+        """A voter to lead, else a new learner, which the command may change or remove."""
+        if "move-leader" in command:
+            return f"{json.loads(self.output('holdfastctl member list -w json'))['members'][0]['ID']:x}"
+        added = self.output(f"holdfastctl member add spare --learner --peer-urls={free_url()} -w json")
+        return f"{json.loads(added)['member']['ID']:x}"
+
+    def stopped_copy(self):
+        self.restart(2, lambda: shutil.copytree(self.folder / "n3.holdfast", self.folder / "copy"))
+        return "copy"
+
+    def restart(self, number, meanwhile=lambda: None):
+        self.members[number].terminate()
+        self.members[number].wait()
+        meanwhile()
+        self.members[number] = self.start(number)
+        self.output(f"holdfastctl --endpoints={self.urls[number]} --command-timeout=60s get app/key")
+
+    def realize(self, command):
+        new_directory = lambda: tempfile.mkdtemp(dir=self.folder)
+        client, peer = free_url(), free_url()
+        own = f"--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}"
+        replacements = {
+            r"^target/debug/": "",
+            r"holdfast dev": f"holdfast dev --client-port {client.rsplit(':', 1)[1]}",
+            r"serve \.\.\.": lambda: f"serve --data-dir {new_directory()} {own} --initial-advertise-peer-urls {peer}",
+            r"--listen-client-urls http://0.0.0.0:2379(.*) --listen-peer-urls \S+": own,
+            r"\$peers": ",".join(f"n{n}=http://n{n}.example.internal:2380" for n in (1, 2, 3)),
+            r"--initial-cluster \.\.\. (.*)<n1's peer URL>": f"--initial-cluster n1={peer} --initial-advertise-peer-urls {peer}",
+            r" \.\.\.$": " get app/key",
+            # This cluster has no TLS, so certificates are only read.
+            r"--endpoints https://\S+": "",
+            r"^curl": "curl --silent --fail --noproxy '*'",
+            r"http://<client address>|<a surviving member>|<one member>": self.urls[0],
+            r"<client address>": self.urls[0].removeprefix("http://"),
+            # The cluster is its own source, so the copies go elsewhere.
+            r"--endpoints=<etcd> <holdfast>": f"--prefix app/ --dest-prefix copy/ {self.urls[1]}",
+            r"(http://<new address>:2380|<url>)": free_url,
+            r"verify /var/lib/holdfast": lambda: f"verify {self.stopped_copy()}",
+            r"<a new directory>|/var/lib/\S+|/tmp/trial": new_directory,
+            r"<(data |log )?directory[^>]*>": "n1.holdfast",
+            r"<id>": lambda: self.member_id(command),
+            r"<name>|<a new token>": "new",
+            r"<token>": "",
+            r"(?<=--archive-url )s3://\S+": new_directory,
+            r"s3://\S+": str(self.folder / "archive"),
+            r"14:31": self.written_at,
+            r"(?<=user add root)|(?<=user add web)": ":secret",
+            r"'ssh \{host\}[^']*'": "'touch restart-{member}; while [ -e restart-{member} ]; do sleep 0.1; done'",
+            r"upgrade run": "upgrade run --observe 1s --max-latency-rise 1000",
+        }
+        for pattern, new in replacements.items():
+            if re.search(pattern, command):
+                text = new() if callable(new) else new
+                command = re.sub(pattern, lambda _: text, command)
+        return command
+
+    def run(self, command):
+        """Returns what is wrong, if anything."""
+        real, is_endless = self.realize(command).removesuffix(" &"), ENDLESS.search(command)
+        process = self.shell(f"timeout {4 if is_endless else 120} bash -o pipefail -c \"$(cat)\"")
+        process.stdin.write(real)
+        process.stdin.close()
+        while "upgrade run" in real and process.poll() is None:
+            time.sleep(0.1)
+            for request in self.folder.glob("restart-n?"):
+                self.restart(int(request.name[-1]) - 1)
+                request.unlink()
+        output, expected = process.stdout.read(), 124 if is_endless else EXIT_CODES.get(command, (0,))[0]
+        return None if process.wait() == expected else f"{real}\nexit code {process.returncode}: {output[-1500:]}"
+
+
+def main():
+    failures = 0
+    for page in sys.argv[1:] or PAGES:
+        if not (commands := list(dict.fromkeys(commands_of(page)))):
+            continue
+        with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+            cluster = Cluster(Path(folder), stack)
+            for command in commands:
+                if (program := command.split()[0]) in ("etcdctl", "grpcurl") and not shutil.which(program):
+                    print(f"SKIPPED {page}: {command}")
+                    continue
+                error = cluster.run(command)
+                print(f"FAILED {page}: {error}" if error else f"ok {page}: {command}", flush=True)
+                failures += error is not None
+    return min(failures, 1)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

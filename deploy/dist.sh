@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Builds static binaries, and packs them with manual pages and completions: a tarball and a Debian package in
+# target/dist. Needs cargo-deb.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+readonly dist=target/dist files=target/dist/files
+cargo deb --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-deb" >&2; exit 1; }
+rm -rf "$dist"
+mkdir -p "$files"/{bin,man,completion/{bash,zsh,fish}}
+
+# RocksDB's crate links the C++ library by name. The linker takes the static one if it finds no other beside it.
+mkdir -p target/static
+ln -sf "$(cc -print-file-name=libstdc++.a)" target/static/
+cc -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
+
+build() { # <package> <binary>
+    # Only the last crate gets the flags, so that the libraries of the ordinary release build are reused.
+    cargo rustc --release --locked --package "$1" --bin "$2" -- \
+        -C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o
+    local binary=$files/bin/$2
+    # Function names stay, for backtraces and profiles.
+    strip --strip-debug -o "$binary" "target/release/$2"
+    if readelf --dynamic "$binary" | grep NEEDED; then
+        echo "$binary is not static" >&2
+        exit 1
+    fi
+    "$binary" man "$files/man"
+    "$binary" completion bash >"$files/completion/bash/$2"
+    "$binary" completion zsh >"$files/completion/zsh/_$2"
+    "$binary" completion fish >"$files/completion/fish/$2.fish"
+}
+
+build holdfast-node holdfast
+build holdfast-client holdfastctl
+
+cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
+cp -r README.md CHANGELOG.md LICENSE docs "$files"
+cp deploy/{systemd/holdfast.service,config/holdfast.yaml} "$files"
+name=holdfast-$(cargo pkgid --package holdfast-node | sed 's/.*@//')-linux-$(uname -m)
+tar --create --gzip --owner=0 --group=0 --file "$dist/$name.tar.gz" --directory "$dist" --transform "s/^files/$name/" files
+(cd "$dist" && sha256sum ./*.deb ./*.tar.gz | tee SHA256SUMS)

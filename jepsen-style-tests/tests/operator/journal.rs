@@ -1,0 +1,55 @@
+//! `holdfastctl events` and `incident`.
+
+use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+
+use crate::{ctl, expect_in_order, start_with_all_features};
+
+/// Waits until the member's own journal has the event of `author`.
+async fn wait_event(cluster: &ProcessCluster, node: usize, author: usize, message: &str) {
+    until(WAIT_TIMEOUT, message, || async {
+        let journal = cluster.client_of(node, WAIT_TIMEOUT).events(0..u64::MAX).await.map_err(|it| it.to_string())?;
+        let is_there = journal.events.iter().any(|it| it.message == message && it.member == cluster.name(author));
+        if is_there { Ok(()) } else { Err(format!("{:?}", journal.events)) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_member_has_the_events_of_all_after_a_restart() {
+    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(3)).await;
+    ctl(&cluster, &["switch", "off", "large-ranges", "--reason", "ticket 17"], 0).await;
+    cluster.terminate(1).await;
+    cluster.add_flag(1, "--quota-backend-bytes=123456789");
+    cluster.restart(1).await;
+    wait_event(&cluster, 0, 1, "setting changed").await;
+
+    (1..3).for_each(|node| cluster.kill9(node));
+    cluster.terminate(0).await;
+    cluster.spawn(0);
+    wait_event(&cluster, 0, 1, "setting changed").await;
+    let events = ctl(&cluster, &["events", "--from=10m"], 0).await;
+    expect_in_order(&events, &["leader elected", "switch turned off", "ticket 17", "setting changed", "123456789"]);
+    expect_in_order(&events, &["no answer from n2, n3"]);
+    assert!(!ctl(&cluster, &["events", "--kind=switch"], 0).await.contains("leader elected"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let load = Load::start(&cluster, "load/", 2, 100);
+    load.wait_writes(50).await;
+    (1..3).for_each(|node| cluster.kill9(node));
+    cluster.wait_for_log(0, "Connection refused").await;
+    ctl(&cluster, &["put", "key", "value"], 1).await;
+    (1..3).for_each(|node| cluster.spawn(node));
+    load.wait_writes(50).await;
+    for node in 1..3 {
+        cluster.wait_for_log(node, "serving client traffic").await;
+    }
+    load.stop().await;
+
+    let report = ctl(&cluster, &["incident", "--from=2m"], 0).await;
+    let summary = ["requests failed", "without a leader", "| Detection |", "| Duration |", ", until "];
+    expect_in_order(&report, &[&summary[..], &["**peer unreachable**", "xychart-beta", "ready to serve"]].concat());
+    assert!(!report.contains("| Impact | 0 of") && !report.contains("; 0s without"), "{report}");
+}

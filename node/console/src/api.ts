@@ -1,0 +1,146 @@
+// The JSON API of the member that served the page. The messages are those of proto/holdfast: 64-bit numbers are
+// strings, and fields with a default value are absent.
+
+export type Int64 = string;
+
+export interface Member {
+    id: Int64;
+    name?: string;
+    zone?: string;
+    role?: "LEADER" | "FOLLOWER" | "LEARNER" | "JOINING";
+    member_role?: "WITNESS" | "STANDBY" | "READ_REPLICA";
+    health?: string;
+    lag_entries?: Int64;
+    version?: string;
+}
+
+export interface Zone {
+    zone?: string;
+    voters?: number;
+    voters_up?: number;
+    has_quorum_without_zone?: boolean;
+}
+
+export interface Problem {
+    text: string;
+    member_id?: Int64;
+    age_ms?: Int64;
+    command: string;
+    doc: string;
+}
+
+export interface Topology {
+    header?: { member_id?: Int64; revision?: Int64 };
+    members?: Member[];
+    zones?: Zone[];
+    availability?: "AVAILABLE" | "READ_ONLY" | "NO_LEADER" | "NO_QUORUM";
+    tolerates_any_zone_loss?: boolean;
+    voters?: number;
+    voters_up?: number;
+    quorum?: number;
+    spare_voters?: number;
+    problems?: Problem[];
+    alarms?: string[];
+    preferred_leader_zones?: string[];
+}
+
+export interface Sample {
+    unix_s: Int64;
+    requests?: Int64;
+    errors?: Int64;
+    rejected?: Int64;
+    p99_us?: number;
+}
+
+export interface Traffic {
+    from_unix_s: Int64;
+    to_unix_s: Int64;
+    step_s: number;
+    members?: { id: Int64; samples?: Sample[] }[];
+}
+
+export interface JournalEvent {
+    id: Int64;
+    unix_ms: Int64;
+    member: string;
+    kind: string;
+    level: "info" | "warn" | "error";
+    message: string;
+    fields?: { name: string; value?: string }[];
+}
+
+export interface Events {
+    events?: JournalEvent[];
+    silent_members?: string[];
+}
+
+export interface Audit {
+    result?: { finished_unix_s: Int64; bytes?: Int64; members?: { name?: string; result?: string }[] };
+}
+
+export interface Backup {
+    url?: string;
+    is_restorable?: boolean;
+    revision?: Int64;
+    lag_ms?: Int64;
+    base?: { created_unix_ms: Int64; bytes?: Int64 };
+    last_drill?: {
+        started_unix_ms: Int64;
+        has_passed?: boolean;
+        restores?: { recovery_time_ms?: Int64; keys?: Int64 }[];
+        problems?: string[];
+    };
+}
+
+/** Without a leader, the member waits for five seconds before it rejects a user. */
+const TIMEOUT_MS = 7000;
+const TOKEN = "holdfast-token";
+const PERMISSION_DENIED = 7;
+const UNAUTHENTICATED = 16;
+
+export class ApiError extends Error {
+    /** `code` is a gRPC code. It is absent if the member did not answer. */
+    constructor(
+        message: string,
+        readonly code?: number,
+    ) {
+        super(message);
+    }
+
+    /** As etcd does, the member rejects a request without a token as an invalid argument. */
+    get needsLogin() {
+        return this.code === UNAUTHENTICATED || /user name is empty|revision of auth store is old/.test(this.message);
+    }
+
+    get isDenied() {
+        return this.code === PERMISSION_DENIED;
+    }
+}
+
+export async function call<Answer>(path: string, request: object = {}, metadata = {}): Promise<Answer> {
+    const token = sessionStorage.getItem(TOKEN);
+    const headers = { ...metadata, ...(token && { authorization: token }) };
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    let response, answer;
+    try {
+        // A relative path also works behind a proxy that adds a prefix.
+        response = await fetch(`v3/${path}`, { method: "POST", body: JSON.stringify(request), headers, signal });
+        answer = await response.json();
+    } catch {
+        throw new ApiError("the member does not answer");
+    }
+    if (!response.ok) throw new ApiError(answer.message ?? response.statusText, answer.code);
+    return answer;
+}
+
+/** Keeps the token until the tab is closed, and never keeps the password. */
+export async function logIn(name: string, password: string) {
+    logOut();
+    // Without a leader, the member answers after half of this time.
+    const deadline = { "grpc-timeout": "5S" };
+    const { token } = await call<{ token: string }>("auth/authenticate", { name, password }, deadline);
+    sessionStorage.setItem(TOKEN, token);
+}
+
+export const logOut = () => sessionStorage.removeItem(TOKEN);
+export const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;

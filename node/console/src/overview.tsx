@@ -1,0 +1,78 @@
+// What `holdfastctl status` prints: the verdict, and the problems.
+
+import type { Topology } from "./api";
+import { counted, duration, nameOf, number } from "./format";
+import { Facts, type Tone } from "./parts";
+
+export function verdict(topology: Topology): [Tone, string] {
+    const problems = topology.problems?.length ?? 0;
+    switch (topology.availability) {
+        case "AVAILABLE":
+            if (problems > 0) return ["warn", `Working, with ${counted(problems, "problem")}`];
+            return topology.tolerates_any_zone_loss ? ["good", "Healthy"] : ["warn", "Working, without a spare zone"];
+        case "READ_ONLY":
+            return ["bad", "Read-only: an alarm blocks writes"];
+        case "NO_LEADER":
+            return ["bad", "No leader: writes have stopped"];
+        default:
+            return ["bad", "No quorum: writes have stopped"];
+    }
+}
+
+function survives(topology: Topology) {
+    if (topology.availability !== "AVAILABLE") return "nothing";
+    if (!topology.spare_voters) return "no further failure";
+    const critical = topology.zones?.filter((zone) => zone.voters_up && !zone.has_quorum_without_zone) ?? [];
+    const zones = critical.length
+        ? `but not of zone ${critical.map(({ zone }) => zone).join(" or ")}`
+        : "or of any zone";
+    return `the loss of ${counted(topology.spare_voters, "voter")}, ${zones}`;
+}
+
+export function Verdict({ topology }: { topology: Topology }) {
+    const [tone, text] = verdict(topology);
+    const canRead = topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY";
+    const leader = topology.members?.find((member) => member.role === "LEADER");
+    const facts = {
+        Writes: topology.availability === "AVAILABLE" ? "yes" : "no",
+        Reads: canRead ? "yes" : "serializable only",
+        Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
+        Leader: canRead && leader ? nameOf(leader) : "none",
+        Alarms: topology.alarms?.join(", ") ?? "none",
+        Survives: survives(topology),
+    };
+    return (
+        <section id="verdict" class={`card verdict ${tone}`}>
+            <h2 aria-live="polite">{text}</h2>
+            <Facts facts={facts} />
+        </section>
+    );
+}
+
+export function Problems({ topology: { problems, members } }: { topology: Topology }) {
+    if (!problems) return null;
+    return (
+        <section id="problems">
+            <h2>Problems</h2>
+            <ol class="card">
+                {problems.map((problem) => {
+                    const member = members?.find(({ id }) => id === problem.member_id);
+                    const place = member && !problem.command.startsWith("holdfastctl") ? `On ${nameOf(member)}` : "Run";
+                    return (
+                        <li>
+                            <p>{problem.text}</p>
+                            <p class="note">
+                                {place}: <code>{problem.command}</code>
+                            </p>
+                            <p class="note">
+                                {problem.age_ms &&
+                                    `For ${duration(Math.max(1000, number(problem.age_ms)))} or longer. `}
+                                See {problem.doc}
+                            </p>
+                        </li>
+                    );
+                })}
+            </ol>
+        </section>
+    );
+}

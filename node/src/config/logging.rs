@@ -1,0 +1,69 @@
+//! Settings of the log and of traces.
+
+use super::resolve::{FlagReader, path};
+use super::values::{self, InvalidValue};
+use super::{ConfigError, LogConfig, LogFormat, LogOutput, TraceConfig};
+
+pub(super) fn log(reader: &FlagReader<'_>) -> Result<LogConfig, ConfigError> {
+    Ok(LogConfig {
+        filter: reader.read("log-level", "info", log_filter)?,
+        format: reader.read("log-format", "json", |text| match text {
+            "json" => Ok(LogFormat::Json),
+            "console" => Ok(LogFormat::Console),
+            _ => values::expected("json or console"),
+        })?,
+        outputs: reader.read("log-outputs", "default", log_outputs)?,
+    })
+}
+
+/// Parses etcd's format: names of streams, and files.
+fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
+    const EXPECTED_FORMAT: &str = "stderr, stdout or files with a path, separated by commas";
+    let mut outputs = Vec::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let output = match part {
+            // Standard error of a service goes to the journal.
+            "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
+            "stdout" => LogOutput::Stdout,
+            file if file.contains('/') => LogOutput::File(path(file)?),
+            _ => return values::expected(EXPECTED_FORMAT),
+        };
+        if !outputs.contains(&output) {
+            outputs.push(output);
+        }
+    }
+    if outputs.is_empty() { values::expected(EXPECTED_FORMAT) } else { Ok(outputs) }
+}
+
+/// The filter for one level. Libraries are limited further, because their messages rarely concern the node.
+fn log_filter(text: &str) -> Result<String, InvalidValue> {
+    // These libraries log a warning for every client error.
+    const LIBRARY_FILTER: &str = "h2=off,hyper=off,hyper_util=off,tonic=off,tower=off,axum=off,rustls=off";
+    let filter = match text {
+        "error" | "warn" => format!("{text},{LIBRARY_FILTER}"),
+        "trace" => text.to_owned(),
+        // openraft logs the same events in more detail; raft/ logs the important ones.
+        "info" => format!("info,openraft=error,openraft::raft::api=off,{LIBRARY_FILTER}"),
+        "debug" => "debug,openraft=info,h2=info,hyper=info,hyper_util=info,tower=info".to_owned(),
+        // Levels of etcd without an equivalent here.
+        "dpanic" | "panic" | "fatal" => format!("error,{LIBRARY_FILTER}"),
+        _ if text.contains('=') && tracing_subscriber::EnvFilter::try_new(text).is_ok() => text.to_owned(),
+        _ => {
+            return values::expected(
+                "error, warn, info, debug or trace, or a list like info,holdfast_node::raft=debug",
+            );
+        }
+    };
+    Ok(filter)
+}
+
+pub(super) fn traces(reader: &FlagReader<'_>) -> Result<Option<TraceConfig>, ConfigError> {
+    let sampled_per_million = reader.number("traces-per-million", 0, 0, 1_000_000)?;
+    reader.read("traces-endpoint", "", |text| match text.parse::<http::Uri>() {
+        _ if text.is_empty() => Ok(None),
+        Ok(url) if url.scheme_str() == Some("http") && url.port().is_some() && !text.contains('@') => {
+            Ok(Some(TraceConfig { endpoint: text.to_owned(), sampled_per_million }))
+        }
+        _ => values::expected("http://host:port of a collector that takes OTLP over gRPC"),
+    })
+}

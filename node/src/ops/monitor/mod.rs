@@ -1,0 +1,142 @@
+//! What members observe, for operators: the journal, which they exchange, and their recent traffic. Needs no quorum.
+
+mod traffic;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_proto::peer::monitor_client::MonitorClient;
+use holdfast_proto::peer::{JournalCursor, MemberTrafficRequest, NewEventsRequest};
+use holdfast_proto::v1::{MemberTraffic, TrafficResponse};
+use parking_lot::Mutex;
+use tonic::Status;
+
+use self::traffic::Samples;
+use super::Ops;
+use crate::journal::Journal;
+use crate::metrics::TrafficMeter;
+use crate::raft::Purpose;
+use crate::rt;
+use crate::types::MemberId;
+
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// So that operators get an answer in a second, also if a member is frozen.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(600);
+const ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Monitor {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    ops: Ops,
+    journal: Journal,
+    started_unix_ms: u64,
+    samples: Mutex<Samples>,
+    /// How far the journal of each other member was read.
+    cursors: Mutex<BTreeMap<u64, JournalCursor>>,
+}
+
+impl Monitor {
+    /// Without a `journal`, as in the simulator, there are no events and no tasks.
+    pub fn start(ops: &Ops, journal: Option<Journal>, meter: TrafficMeter) -> Self {
+        let has_tasks = journal.is_some();
+        let (journal, (samples, cursors)) = (journal.unwrap_or_else(|| Journal::new("")), Default::default());
+        let inner = Inner { ops: ops.clone(), journal, started_unix_ms: rt::wall_unix_ms(), samples, cursors };
+        let monitor = Self { inner: Arc::new(inner) };
+        if has_tasks {
+            ops.halt().supervise("traffic-samples", traffic::run(monitor.clone(), meter));
+            ops.halt().supervise("journal-exchange", monitor.clone().run_exchange());
+            ops.halt().supervise("journal-rotation", monitor.clone().run_rotation());
+        }
+        monitor
+    }
+
+    pub fn ops(&self) -> &Ops {
+        &self.inner.ops
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.inner.journal
+    }
+
+    async fn run_exchange(self) {
+        loop {
+            self.fetch_new_events().await;
+            rt::sleep(EXCHANGE_INTERVAL).await;
+        }
+    }
+
+    async fn run_rotation(self) {
+        loop {
+            rt::sleep(EXCHANGE_INTERVAL).await;
+            if !self.journal().needs_rotation() {
+                continue;
+            }
+            let (journal, ops) = (self.journal().clone(), self.ops().clone());
+            let rotate = move || journal.rotate(ops.inner.disk.as_ref(), &ops.inner.data_dir);
+            if let Err(error) = rt::spawn_blocking(rotate).await.and_then(|rotated| rotated) {
+                tracing::warn!(%error, "journal rotation failed, retrying");
+                rt::sleep(ROTATION_RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns the names of the members that did not answer.
+    pub async fn fetch_new_events(&self) -> Vec<String> {
+        let peers = self.ops().peers();
+        let others = peers.others();
+        self.inner.cursors.lock().retain(|member, _| others.contains(member));
+        let fetch = async |member: u64| {
+            let fetched = rt::timeout(ANSWER_TIMEOUT, Box::pin(self.fetch_from(member))).await;
+            (!matches!(fetched, Ok(Ok(())))).then(|| peers.name_or_id(member))
+        };
+        let mut silent: Vec<String> = join_all(others.into_iter().map(fetch)).await.into_iter().flatten().collect();
+        silent.sort();
+        silent
+    }
+
+    async fn fetch_from(&self, member: u64) -> Result<(), Status> {
+        let mut client = self.client_of(member)?;
+        loop {
+            let (envelope, after) =
+                (self.ops().peers().envelope(member), self.inner.cursors.lock().get(&member).copied());
+            let page = client.new_events(NewEventsRequest { envelope: Some(envelope), after }).await?.into_inner();
+            self.inner.cursors.lock().insert(member, page.next.unwrap_or_default());
+            if page.events.is_empty() {
+                return Ok(());
+            }
+            self.journal().merge(page.events);
+        }
+    }
+
+    fn client_of(&self, member: u64) -> Result<MonitorClient<rt::Channel>, Status> {
+        self.ops().peers().channel_to(member, Purpose::Forwarding).map(MonitorClient::new)
+    }
+
+    pub fn own_traffic(&self, period: &Range<u64>) -> MemberTraffic {
+        let (MemberId(id), samples) = (self.ops().member_id(), self.inner.samples.lock().of_period(period));
+        let name = self.ops().peers().name_or_id(id);
+        MemberTraffic { id, name, started_unix_ms: self.inner.started_unix_ms, samples }
+    }
+
+    /// Of all members that answer, without a header.
+    pub async fn traffic(&self, period: Range<u64>) -> TrafficResponse {
+        let (peers, from_unix_s, to_unix_s) = (self.ops().peers(), period.start, period.end);
+        let query = async |member: u64| {
+            let request = MemberTrafficRequest { envelope: Some(peers.envelope(member)), from_unix_s, to_unix_s };
+            let mut client = self.client_of(member).ok()?;
+            Some(rt::timeout(ANSWER_TIMEOUT, Box::pin(client.traffic(request))).await.ok()?.ok()?.into_inner())
+        };
+        let others = join_all(peers.others().into_iter().map(query)).await;
+        let mut members: Vec<_> = others.into_iter().flatten().chain([self.own_traffic(&period)]).collect();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        let step_s = u32::try_from(traffic::step_s(&period)).unwrap_or(u32::MAX);
+        TrafficResponse { header: None, from_unix_s, to_unix_s, step_s, members }
+    }
+}

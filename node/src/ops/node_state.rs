@@ -1,0 +1,97 @@
+//! The declared state of a member.
+
+use super::{Ops, SpaceLevel};
+use crate::raft::AdmissionMode;
+use crate::types::LogId;
+
+/// State of a node, as shown to operators.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NodeState {
+    Ok,
+    /// A healthy witness. Votes, serves no data, and leads only until a data member can.
+    Witness,
+    /// Removed from the cluster, but still running. Serves only its own status.
+    Removed,
+    /// The log has corrupt entries. Votes, does not lead, serves serializable reads up to the first one.
+    LogCorrupt {
+        corrupt_entries: Vec<LogId>,
+    },
+    /// A part of the state is damaged, and being replaced. Votes, and serves what it can read.
+    StateCorrupt,
+    /// The log's disk does not respond. Nothing is acknowledged, and leadership is transferred if possible.
+    DiskStalled,
+    /// The disk is nearly full and the others have a quorum. Votes, but accepts no entries.
+    SpacePaused,
+    /// The disk is full, and the log's reserve used up. Votes, but accepts no entries, even if the quorum needs it.
+    DiskFull,
+    /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
+    Lagging,
+    /// The NOSPACE alarm is raised: the cluster rejects growing writes.
+    NoSpace,
+    /// Disk space is low. Does not lead if another member can.
+    LowSpace,
+}
+
+impl NodeState {
+    /// Part of the protocol between members and of the API, so a name never changes.
+    pub fn name(&self) -> &'static str {
+        match self {
+            NodeState::Ok => "ok",
+            NodeState::Witness => "witness",
+            NodeState::Removed => "removed",
+            NodeState::LogCorrupt { .. } => "log-corrupt",
+            NodeState::StateCorrupt => "state-corrupt",
+            NodeState::DiskStalled => "disk-stalled",
+            NodeState::SpacePaused => "space-paused",
+            NodeState::DiskFull => "disk-full",
+            NodeState::Lagging => "lagging",
+            NodeState::NoSpace => "no-space",
+            NodeState::LowSpace => "low-space",
+        }
+    }
+}
+
+impl Ops {
+    pub fn node_state(&self) -> NodeState {
+        if self.is_removed() {
+            return NodeState::Removed;
+        }
+        let corrupt_entries = self.inner.corrupt_entries.list();
+        if !corrupt_entries.is_empty() {
+            return NodeState::LogCorrupt { corrupt_entries };
+        }
+        if self.store().damage().is_some() {
+            return NodeState::StateCorrupt;
+        }
+        if self.replica().admission().mode() == AdmissionMode::Paused {
+            return NodeState::SpacePaused;
+        }
+        if self.space().is_full {
+            return NodeState::DiskFull;
+        }
+        if self.is_disk_stalled() {
+            return NodeState::DiskStalled;
+        }
+        // Members in the following states get leadership and the calls of degraded members.
+        if self.is_witness() {
+            return NodeState::Witness;
+        }
+        if self.inner.apply_lag.is_lagging() {
+            return NodeState::Lagging;
+        }
+        if self.has_space_alarm() {
+            return NodeState::NoSpace;
+        }
+        if self.space().level == SpaceLevel::Enough { NodeState::Ok } else { NodeState::LowSpace }
+    }
+
+    /// What is damaged in the log or the state. With authentication, without the details, which may name keys.
+    pub fn damage(&self) -> Option<String> {
+        if let Some(first) = self.inner.corrupt_entries.first() {
+            return Some(format!("raft log corrupt from entry {first} on"));
+        }
+        let detail = self.store().damage()?;
+        let detail = if self.auth_cache().is_enabled() { "its log has the details" } else { &detail };
+        Some(format!("state corrupt: {detail}"))
+    }
+}

@@ -1,0 +1,163 @@
+//! The checkpoints of a store: named copies of its state.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+
+use super::{SNAPSHOTS, STATE, Store, remove_dir_if_exists};
+use crate::storage::atomic_file::{TEMPORARY_SUFFIX, parent, temporary};
+use crate::storage::manifest::CheckpointManifest;
+use crate::storage::{Batch, Checkpoint, CheckpointFile, Engine, EngineError, MetaRows};
+
+/// Without the suffix of temporary files.
+const NEW_CHECKPOINT: &str = "new";
+const NAME_BYTES_MAX: usize = 128;
+
+/// Why a checkpoint was not written, read or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckpointError {
+    #[error(
+        "invalid checkpoint name: {name:?}; use 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, '-', '_' and '.', not '.' \
+         first and not '.tmp' last"
+    )]
+    BadName { name: String },
+    #[error("checkpoint exists: {name}; remove it first, or use another name")]
+    Exists { name: String },
+    #[error("checkpoint not found: {name}")]
+    Missing { name: String },
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+}
+
+impl Store {
+    /// Writes a checkpoint of a state that has only `rows`, and returns its directory. It stays until the next one of
+    /// this name, or the next open.
+    pub fn checkpoint_of_rows(&self, name: &str, rows: Batch) -> Result<(PathBuf, Checkpoint), EngineError> {
+        let _one_at_a_time = self.checkpointing.lock();
+        let dir = temporary(&self.dir.join(SNAPSHOTS).join(name));
+        remove_dir_if_exists(&*self.disk, &dir)?;
+        let (engine, files) = (self.create_empty(&dir.join(STATE))?, dir.join(NEW_CHECKPOINT));
+        engine.write(rows)?;
+        Ok((files.clone(), engine.checkpoint(&files)?))
+    }
+
+    /// Writes a durable copy of the state with digests, for which all files are read once.
+    pub fn checkpoint(&self, name: &str) -> Result<CheckpointManifest, CheckpointError> {
+        self.check_unused(name)?;
+        let copy = self.copy_state()?;
+        let unfinished = self.unfinished_checkpoint();
+        let manifest = CheckpointManifest::from_checkpoint(&*self.disk, &unfinished, &copy.copy.files)
+            .and_then(|manifest| manifest.write(&*self.disk, &unfinished).map(|()| manifest))
+            .and_then(|manifest| self.disk.sync_dir(&unfinished).map(|()| manifest));
+        let manifest = self.map_io_error(manifest)?;
+        copy.publish(name)?;
+        Ok(manifest)
+    }
+
+    /// Like [`Store::checkpoint`], but quick, because it computes no digests.
+    pub fn checkpoint_files(&self, name: &str) -> Result<Vec<CheckpointFile>, CheckpointError> {
+        self.check_unused(name)?;
+        self.copy_state()?.publish(name)
+    }
+
+    /// Writes a durable copy of the state, to be named after its position. Writes go on meanwhile.
+    pub fn copy_state(&self) -> Result<UnnamedCheckpoint<'_>, CheckpointError> {
+        let one_at_a_time = self.checkpointing.lock();
+        let unfinished = self.unfinished_checkpoint();
+        self.map_io_error(remove_dir_if_exists(&*self.disk, &unfinished))?;
+        // Otherwise the engine would take a removed directory for a missing file of the state.
+        self.map_io_error(self.disk.create_dir_all(&self.dir.join(SNAPSHOTS)))?;
+        let copy = self.engine().checkpoint(&unfinished)?;
+        Ok(UnnamedCheckpoint { store: self, copy, _one_at_a_time: one_at_a_time })
+    }
+
+    /// Opens an engine on a checkpoint, to read an earlier state. This changes its files, so it can no longer be sent.
+    pub fn open_checkpoint(&self, name: &str) -> Result<Arc<dyn Engine>, CheckpointError> {
+        Ok(self.factory.open(&self.existing_checkpoint(name)?)?)
+    }
+
+    /// Verifies the checksums of the checkpoint in `dir`. After a failure it verifies the state too, which records
+    /// damage if they share the file.
+    pub fn verify_checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
+        self.factory.verify_files(dir).inspect_err(|_| drop(self.engine().verify()))
+    }
+
+    fn unfinished_checkpoint(&self) -> PathBuf {
+        temporary(&self.dir.join(SNAPSHOTS).join(NEW_CHECKPOINT))
+    }
+
+    /// Returns the directory for a new checkpoint.
+    fn check_unused(&self, name: &str) -> Result<PathBuf, CheckpointError> {
+        let dir = self.checkpoint_dir(name)?;
+        if self.exists(&dir)? { Err(CheckpointError::Exists { name: name.to_owned() }) } else { Ok(dir) }
+    }
+
+    /// Names of the complete checkpoints, sorted.
+    pub fn list_checkpoints(&self) -> Result<Vec<String>, EngineError> {
+        let mut names = self.map_io_error(self.disk.list(&self.dir.join(SNAPSHOTS)))?;
+        names.retain(|name| is_checkpoint_name(name));
+        Ok(names)
+    }
+
+    /// The checkpoint need not exist.
+    pub fn checkpoint_dir(&self, name: &str) -> Result<PathBuf, CheckpointError> {
+        if !is_checkpoint_name(name) {
+            return Err(CheckpointError::BadName { name: name.to_owned() });
+        }
+        Ok(self.dir.join(SNAPSHOTS).join(name))
+    }
+
+    /// As written. The files may have been damaged since.
+    pub fn read_checkpoint_manifest(&self, name: &str) -> Result<CheckpointManifest, CheckpointError> {
+        let dir = self.existing_checkpoint(name)?;
+        Ok(CheckpointManifest::read(&*self.disk, &dir)?)
+    }
+
+    /// After a crash, the checkpoint is complete or no longer listed.
+    pub fn remove_checkpoint(&self, name: &str) -> Result<(), CheckpointError> {
+        let _one_at_a_time = self.checkpointing.lock();
+        let dir = self.existing_checkpoint(name)?;
+        let doomed = temporary(&dir);
+        let removed = remove_dir_if_exists(&*self.disk, &doomed)
+            .and_then(|()| self.disk.rename(&dir, &doomed))
+            .and_then(|()| self.disk.sync_dir(parent(&dir)?))
+            .and_then(|()| self.disk.remove_dir_all(&doomed));
+        Ok(self.map_io_error(removed)?)
+    }
+
+    fn existing_checkpoint(&self, name: &str) -> Result<PathBuf, CheckpointError> {
+        let dir = self.checkpoint_dir(name)?;
+        if self.exists(&dir)? { Ok(dir) } else { Err(CheckpointError::Missing { name: name.to_owned() }) }
+    }
+}
+
+/// A complete copy of the state, which is not listed yet. Without a name, the next one replaces it.
+pub struct UnnamedCheckpoint<'a> {
+    store: &'a Store,
+    copy: Checkpoint,
+    _one_at_a_time: MutexGuard<'a, ()>,
+}
+
+impl UnnamedCheckpoint<'_> {
+    /// The copy's own rows of [`crate::storage::Column::Meta`].
+    pub fn meta(&self) -> &MetaRows {
+        &self.copy.meta
+    }
+
+    /// Gives the checkpoint its name, durably.
+    pub fn publish(self, name: &str) -> Result<Vec<CheckpointFile>, CheckpointError> {
+        let (store, unfinished) = (self.store, self.store.unfinished_checkpoint());
+        let dir = store.check_unused(name)?;
+        let renamed = store.disk.rename(&unfinished, &dir).and_then(|()| store.disk.sync_dir(parent(&dir)?));
+        store.map_io_error(renamed)?;
+        Ok(self.copy.files)
+    }
+}
+
+fn is_checkpoint_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && !name.starts_with('.')
+        && !name.ends_with(TEMPORARY_SUFFIX)
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
