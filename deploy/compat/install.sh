@@ -61,7 +61,8 @@ for i in 1 2 3; do blocks docs/UPGRADES.md package | on "$i"; done
 blocks docs/INSTALL.md client | on 1
 # Code 1 is a grep without a match, or a container's dmesg. 124 is a command that runs until it is stopped.
 grep -hE '^(journalctl|systemctl status|dmesg|iostat|ln -s) ' docs/*.md | sed 's/  *#.*//' | sort -u | while read -r command; do
-    on 1 <<<"timeout 2 sh -c ${command@Q} >/dev/null || [[ \$? =~ ^(1|124)$ ]]"
+    if [[ $command == *grep* || $command == dmesg* ]]; then codes='1|124'; else codes=124; fi
+    on 1 <<<"timeout 2 sh -c ${command@Q} >/dev/null || [[ \$? =~ ^($codes)$ ]]"
 done
 # A static binary must not load libnss-myhostname.
 on 1 <<<'holdfastctl --endpoints unknown.invalid:2379 --command-timeout 1s get key || [ $? = 2 ]'

@@ -118,6 +118,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::outcome_in_snapshot))
             }
             Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::late_write)),
+            Some("renewal-misses-revocation") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_beside_slow_apply))
+            }
             Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::overload)),
             Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),

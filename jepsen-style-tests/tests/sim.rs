@@ -132,6 +132,11 @@ fn late_writes_under_many_seeds() {
 }
 
 #[test]
+fn renewals_beside_slow_apply_under_many_seeds() {
+    under_many_seeds(sim::renewal_beside_slow_apply);
+}
+
+#[test]
 fn witnesses_under_many_seeds() {
     under_many_seeds(sim::witness);
     under_many_seeds(sim::witness_under_faults);

@@ -199,6 +199,7 @@ impl BenchRunner<'_> {
             warm_up: self.plan.warm_up,
             window: self.plan.window,
             pids: cluster.pids(),
+            is_keyed: false,
         };
 
         let baseline = CpuBaseline::sample(&idle, &cluster.pids());

@@ -17,11 +17,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
+use tonic::{Extensions, Request, Status};
 
 use crate::bench::args::BenchCase;
 use crate::bench::cluster::endpoint;
@@ -44,6 +46,8 @@ pub struct BenchLoad {
     pub warm_up: Duration,
     pub window: Duration,
     pub pids: Vec<u32>,
+    /// Whether puts have idempotency keys. Each client is a session, which is named after the round.
+    pub is_keyed: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -148,7 +152,8 @@ pub async fn run(load: BenchLoad) -> Result<Measured, BenchError> {
     for number in 0..load.case.clients {
         let kv = KvClient::new(channels[number as usize % channels.len()].clone());
         let requests = load.dataset.requests(&load.case, load.round, number);
-        clients.spawn(drive(kv, requests, Arc::clone(&clock)));
+        let session = load.is_keyed.then(|| format!("bench-{}-{number}", load.round));
+        clients.spawn(drive(kv, requests, session, Arc::clone(&clock)));
     }
 
     let own = [std::process::id()];
@@ -208,14 +213,20 @@ async fn gather(mut clients: JoinSet<ClientMeasurements>) -> Result<ClientMeasur
     Ok(tally)
 }
 
-async fn drive(mut kv: KvClient<Channel>, mut requests: Requests, clock: Arc<Clock>) -> ClientMeasurements {
+async fn drive(
+    mut kv: KvClient<Channel>,
+    mut requests: Requests,
+    session: Option<String>,
+    clock: Arc<Clock>,
+) -> ClientMeasurements {
     let mut tally = ClientMeasurements::default();
     let value_bytes = requests.value_bytes();
     while clock.phase() != Phase::Over {
         let request = requests.draw();
         let is_put = matches!(request, BenchRequest::Put(_));
         let begun = Instant::now();
-        let answer = send_request(&mut kv, request, value_bytes).await;
+        let metadata = session.as_ref().map(|session| key_metadata(session, tally.acknowledged_puts + 1));
+        let answer = send_request(&mut kv, request, metadata.unwrap_or_default(), value_bytes).await;
         let took = begun.elapsed();
         if let Err(fault) = answer {
             let (kind, example) = fault.describe();
@@ -249,13 +260,23 @@ impl RequestError {
     }
 }
 
+/// For a write after which all earlier ones of its session were answered.
+fn key_metadata(session: &str, number: u64) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    metadata.insert(IDEMPOTENCY_KEY, format!("{session}/{number}").parse().expect("plain text"));
+    metadata.insert(IDEMPOTENCY_UNANSWERED, number.into());
+    metadata
+}
+
 async fn send_request(
     kv: &mut KvClient<Channel>,
     request: BenchRequest,
+    metadata: MetadataMap,
     value_bytes: usize,
 ) -> Result<(), RequestError> {
     match request {
         BenchRequest::Put(put) => {
+            let put = Request::from_parts(metadata, Extensions::new(), put);
             let answer = kv.put(put).await.map_err(RequestError::Rejected)?.into_inner();
             match answer.header {
                 Some(header) if header.revision > 0 => Ok(()),
@@ -302,6 +323,7 @@ mod tests {
             warm_up: Duration::ZERO,
             window: Duration::from_millis(100),
             pids: Vec::new(),
+            is_keyed: false,
         };
         let measured = run(load).await.expect("it runs");
         server.abort();
@@ -331,7 +353,7 @@ mod tests {
         let kv = KvClient::new(endpoint(&format!("http://{port}")).expect("a url").connect_lazy());
         let clock = Arc::new(Clock(AtomicU8::new(Phase::Window as u8)));
         let case = BenchCase { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
-        let client = tokio::spawn(drive(kv, Dataset::new(1, 1, 1).requests(&case, 0, 0), Arc::clone(&clock)));
+        let client = tokio::spawn(drive(kv, Dataset::new(1, 1, 1).requests(&case, 0, 0), None, Arc::clone(&clock)));
         sleep(AFTER_AN_ERROR * 3).await;
         clock.set(Phase::Over);
         let tally = client.await.expect("it ends");

@@ -1,4 +1,4 @@
-//! What the archive and the audit cost clients.
+//! What the archive, the audit and idempotency keys cost clients.
 //!
 //! The cost is smaller than the difference between two equal runs. So this takes many short pairs of runs, one with the
 //! feature and one without, and reports the geometric mean of their ratios with its confidence interval.
@@ -67,6 +67,8 @@ enum Feature {
     Archive,
     /// At the pace of the daily one
     Audit,
+    /// Each client numbers its writes in a session of its own
+    IdempotencyKeys,
 }
 
 /// The runs of one workload.
@@ -103,6 +105,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let section = match args.feature {
         Feature::Archive => "archive-overhead",
         Feature::Audit => "audit-overhead",
+        Feature::IdempotencyKeys => "keys-overhead",
     };
     let output = BenchOutput::open(&args.setup, section)?;
     let folder = create_data_folder(&args.setup)?;
@@ -111,6 +114,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let (all, text) = match bench.args.feature {
         Feature::Archive => bench.archive().await?,
         Feature::Audit => bench.audit().await?,
+        Feature::IdempotencyKeys => bench.idempotency_keys().await?,
     };
     output.write(&text, &all)?;
     Ok(all.iter().flat_map(|pairs| pairs.with.iter().chain(&pairs.without)).map(Measured::error_count).sum())
@@ -183,6 +187,22 @@ impl Overhead<'_> {
         Ok((all, text))
     }
 
+    /// One cluster, whose clients send keys in every other run.
+    async fn idempotency_keys(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+        let cluster = self.start("members", "--archive-url=").await?;
+        let mut all = vec![Pairs::new(BenchCase { clients: 1, ..PUTS }), Pairs::new(PUTS)];
+        for (pairs, first_round) in all.iter_mut().zip([0, self.args.pairs]) {
+            for round in first_round..first_round + self.args.pairs {
+                for at in target_order(2, round) {
+                    let load = BenchLoad { is_keyed: at == 1, ..self.load(&cluster, pairs.case, round).await? };
+                    if load.is_keyed { &mut pairs.with } else { &mut pairs.without }.push(run_and_log(load).await?);
+                }
+            }
+        }
+        let text = render(&all);
+        Ok((all, text))
+    }
+
     fn create_folder(&self, name: &str) -> Result<std::path::PathBuf, BenchError> {
         let path = self.folder.join(name);
         let created = std::fs::create_dir(&path).and_then(|()| std::path::absolute(&path));
@@ -199,7 +219,11 @@ impl Overhead<'_> {
     }
 
     async fn run(&self, cluster: &BenchCluster, case: BenchCase, round: u32) -> Result<Measured, BenchError> {
-        let load = BenchLoad {
+        run_and_log(self.load(cluster, case, round).await?).await
+    }
+
+    async fn load(&self, cluster: &BenchCluster, case: BenchCase, round: u32) -> Result<BenchLoad, BenchError> {
+        Ok(BenchLoad {
             case,
             round,
             dataset: Arc::clone(&self.dataset),
@@ -208,11 +232,16 @@ impl Overhead<'_> {
             warm_up: WARM_UP,
             window: Duration::from_secs(self.args.seconds),
             pids: cluster.pids(),
-        };
-        let measured = load::run(load).await?;
-        eprintln!("{case}, pair {}: {:.0}/s, p99 {} us", round + 1, measured.rate(), measured.latency.p99_us);
-        Ok(measured)
+            is_keyed: false,
+        })
     }
+}
+
+async fn run_and_log(load: BenchLoad) -> Result<Measured, BenchError> {
+    let (case, round) = (load.case, load.round);
+    let measured = load::run(load).await?;
+    eprintln!("{case}, pair {}: {:.0}/s, p99 {} us", round + 1, measured.rate(), measured.latency.p99_us);
+    Ok(measured)
 }
 
 fn failed(what: &'static str, url: &str, why: impl ToString) -> BenchError {

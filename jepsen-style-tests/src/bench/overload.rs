@@ -10,14 +10,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{ValueEnum, value_parser};
-use futures::future::{join_all, try_join_all};
+use futures::future::{OptionFuture, join_all, try_join_all};
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
 };
+use holdfast_proto::v1::InjectFaultRequest;
+use holdfast_proto::v1::inject_fault_request::Fault;
+use holdfast_proto::v1::operations_client::OperationsClient;
 use holdfast_proto::v3lockpb::lock_client::LockClient;
 use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
 use parking_lot::Mutex;
@@ -42,17 +47,17 @@ const PUTS_IN_A_TXN: u32 = 100;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const P0_TIMEOUT: Duration = Duration::from_secs(5);
 const P0_INTERVAL: Duration = Duration::from_millis(20);
+const FAULT_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const LEASE_TTL_S: i64 = 3;
-/// Closed-loop clients that measure the capacity. So few that none is rejected, and with a timeout that none reaches.
-const CAPACITY_CLIENTS: usize = 9;
+/// Closed-loop clients that measure the capacity. Enough to saturate a server, and with a timeout that none reaches.
+const CAPACITY_CLIENTS: usize = 96;
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Holdfast flushes its write buffer within this time. Until then ranges are twice as fast, and so is its capacity.
-const FLUSH_TIME: Duration = Duration::from_secs(35);
 const CONNECTIONS_PER_MEMBER: usize = 4;
 const TICK: Duration = Duration::from_millis(2);
-/// The cluster is normal again from the first of this many requests in a row that take at most as long as one did while
-/// the capacity was measured.
+/// The cluster is normal again from the first of this many requests in a row that take at most as long as
+/// `NORMAL_BACKLOG` requests at full capacity.
 const NORMAL_REQUESTS: usize = 20;
+const NORMAL_BACKLOG: f64 = 9.0;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args, Clone)]
@@ -63,9 +68,13 @@ pub struct OverloadArgs {
     /// Multiples of the capacity
     #[arg(long, value_delimiter = ',', default_value = "1,2,5,10", value_parser = value_parser!(u32).range(1..=100))]
     factors: Vec<u32>,
-    /// Keys that each request passes over; the default costs a member about 1 ms
+    /// Keys that each write passes over; the default costs each member about 1 ms. A read has those of all members
     #[arg(long, default_value_t = 2_500, value_parser = value_parser!(u32).range(1..=1_000_000))]
     keys: u32,
+    /// Each 100 keys also make a request wait this long on Holdfast. Unlike many keys, that takes no processor time
+    /// from the other members. Use with `--only holdfast` and few `--keys`
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(1..=1000))]
+    scan_delay_ms: Option<u64>,
     /// Seconds of each load
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -132,14 +141,22 @@ struct Phase {
 pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
     let (output, folder) = (BenchOutput::open(&args.setup, "overload")?, create_data_folder(&args.setup)?);
     let (mut ports, mut phases, mut scans) = (Ports::new(), Vec::new(), None);
-    for target in BenchTarget::all(&args.setup, Ceiling::Omitted)? {
+    for mut target in BenchTarget::all(&args.setup, Ceiling::Omitted)? {
+        let delay = args.scan_delay_ms.filter(|_| target.kind == BenchKind::Holdfast).map(Duration::from_millis);
+        target.flags.extend(delay.map(|_| "--allow-gameday".to_owned()));
         let mut start = async |name: String| {
             let folder = folder.path().join(format!("{}-{name}", target.kind));
             std::fs::create_dir(&folder).map_err(|source| BenchError::File { path: folder.clone(), source })?;
             BenchCluster::start(&target, &folder, &mut ports).await
         };
         for (number, load) in args.loads.iter().enumerate() {
-            phases.extend(measure_load(&start(number.to_string()).await?, *load, &args).await?);
+            let cluster = start(number.to_string()).await?;
+            let urls = cluster.urls(cluster.wait_replicated().await?.leader);
+            tokio::select! {
+                biased;
+                Some(error) = OptionFuture::from(delay.map(|delay| slow_down_scans(&urls, delay))) => return Err(error),
+                measured = measure_load(&cluster, *load, &args) => phases.extend(measured?),
+            }
         }
         if target.kind == BenchKind::Holdfast && args.scanners > 0 {
             scans = Some(scans::measure(&start("scans".to_owned()).await?, &args).await?);
@@ -150,17 +167,38 @@ pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
     Ok(0)
 }
 
+/// Renews the fault on all members, until that fails.
+async fn slow_down_scans(urls: &[String], delay: Duration) -> BenchError {
+    let channels = match connect(urls, urls.len()) {
+        Ok(channels) => channels,
+        Err(error) => return error,
+    };
+    let request = InjectFaultRequest { fault: Fault::Scan.into(), ms: delay.as_millis() as u32 };
+    let inject = async |channel: &Channel| OperationsClient::new(channel.clone()).inject_fault(request).await;
+    loop {
+        if let Err(status) = try_join_all(channels.iter().map(inject)).await {
+            return call_failed("fault injection", urls)(status);
+        }
+        sleep(FAULT_RENEWAL_INTERVAL).await;
+    }
+}
+
 async fn measure_load(cluster: &BenchCluster, load: Load, args: &OverloadArgs) -> Result<Vec<Phase>, BenchError> {
     let urls = cluster.urls(cluster.wait_replicated().await?.leader);
     let (channels, own_channels) = (connect(&urls, CONNECTIONS_PER_MEMBER * urls.len())?, connect(&urls, urls.len())?);
     let failed = |what| call_failed(what, &urls);
-    fill(&channels[0], args.keys).await.map_err(failed("fill"))?;
+    // A read runs on one member only. With as many keys as a write, its capacity would be too high for the generator.
+    let keys = if matches!(load, Load::Reads) { args.keys * urls.len() as u32 } else { args.keys };
+    fill(&channels[0], keys).await.map_err(failed("fill"))?;
+    cluster.wait_replicated().await?;
+    // Moves the keys into files. Otherwise the capacity would halve at some point of the run.
+    for channel in &own_channels {
+        MaintenanceClient::new(channel.clone()).defragment(DefragmentRequest {}).await.map_err(failed("defragment"))?;
+    }
     let duration = Duration::from_secs(args.seconds);
-    let unloaded = Arc::new(essential_calls(&own_channels, duration).await.map_err(failed("lease grant"))?);
-    sleep(FLUSH_TIME.saturating_sub(duration)).await;
+    let unloaded = Arc::new(essential_calls(&urls, duration).await.map_err(failed("lease grant"))?);
     // Beside the calls of P0, as in the phases.
-    let (capacity, _) =
-        tokio::join!(closed_loop(&channels, load, duration / 2), essential_calls(&own_channels, duration / 2));
+    let (capacity, _) = tokio::join!(closed_loop(&channels, load, duration / 2), essential_calls(&urls, duration / 2));
     let (server, mut phases) = (&cluster.contender.label, Vec::new());
     for &factor in &args.factors {
         eprintln!("bench: {server}, {load:?}: {factor} times {capacity:.0} per second");
@@ -172,7 +210,7 @@ async fn measure_load(cluster: &BenchCluster, load: Load, args: &OverloadArgs) -
             open_loop(&channels, load, capacity * f64::from(factor), duration).await
         };
         let (counts, loaded, resident_bytes_max) =
-            tokio::join!(offered, essential_calls(&own_channels, duration), peak_memory(cluster, duration));
+            tokio::join!(offered, essential_calls(&urls, duration), peak_memory(cluster, duration));
         let cpu = proc_stat::cpu(&[std::process::id()]).duration() - cpu_before;
         let recovery_s = timeout(RECOVERY_TIMEOUT, recovery(&own_channels, load, capacity)).await.ok();
         let is_same_leader = cluster.wait_replicated().await.is_ok_and(|state| state.leader == leader);
@@ -249,7 +287,10 @@ async fn closed_loop(channels: &[Channel], load: Load, duration: Duration) -> f6
     let client = async |channel: &Channel| {
         let mut served = 0_u32;
         while begun.elapsed() < duration {
-            served += u32::from(send(channel.clone(), load, CAPACITY_TIMEOUT).await.is_ok());
+            match send(channel.clone(), load, CAPACITY_TIMEOUT).await {
+                Ok(()) => served += 1,
+                Err(_) => sleep(TIMEOUT / 4).await,
+            }
         }
         served
     };
@@ -276,7 +317,7 @@ async fn open_loop(channels: &[Channel], load: Load, rate: f64, duration: Durati
 
 /// Seconds until the cluster answers normally.
 async fn recovery(channels: &[Channel], load: Load, capacity: f64) -> f64 {
-    let normal_s = CAPACITY_CLIENTS as f64 / capacity;
+    let normal_s = NORMAL_BACKLOG / capacity;
     let (begun, mut normal_from, mut in_a_row) = (Instant::now(), Duration::ZERO, 0);
     for channel in channels.iter().cycle() {
         let sent = Instant::now();
@@ -302,8 +343,24 @@ async fn peak_memory(cluster: &BenchCluster, duration: Duration) -> u64 {
     peak
 }
 
+/// On a thread of its own, because the requests of the load would delay these calls inside this process.
+async fn essential_calls(urls: &[String], duration: Duration) -> Result<Essential, Status> {
+    let urls = urls.to_vec();
+    let calls = async move || {
+        let channels = connect(&urls, urls.len()).map_err(|error| Status::internal(error.to_string()))?;
+        renew_and_lock(&channels, duration).await
+    };
+    on_own_thread(calls).await
+}
+
+async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> T {
+    let run =
+        || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work());
+    tokio::task::spawn_blocking(run).await.expect("the work does not panic")
+}
+
 /// Through each member: renews a short lease, and takes and releases a lock. A failed call counts with its timeout.
-async fn essential_calls(channels: &[Channel], duration: Duration) -> Result<Essential, Status> {
+async fn renew_and_lock(channels: &[Channel], duration: Duration) -> Result<Essential, Status> {
     let grant = async |channel: &Channel, ttl| {
         let granted = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
         granted.map(|response| response.into_inner().id)
@@ -381,6 +438,11 @@ fn render(phases: &[Phase], args: &OverloadArgs) -> String {
         ]);
     }
     let mut text = table.render();
-    let _always_ok = write!(text, "\nEach request passes over {} keys; {} s for each row.\n", args.keys, args.seconds);
+    let _always_ok = write!(
+        text,
+        "\nA write passes over {} keys, a read over three times as many; {} s for each row.\n",
+        args.keys, args.seconds
+    );
+    text.extend(args.scan_delay_ms.map(|ms| format!("On Holdfast, every 100 keys take {ms} ms longer.\n")));
     text
 }

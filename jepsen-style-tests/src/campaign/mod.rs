@@ -166,6 +166,23 @@ impl Run {
         expected
     }
 
+    /// Restarts nodes that halt meanwhile: a background write that failed before the healing stops a node only at its
+    /// next write.
+    async fn wait_equal(
+        &mut self,
+        injector: &mut FaultInjector,
+        nodes: Vec<NodeIndex>,
+    ) -> Result<Duration, crate::checker::liveness::Violation> {
+        let agreed = liveness::wait_equal(&self.testbed, nodes.clone()).await;
+        let halted: Vec<_> =
+            self.check_stopped_nodes(injector).into_iter().filter(|node| nodes.contains(node)).collect();
+        if agreed.is_ok() || halted.is_empty() {
+            return agreed;
+        }
+        injector.restart(&halted).await;
+        liveness::wait_equal(&self.testbed, nodes).await
+    }
+
     async fn check_liveness(&mut self, plan: &FaultPlan, injector: &mut FaultInjector) {
         injector.heal().await;
         if let Err(what) = liveness::wait_all_voting(&self.testbed).await {
@@ -175,15 +192,7 @@ impl Run {
         let core = injector.keep_healthy_core(plan.core_seed).await;
         let names: Vec<String> = core.iter().map(|node| format!("n{}", node + 1)).collect();
         self.log(format!("the core is {}", names.join(" ")));
-        let mut agreed = liveness::wait_equal(&self.testbed, core.clone()).await;
-        // A background write that failed before the healing stops a node only at its next write.
-        let halted: Vec<_> =
-            self.check_stopped_nodes(injector).into_iter().filter(|node| core.contains(node)).collect();
-        if agreed.is_err() && !halted.is_empty() {
-            injector.restart(&halted).await;
-            agreed = liveness::wait_equal(&self.testbed, core).await;
-        }
-        match agreed {
+        match self.wait_equal(injector, core).await {
             Ok(took) => self.notes.push(format!("core alive after {:.1} s", took.as_secs_f64())),
             Err(what) => self.add_violation(Violation::of("liveness", what)),
         }
@@ -194,7 +203,7 @@ impl Run {
         injector.heal().await;
         self.log("everything is healed");
         let members = self.testbed.members();
-        match liveness::wait_equal(&self.testbed, members.clone()).await {
+        match self.wait_equal(injector, members.clone()).await {
             Ok(took) => self.log(format!("all are equal after {took:?}")),
             Err(what) => self.add_violation(Violation::of("convergence", what)),
         }

@@ -305,7 +305,7 @@ impl Testbed {
     /// After the time for a recovery has passed.
     async fn classify_stuck(&self, reason: String) -> Outcome {
         let probe = self.cluster.client().put("probe", "").await;
-        let logs: Vec<String> = (0..self.cluster.len()).map(|index| self.cluster.logs(index)).collect();
+        let logs: Vec<String> = (0..self.cluster.len()).map(|index| self.cluster.log_text(index)).collect();
         let Some(logged) = logs.iter().find_map(|log| last_error(log)) else { return Outcome::Unexplained { reason } };
         let reason = format!("{reason}; logged: {logged}");
         if probe.is_ok() { Outcome::MemberOut { reason } } else { Outcome::ClusterWaits { reason } }
@@ -347,7 +347,7 @@ impl Testbed {
         for index in 0..self.cluster.len() {
             let name = self.cluster.name(index).to_owned();
             if !self.cluster.is_running(index) {
-                let log = self.cluster.logs(index);
+                let log = self.cluster.log_text(index);
                 return Err(Problem::NotYet(format!("{name} has ended: {}", last_error(&log).unwrap_or("no error"))));
             }
             let status = self.cluster.status(index).await.map_err(Problem::not_yet)?;

@@ -61,3 +61,16 @@ async fn standby_replaces_a_dead_voter() {
     expect_status(&first, 0, &["3 of 3 up", "or of any one zone"]).await;
     expect_in_order(&ctl(&cluster, &["events", "--kind=membership"], 0).await, &["standby replaced voter", "n3"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_voter_with_data_is_not_removed() {
+    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    let witness = cluster.add_machine("c");
+    cluster.add_member(witness, JoinAs::Voter).await;
+    cluster.add_flag(witness, "--role=witness");
+    cluster.spawn(witness);
+    expect_status(&endpoints(&cluster, &[0]), 10, &["2 of 2 up", "witness n2"]).await;
+    let (client, id) = (cluster.client_of(0, std::time::Duration::from_secs(10)), cluster.member_id(0).await);
+    let error = client.member_remove(id).await.expect_err("the keys would be lost");
+    expect_in_order(&error.to_string(), &["last voter with data"]);
+}

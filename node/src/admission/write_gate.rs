@@ -7,8 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::BusyTime;
-use super::adaptive_limit::AdaptiveLimit;
+use super::BatchLimit;
 use crate::env::{mutant_active, sometimes};
 use crate::metrics::AdmissionMetrics;
 use crate::rt::{self, Instant, QueueDelay, Wait};
@@ -36,14 +35,16 @@ struct Shared {
     state: Mutex<State>,
     waiting_max: usize,
     waiting_bytes_max: usize,
-    apply_time: BusyTime,
+    running_max: usize,
+    batch_limit: BatchLimit,
     metrics: AdmissionMetrics,
 }
 
 struct State {
     /// By priority.
     lanes: [Lane; 3],
-    limit: AdaptiveLimit,
+    /// For P1 and P2 together.
+    limit: usize,
 }
 
 struct Lane {
@@ -73,12 +74,17 @@ pub struct WritePermit {
 pub struct NotAdmitted(pub Priority);
 
 impl WriteGate {
-    pub fn new(limits: &Limits, apply_time: BusyTime, metrics: AdmissionMetrics) -> Self {
-        let limit = AdaptiveLimit::new(limits.writes_running_max, rt::now(), apply_time.total());
-        metrics.write_limit.set(limit.get() as i64);
-        let state = Mutex::new(State { lanes: std::array::from_fn(|_| Lane::new()), limit });
-        let (waiting_max, waiting_bytes_max) = (limits.proposals_waiting_max, limits.proposals_waiting_bytes_max);
-        Self { shared: Arc::new(Shared { state, waiting_max, waiting_bytes_max, apply_time, metrics }) }
+    pub fn new(limits: &Limits, batch_limit: BatchLimit, metrics: AdmissionMetrics) -> Self {
+        let shared = Shared {
+            state: Mutex::new(State { lanes: std::array::from_fn(|_| Lane::new()), limit: 0 }),
+            waiting_max: limits.proposals_waiting_max,
+            waiting_bytes_max: limits.proposals_waiting_bytes_max,
+            running_max: limits.writes_running_max,
+            batch_limit,
+            metrics,
+        };
+        shared.update_limit(&mut shared.state.lock());
+        Self { shared: Arc::new(shared) }
     }
 
     /// Whether writes of P1 are being rejected.
@@ -100,6 +106,10 @@ impl WriteGate {
         let wait = Wait { since: rt::now(), deadline };
         let (priority, started) = {
             let mut state = self.shared.state.lock();
+            if state.limited(|lane| lane.running) == 0 {
+                // The limit may be that of a load long ago.
+                self.shared.update_limit(&mut state);
+            }
             let priority = state.priority_of(class, bytes);
             if state.lane(priority).waiting.is_empty() && state.can_start(priority) {
                 state.lane_mut(priority).start(wait, wait.since, bytes);
@@ -140,6 +150,15 @@ impl WriteGate {
     }
 }
 
+impl Shared {
+    fn update_limit(&self, state: &mut State) {
+        // One more batch is being filled.
+        let batches = self.batch_limit.batches_in_flight() + 1;
+        state.limit = self.batch_limit.get().saturating_mul(batches).min(self.running_max);
+        self.metrics.write_limit.set(state.limit as i64);
+    }
+}
+
 impl WritePermit {
     pub fn priority(&self) -> Priority {
         self.priority
@@ -150,11 +169,7 @@ impl Drop for WritePermit {
     fn drop(&mut self) {
         let (shared, now) = (&self.gate.shared, rt::now());
         let mut state = shared.state.lock();
-        if self.priority != Priority::P0 {
-            let running = state.limited(|lane| lane.running);
-            state.limit.record_finished(running, now, || shared.apply_time.total());
-            shared.metrics.write_limit.set(state.limit.get() as i64);
-        }
+        shared.update_limit(&mut state);
         let lane = state.lane_mut(self.priority);
         lane.running -= 1;
         lane.running_bytes -= self.bytes;
@@ -192,7 +207,7 @@ impl State {
     }
 
     fn can_start(&self, priority: Priority) -> bool {
-        let (lane, limit) = (self.lane(priority), self.limit.get());
+        let (lane, limit) = (self.lane(priority), self.limit);
         let has_space =
             self.limited(|lane| lane.running) < limit && self.limited(|lane| lane.running_bytes) < RUNNING_BYTES_MAX;
         match priority {
@@ -266,7 +281,7 @@ mod tests {
 
     fn gate() -> WriteGate {
         let limits = Limits { writes_running_max: 8, proposals_waiting_max: 8, ..Limits::default() };
-        WriteGate::new(&limits, BusyTime::default(), Metrics::new(&NodeLabels::default()).state.admission)
+        WriteGate::new(&limits, BatchLimit::default(), Metrics::new(&NodeLabels::default()).state.admission)
     }
 
     fn admit(gate: &WriteGate, class: RequestClass, bytes: usize) -> BoxFuture<'_, Result<WritePermit, NotAdmitted>> {

@@ -111,13 +111,18 @@ impl KvService {
         let ops = self.context.ops();
         let tenants = ops.admit_tenants(call.requester(), || auth::required_access(KeyRequest::Range(&request)))?;
         ops.state_metrics().ranges.inc();
-        if !request.serializable {
-            self.context.read_barrier(&call).await?;
-        }
-        let (start_by, caller, state_id) = (call.deadline, call.caller, ops.store().installs());
         // The newest version of one key is cheap to read on the async thread. Ranges may be large, and old revisions
         // may skip many deleted rows.
-        if request.range_end.is_empty() && request.revision <= 0 {
+        let is_cheap = request.range_end.is_empty() && request.revision <= 0;
+        // Pages of one range differ in their first key.
+        let kind = || read_kind((&request.range_end, request.limit, request.sort_target, request.count_only));
+        match (request.serializable, is_cheap) {
+            (true, _) => {}
+            (false, true) => self.context.read_barrier(&call).await?,
+            (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
+        }
+        let (start_by, caller, state_id) = (call.deadline, call.caller, ops.store().installs());
+        if is_cheap {
             // Loading the auth state would take as long as the read.
             let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&caller);
             let engine = ops.store().engine();
@@ -126,9 +131,7 @@ impl KvService {
             tenants.count_response(|| response.encoded_len());
             return Ok(response.into());
         }
-        // Pages of one range differ in their first key.
-        let kind = read_kind((&request.range_end, request.limit, request.sort_target, request.count_only));
-        let (context, page_counts) = (self.context.clone(), Arc::clone(&self.page_counts));
+        let (kind, context, page_counts) = (kind(), self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
             let mut response = read_range(view, &page_counts, state_id, &request, Some(&caller))?;
             context.complete_header(&mut response.header);
@@ -263,7 +266,7 @@ impl KvService {
         let needs = || auth::required_access(KeyRequest::Txn(&request));
         let tenants = self.context.ops().admit_tenants(call.requester(), needs)?;
         if !validate::is_serializable(&request) {
-            self.context.read_barrier(&call).await?;
+            self.context.range_barrier(None, &call).await?;
         }
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {

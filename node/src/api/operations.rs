@@ -101,6 +101,7 @@ impl OperationsService {
             Some(Fault::Isolation) => Some(InjectedFault::Isolation),
             Some(Fault::Latency) => Some(InjectedFault::Latency(amount)),
             Some(Fault::Disk) => Some(InjectedFault::SlowDisk(amount)),
+            Some(Fault::Scan) => Some(InjectedFault::SlowScans(amount)),
             Some(Fault::Clock) => Some(InjectedFault::ClockBehind(amount)),
             None => return Err(Status::invalid_argument("holdfast: unknown fault, or more than a minute")),
         };

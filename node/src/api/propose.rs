@@ -106,6 +106,12 @@ impl RpcContext {
             },
         )
     }
+
+    /// The same before [`crate::ops::Ops::read`]. Rejects the read at once if that would.
+    pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
+        let _place = self.ops().admit_read(kind, call.class, call.deadline).await?;
+        self.read_barrier(call).await
+    }
 }
 
 /// For a panic in a blocking task.

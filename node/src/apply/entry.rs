@@ -42,3 +42,7 @@ pub fn decode(raw: RawEntry) -> io::Result<CommittedEntry> {
 fn invalid(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }
+
+pub(super) fn command_count(entry: &CommittedEntry) -> usize {
+    if let CommittedPayload::Commands(batch) = &entry.payload { batch.commands.len() } else { 0 }
+}

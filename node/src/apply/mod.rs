@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use holdfast_proto::log;
 use parking_lot::Mutex;
 
-use crate::admission::BusyTime;
+use crate::admission::BatchLimit;
 use crate::auth::{AuthCache, AuthState};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::{Halt, mutant_active, sometimes};
@@ -63,8 +63,7 @@ pub struct Applier {
     pub state_lock: Arc<Mutex<()>>,
     pub lease_epoch: rt::Instant,
     pub metrics: ApplyMetrics,
-    /// For the limit of concurrent writes.
-    pub busy_time: BusyTime,
+    pub batch_limit: BatchLimit,
     /// The last applied entry, for readers.
     pub applied: rt::watch::Sender<LogId>,
     /// What this member has proposed, and waits for.
@@ -121,7 +120,7 @@ impl Applier {
 
     /// Applies consecutive entries. The caller holds `state_lock`. After an error, none of them is applied.
     pub fn apply(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
-        let (_busy, started) = (self.busy_time.begin(), rt::now());
+        let started = rt::now();
         if entries.len() > 1 {
             sometimes!(EntriesGrouped);
         }
@@ -142,6 +141,7 @@ impl Applier {
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.steps.record(first.log_id.index..=last.log_id.index, started..rt::now());
         }
+        self.batch_limit.record_apply(entries.iter().map(entry::command_count).sum(), rt::elapsed_since(started));
         self.publish(entries, effects);
         Ok(())
     }

@@ -22,6 +22,7 @@ use crate::env::sometimes;
 use crate::metrics::DiskMetrics;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
+use crate::state::CommittedEntry;
 use crate::storage::is_no_space;
 use crate::types::LogId;
 use crate::wal::{RawEntry, Wal, WalReadError};
@@ -141,9 +142,8 @@ impl ApplyWorker {
         Ok(())
     }
 
-    /// Applies the next entries before `end` in one engine write.
+    /// Applies the next entries before `end`.
     fn apply_some(&self, end: u64) -> io::Result<Step> {
-        let started = rt::now();
         let next = self.applier.next_index()?;
         let end = self.applier.first_corrupt_entry().map_or(end, |corrupt| end.min(corrupt.index));
         if next >= end {
@@ -168,6 +168,16 @@ impl ApplyWorker {
         let mut entries = raw.iter().cloned().map(entry::decode).collect::<io::Result<Vec<_>>>()?;
         let marker = self.applier.markers.truncate_after_first(&mut entries);
         raw[..entries.len()].iter().for_each(|raw| self.emit_applied(raw));
+        while !entries.is_empty() {
+            let rest = entries.split_off(group_len(&entries, self.applier.batch_limit.get()));
+            self.apply_group(std::mem::replace(&mut entries, rest))?;
+        }
+        Ok(marker.map_or(Step::Applied, Step::AtMarker))
+    }
+
+    /// In one engine write.
+    fn apply_group(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
+        let started = rt::now();
         self.applier.apply(entries)?;
         let seconds = rt::elapsed_since(started).as_secs_f64();
         self.metrics.backend_commit.observe(seconds);
@@ -176,7 +186,7 @@ impl ApplyWorker {
         if seconds > SLOW_APPLY_S {
             state_metrics.slow_applies.inc();
         }
-        Ok(marker.map_or(Step::Applied, Step::AtMarker))
+        Ok(())
     }
 
     fn emit_applied(&self, raw: &RawEntry) {
@@ -185,6 +195,16 @@ impl ApplyWorker {
             checksum: safety_events::checksum(raw.kind, &raw.payload),
         });
     }
+}
+
+/// The first entries with at most `commands_max` commands, at least one. Callers get their outcomes at the end of a
+/// group, so a lock must not share one with costly writes that follow it.
+fn group_len(entries: &[CommittedEntry], commands_max: usize) -> usize {
+    let totals = entries.iter().scan(0, |total, entry| {
+        *total += entry::command_count(entry);
+        Some(*total)
+    });
+    totals.take_while(|total| *total <= commands_max).count().max(1)
 }
 
 enum Step {

@@ -165,27 +165,50 @@ fn branch_fanout(children: &[Child]) -> usize {
     fitting.take(ELEMENTS_MAX).count().max(2).min(children.len())
 }
 
-/// With page IDs from `next` on. Also returns the root page, if there are entries.
-pub fn tree(entries: &[BboltEntry], mut next: u64) -> (Option<u64>, BytesMut) {
-    let (mut pages, mut children) = (BytesMut::new(), Vec::new());
-    let mut rest = entries;
-    while let Some(first) = rest.first() {
-        let mut size = LeafSize::default();
-        let fitting = rest.iter().take_while(|entry| {
-            let has_space = size.has_space(entry.key.len(), entry.value.len());
-            size.add(entry.key.len(), entry.value.len());
-            has_space
-        });
-        let (group, left) = rest.split_at(fitting.count());
-        let page = leaf(next, group);
-        children.push(Child { first: first.key.clone(), page: next });
-        next += pages_of(page.len());
-        pages.extend_from_slice(&page);
-        rest = left;
+/// Appends the pages of one bucket to a file, and holds the entries of one leaf at a time.
+pub struct TreeWriter<'a> {
+    /// From page 0 on.
+    file: &'a mut BytesMut,
+    entries: Vec<BboltEntry>,
+    size: LeafSize,
+    leaves: Vec<Child>,
+}
+
+impl<'a> TreeWriter<'a> {
+    pub fn new(file: &'a mut BytesMut) -> Self {
+        Self { file, entries: Vec::new(), size: LeafSize::default(), leaves: Vec::new() }
     }
-    let (top, above) = branches(children, next);
-    pages.extend_from_slice(&above);
-    ((!entries.is_empty()).then_some(top), pages)
+
+    /// In the order of their keys.
+    pub fn push(&mut self, entry: BboltEntry) {
+        if !self.size.has_space(entry.key.len(), entry.value.len()) {
+            self.write_leaf();
+        }
+        self.size.add(entry.key.len(), entry.value.len());
+        self.entries.push(entry);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the root page, if there are entries.
+    pub fn finish(mut self) -> Option<u64> {
+        if self.is_empty() {
+            return None;
+        }
+        self.write_leaf();
+        let (top, above) = branches(self.leaves, pages_of(self.file.len()));
+        self.file.extend_from_slice(&above);
+        Some(top)
+    }
+
+    fn write_leaf(&mut self) {
+        let (page, entries) = (pages_of(self.file.len()), std::mem::take(&mut self.entries));
+        self.file.extend_from_slice(&leaf(page, &entries));
+        self.leaves.push(Child { first: entries[0].key.clone(), page });
+        self.size = LeafSize::default();
+    }
 }
 
 /// The root bucket. `None` means an empty bucket.
@@ -261,6 +284,13 @@ mod tests {
     fn large_value_uses_overflow_pages() {
         let page = leaf(3, &[entry("k", &"v".repeat(10_000))]);
         assert_eq!((page.len(), page[12]), (3 * PAGE_BYTES, 2), "two further pages");
+    }
+
+    fn tree(entries: &[BboltEntry], first_page: usize) -> (Option<u64>, BytesMut) {
+        let mut file = BytesMut::zeroed(first_page * PAGE_BYTES);
+        let mut writer = TreeWriter::new(&mut file);
+        entries.iter().for_each(|entry| writer.push(entry.clone()));
+        (writer.finish(), file.split_off(first_page * PAGE_BYTES))
     }
 
     #[test]

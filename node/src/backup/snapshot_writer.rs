@@ -27,7 +27,7 @@ use bytes::{Bytes, BytesMut};
 use holdfast_proto::peer::Membership;
 use prost::Message;
 
-use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BYTES};
+use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BYTES, TreeWriter};
 use crate::auth::{self, AuthState};
 use crate::lease;
 use crate::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};
@@ -67,15 +67,15 @@ struct Leaf {
 impl SnapshotWriter {
     pub fn plan(view: &dyn View) -> Result<Self, ReadError> {
         let leaves = leaves(view)?;
-        let small = small_buckets(view)?;
-        let (mut next, mut pages, mut tops) = (FIRST_PAGE, BytesMut::new(), Vec::new());
-        for (name, entries) in &small {
-            let (top, tree) = bbolt_writer::tree(entries, next);
-            next += (tree.len() / PAGE_BYTES) as u64;
-            pages.extend_from_slice(&tree);
-            tops.push((*name, top));
+        // The meta pages are filled in at the end.
+        let (mut head, mut tops) = (BytesMut::zeroed(FIRST_PAGE as usize * PAGE_BYTES), Vec::new());
+        for (name, entries) in small_buckets(view)? {
+            let mut tree = TreeWriter::new(&mut head);
+            entries.into_iter().for_each(|entry| tree.push(entry));
+            tops.push((name, tree.finish()));
         }
-        let buckets_page = next;
+        tops.extend(write_own_buckets(view, &mut head)?);
+        let buckets_page = (head.len() / PAGE_BYTES) as u64;
         let first_leaf_page = buckets_page + 1;
         let mut children = Vec::with_capacity(leaves.len());
         for leaf in &leaves {
@@ -85,10 +85,9 @@ impl SnapshotWriter {
         let (top, branches) = bbolt_writer::branches(children, behind_leaves);
         tops.push(("key", (!leaves.is_empty()).then_some(top)));
         tops.sort_by_key(|(name, _)| *name);
-        pages.extend_from_slice(&bbolt_writer::buckets(buckets_page, &tops));
+        head.extend_from_slice(&bbolt_writer::buckets(buckets_page, &tops));
         let end = behind_leaves + (branches.len() / PAGE_BYTES) as u64;
-        let mut head = bbolt_writer::meta_pages(buckets_page, end);
-        head.extend_from_slice(&pages);
+        head[..FIRST_PAGE as usize * PAGE_BYTES].copy_from_slice(&bbolt_writer::meta_pages(buckets_page, end));
         Ok(Self { head: head.freeze(), leaves, first_leaf_page, branches: branches.freeze() })
     }
 
@@ -165,7 +164,7 @@ pub struct LeaseRow {
     pub ttl: i64,
 }
 
-/// All except history.
+/// etcd's buckets, except history.
 fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>, ReadError> {
     let entry = |key: &[u8], value: Vec<u8>| BboltEntry { key: key.to_vec(), value };
     let leases = lease::leases(view)?
@@ -180,7 +179,7 @@ fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>
     let roles = auth::roles(view)?.into_iter().map(|role| entry(&role.name, role.encode_to_vec()));
     let alarms = state::alarms(view)?.into_iter().map(|alarm| entry(&alarm.encode_to_vec(), Vec::new()));
     let version = vec![entry(b"clusterVersion", STORAGE_VERSION.into())];
-    let mut buckets = vec![
+    Ok(vec![
         ("alarm", sorted(alarms.collect())),
         ("auth", auth),
         ("authRoles", sorted(roles.collect())),
@@ -190,19 +189,27 @@ fn small_buckets(view: &dyn View) -> Result<Vec<(&'static str, Vec<BboltEntry>)>
         ("members", sorted(members(view)?)),
         ("members_removed", Vec::new()),
         ("meta", meta(view)?),
-    ];
-    let (mut records, mut policy_rows) = (Vec::new(), Vec::new());
+    ])
+}
+
+/// Returns the root pages of those that have rows. Rows go straight into `file`, because records can take 256 MiB.
+fn write_own_buckets(view: &dyn View, file: &mut BytesMut) -> Result<Vec<(&'static str, Option<u64>)>, ReadError> {
+    let saved_at = BboltEntry { key: SAVED_AT.to_vec(), value: mvcc::revision(view)?.0.to_be_bytes().to_vec() };
+    let push = |tree: &mut TreeWriter<'_>, key: &[u8], row: &[u8]| {
+        if tree.is_empty() {
+            tree.push(saved_at.clone());
+        }
+        tree.push(BboltEntry { key: key.to_vec(), value: row.to_vec() });
+    };
+    let mut records = TreeWriter::new(file);
     view.scan(Column::Idempotency, Scan { from: b"", to: None, backwards: false }, &mut |key, row| {
-        records.push(entry(key, row.to_vec()));
+        push(&mut records, key, row);
         ControlFlow::Continue(())
     })?;
-    policy::scan_rows(view, &mut |key, row| policy_rows.push(entry(key, row.to_vec())))?;
-    let own = [(IDEMPOTENCY_BUCKET, records), (POLICY_BUCKET, policy_rows)];
-    for (name, mut entries) in own.into_iter().filter(|(_, entries)| !entries.is_empty()) {
-        entries.insert(0, entry(SAVED_AT, mvcc::revision(view)?.0.to_be_bytes().to_vec()));
-        buckets.push((name, entries));
-    }
-    Ok(buckets)
+    let records = (IDEMPOTENCY_BUCKET, records.finish());
+    let mut policy_rows = TreeWriter::new(file);
+    policy::scan_rows(view, &mut |key, row| push(&mut policy_rows, key, row))?;
+    Ok([records, (POLICY_BUCKET, policy_rows.finish())].into_iter().filter(|(_, top)| top.is_some()).collect())
 }
 
 fn sorted(mut entries: Vec<BboltEntry>) -> Vec<BboltEntry> {

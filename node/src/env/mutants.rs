@@ -125,6 +125,8 @@ mutants! {
         "another request with the same idempotency key gets the first one's outcome" "scenario"
     LateWriteProposed "late-write-proposed"
         "the leader proposes a forwarded write after its deadline" "scenario"
+    RenewalMissesRevocation "renewal-misses-revocation"
+        "the leader renews a lease whose revocation is committed, but not applied there" "scenario"
     PriorityIgnored "priority-ignored"
         "locks wait in the queue of ordinary writes" "scenario"
     // ---- watch ----

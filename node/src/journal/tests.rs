@@ -83,3 +83,18 @@ fn crash_is_reported_whole_and_kept_short() {
     assert_eq!(report["breadcrumbs"]["values"][0]["message"], "n1: 0");
     assert_eq!(all(&journal)[1].fields[0].value.len(), FIELDS_BYTES_MAX);
 }
+
+#[test]
+fn crash_after_a_torn_report_gets_its_own_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("crashes.log");
+    for is_torn in [true, false] {
+        opened(dir.path()).record(CRASH, "error", "node halted", Vec::new());
+        flush_outputs();
+        let file = RealDisk.open(&path, OpenMode::ReadWrite).unwrap();
+        file.set_len(file.len().unwrap() - if is_torn { 5 } else { 0 }).unwrap();
+    }
+    let text = String::from_utf8(read_file(&RealDisk, &path, u64::MAX).unwrap()).unwrap();
+    let is_json = |line| serde_json::from_str::<serde_json::Value>(line).is_ok();
+    assert_eq!(text.lines().map(is_json).collect::<Vec<_>>(), [false, true]);
+}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::past::scan_keys_at;
 use super::rows::KeyMeta;
+use crate::rt;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View};
 use crate::types::{KeyRange, RangeEnd, Revision};
 
@@ -59,7 +60,10 @@ pub(super) fn scan_current<E: From<EngineError>>(
         RangeEnd::Before(end) => Some(end.as_ref()),
         RangeEnd::Single | RangeEnd::Unbounded => None,
     };
+    let mut visited = 0;
     try_scan(view, Column::Current, Scan { from: &keys.start, to, backwards: false }, &mut |key, row| {
+        visited += 1;
+        rt::wait_for_injected_scan(visited);
         visit(key, KeyMeta::decode(key, row)?)
     })
 }

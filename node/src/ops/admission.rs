@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::proposal_queue::Lane;
 use super::{Deadline, Ops, OpsError};
-use crate::admission::{BusyTime, NotAdmitted, TokenBucket, WriteGate};
+use crate::admission::{BatchLimit, NotAdmitted, TokenBucket, WriteGate};
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
 use crate::metrics::{RejectionReason, StateMetrics};
 use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
@@ -20,6 +20,7 @@ use crate::types::{KeyRange, Limits, Priority, RequestClass};
 
 pub(super) struct Admission {
     pub gate: WriteGate,
+    pub batch_limit: BatchLimit,
     policy: Arc<PolicyCache>,
     /// The policy, and one entry for each of its limits.
     rates: Mutex<(Arc<Policy>, Vec<SharedRates>)>,
@@ -64,8 +65,9 @@ impl Tenants {
 }
 
 impl Admission {
-    pub fn new(limits: &Limits, policy: Arc<PolicyCache>, apply_time: BusyTime, metrics: &StateMetrics) -> Self {
-        Self { gate: WriteGate::new(limits, apply_time, metrics.admission.clone()), policy, rates: Mutex::default() }
+    pub fn new(limits: &Limits, policy: Arc<PolicyCache>, batch_limit: BatchLimit, metrics: &StateMetrics) -> Self {
+        let gate = WriteGate::new(limits, batch_limit.clone(), metrics.admission.clone());
+        Self { gate, batch_limit, policy, rates: Mutex::default() }
     }
 
     /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.

@@ -7,6 +7,7 @@ use prost::Message as _;
 use super::proposal_queue::{CommandBatch, Lane, ProposalOrigin, ProposalResult};
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
+use crate::rt;
 
 /// Outcomes in one response. Far below the limit for messages between members, which would fail all of them.
 const OUTCOMES_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -23,6 +24,7 @@ impl Ops {
         deadline: Deadline,
     ) -> Result<ProposeResponse, OpsError> {
         self.check_write_stop()?;
+        let received_at = rt::now();
         let (clock, now) = (&self.inner.leader_clock, self.replica().leadership());
         // A witness has no outcomes, and more entries would delay the data member that is to lead.
         if !now.is_leader || now.term != term || self.is_witness() {
@@ -46,7 +48,9 @@ impl Ops {
             }
             Err(error) => return Err(error),
         };
-        Ok(ProposeResponse { leader_clock_ms: clock.own_ms(), ..response })
+        let commit_time_us = self.inner.admission.batch_limit.commit_time().as_micros() as u64;
+        let held_us = rt::elapsed_since(received_at).as_micros() as u64;
+        Ok(ProposeResponse { leader_clock_ms: clock.own_ms(), commit_time_us, held_us, ..response })
     }
 }
 

@@ -144,7 +144,7 @@ impl Ops {
         self.inner.leases.lock().count()
     }
 
-    /// Confirms leadership, applies all earlier entries and sets the deadlines.
+    /// Confirms leadership, applies all earlier entries that change leases, and sets the deadlines.
     async fn confirm_leadership(&self, deadline: Deadline) -> Result<(), OpsError> {
         // A witness has no leases. The caller retries with the next leader.
         if self.is_witness() {
@@ -152,7 +152,12 @@ impl Ops {
         }
         let before = self.replica().leadership();
         let position = self.read_index_as_leader(deadline).await?;
-        match rt::timeout(deadline.remaining(), self.replica().wait_applied(position.index)).await {
+        // The lease writes of `before.term` are not those before a read index of another term.
+        if position.term != before.term {
+            return Err(OpsError::NotLeader { leader: None });
+        }
+        let index = self.inner.lease_writes.index_to_apply(before.term, position.index);
+        match rt::timeout(deadline.remaining(), self.replica().wait_applied(index)).await {
             Ok(result) => result?,
             Err(_elapsed) => return Err(OpsError::DeadlineExceeded),
         }

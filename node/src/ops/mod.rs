@@ -33,6 +33,7 @@ mod leader_preference;
 mod leader_reachability;
 mod leader_transfer;
 mod learner_promotion;
+mod lease_writes;
 mod leases;
 mod lock_wait;
 mod membership;
@@ -81,7 +82,7 @@ pub use reads::{ReadKind, read_kind};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};
-use crate::admission::BusyTime;
+use crate::admission::BatchLimit;
 use crate::apply::{ApplySteps, CorruptEntries, Markers, PendingParts};
 use crate::auth::AuthCache;
 use crate::env::{Disk, DiskLock, Halt};
@@ -147,7 +148,7 @@ pub struct OpsDeps {
     pub hub: Arc<WatchHub>,
     pub auth_cache: Arc<AuthCache>,
     pub policy: Arc<PolicyCache>,
-    pub apply_time: BusyTime,
+    pub batch_limit: BatchLimit,
     pub limits: Limits,
     pub timing: Timing,
     pub auto_compaction: AutoCompaction,
@@ -210,6 +211,7 @@ struct Inner {
     read_index_queue: read_index::ReadIndexQueue,
     gc_trigger: compaction::GcTrigger,
     lease_promotion: leases::LeasePromotion,
+    lease_writes: lease_writes::LeaseWrites,
     removal: removal::Removal,
     audit: audit::AuditState,
     apply_lag: apply_lag::ApplyLag,
@@ -226,7 +228,7 @@ impl Ops {
         let (reads, readers) = read_index::ReadIndexQueue::new();
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
         let inner = Arc::new(Inner {
-            admission: admission::Admission::new(&deps.limits, deps.policy, deps.apply_time, &deps.state_metrics),
+            admission: admission::Admission::new(&deps.limits, deps.policy, deps.batch_limit, &deps.state_metrics),
             leader_clock: leader_clock::LeaderClock::new(),
             replica: deps.replica,
             peers: deps.peers,
@@ -258,6 +260,7 @@ impl Ops {
             leader_priority: leader_preference::priority(&deps.placement.leader_zones, &deps.zone),
             placement: deps.placement,
             read_index_queue: reads,
+            lease_writes: lease_writes::LeaseWrites::default(),
             gc_trigger,
             lease_promotion: leases::LeasePromotion::default(),
             removal: removal::Removal::default(),

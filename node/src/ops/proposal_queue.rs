@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
+use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Batch, Command, Outcome};
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -43,6 +44,8 @@ pub struct CommandBatch {
     /// A `Batch` without a timestamp. Several of them concatenated decode as one. Forwarded ones contain their part.
     pub encoded: Bytes,
     pub count: usize,
+    /// Certainly no command grants or ends a lease.
+    pub is_keys_only: bool,
 }
 
 /// Commands with a common response.
@@ -96,12 +99,15 @@ pub struct ProposalReceiver {
 impl CommandBatch {
     pub fn of(commands: Vec<Command>) -> Self {
         let count = commands.len();
-        Self { encoded: Bytes::from(Batch { commands, ..Batch::default() }.encode_to_vec()), count }
+        let is_keys_only = commands.iter().all(|command| {
+            matches!(command.request, Some(Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)))
+        });
+        Self { encoded: Bytes::from(Batch { commands, ..Batch::default() }.encode_to_vec()), count, is_keys_only }
     }
 
     /// `None` if the checksum does not match.
-    pub fn from_wire(encoded: Bytes, count: u32, checksum: u32) -> Option<Self> {
-        (crc32fast::hash(&encoded) == checksum).then_some(Self { encoded, count: count as usize })
+    pub fn from_wire(encoded: Bytes, count: u32, checksum: u32, is_keys_only: bool) -> Option<Self> {
+        (crc32fast::hash(&encoded) == checksum).then_some(Self { encoded, count: count as usize, is_keys_only })
     }
 
     pub fn checksum(&self) -> u32 {
@@ -110,12 +116,12 @@ impl CommandBatch {
 
     pub fn concat<'a>(all: impl Iterator<Item = &'a CommandBatch> + Clone) -> Self {
         let mut encoded = BytesMut::with_capacity(all.clone().map(|commands| commands.encoded.len()).sum());
-        let mut count = 0;
+        let (mut count, is_keys_only) = (0, all.clone().all(|commands| commands.is_keys_only));
         for commands in all {
             encoded.extend_from_slice(&commands.encoded);
             count += commands.count;
         }
-        Self { encoded: encoded.freeze(), count }
+        Self { encoded: encoded.freeze(), count, is_keys_only }
     }
 
     /// The encoded batch, with the fields of `header` in front.
@@ -185,8 +191,17 @@ impl ProposalQueue {
 }
 
 impl ProposalReceiver {
+    /// Whether a unit did not fit into the last batch.
+    pub fn has_overflow(&self) -> bool {
+        !self.gathered.is_empty()
+    }
+
     /// Waits for a unit, then adds those that fit into the same log entry. Cancel-safe.
-    pub async fn next_batch(&mut self, limits: &Limits) -> Option<Vec<PendingProposal>> {
+    pub async fn next_batch(
+        &mut self,
+        bytes_max: usize,
+        commands_max: impl Fn() -> usize,
+    ) -> Option<Vec<PendingProposal>> {
         if self.gathered.is_empty() {
             let first = self.receiver.recv().await?;
             self.gathered.push(first);
@@ -197,11 +212,11 @@ impl ProposalReceiver {
         let (mut bytes, mut count) = self.gathered.iter().fold((0, 0), |(bytes, count), proposal| {
             (bytes + proposal.commands.encoded.len(), count + proposal.commands.count)
         });
-        let mut next = None;
+        let (commands_max, mut next) = (commands_max(), None);
         while let Ok(unit) = self.receiver.try_recv() {
             bytes += unit.commands.encoded.len();
             count += unit.commands.count;
-            if bytes > limits.batch_bytes_max || count > limits.batch_commands_max {
+            if bytes > bytes_max || count > commands_max {
                 bytes -= unit.commands.encoded.len();
                 next = Some(unit);
                 break;
@@ -217,7 +232,6 @@ impl ProposalReceiver {
 mod tests {
     use holdfast_proto::etcdserverpb::PutRequest;
     use holdfast_proto::log::Part;
-    use holdfast_proto::log::command::Request;
 
     use super::*;
 
@@ -233,7 +247,7 @@ mod tests {
         assert_eq!(joined.count, 3);
         let part = |sequence| Part { sequence, ..Part::default() };
         let forwarded = joined.with_header(&Batch { parts: vec![part(1)], ..Batch::default() });
-        let forwarded = CommandBatch { encoded: forwarded, count: 3 };
+        let forwarded = CommandBatch { encoded: forwarded, ..joined };
         let header = Batch { leader_unix_ms: 77, parts: vec![part(2)], ..Batch::default() };
         let batch = Batch::decode(forwarded.with_header(&header)).unwrap();
         let commands = vec![put("a"), put("b"), put("c")];
@@ -243,9 +257,9 @@ mod tests {
     #[test]
     fn corrupt_forwarded_commands_are_rejected() {
         let sent = CommandBatch::of(vec![put("a")]);
-        assert!(CommandBatch::from_wire(sent.encoded.clone(), 1, sent.checksum()).is_some());
+        assert!(CommandBatch::from_wire(sent.encoded.clone(), 1, sent.checksum(), true).is_some());
         let mut flipped = sent.encoded.to_vec();
         flipped[3] ^= 1;
-        assert!(CommandBatch::from_wire(Bytes::from(flipped), 1, sent.checksum()).is_none());
+        assert!(CommandBatch::from_wire(Bytes::from(flipped), 1, sent.checksum(), true).is_none());
     }
 }

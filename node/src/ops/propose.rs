@@ -42,7 +42,7 @@ use crate::types::MemberId;
 
 /// Log entries in flight: one is replicated while the next is filled.
 const IN_FLIGHT_ENTRIES_MAX: usize = 2;
-/// Batches in flight to the leader. Few large ones cost less per command.
+/// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
 const IN_FLIGHT_FORWARDS_MAX: usize = 1;
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
 /// after other members were paused.
@@ -50,20 +50,35 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(5000);
 
 /// The batcher. Runs as long as the node.
 pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
-    let mut in_flight = FuturesUnordered::new();
+    let (limits, mut in_flight) = (ops.limits(), FuturesUnordered::new());
+    let commands_max = || match lane {
+        Lane::Normal => ops.inner.admission.batch_limit.get().min(limits.batch_commands_max),
+        Lane::Urgent => limits.batch_commands_max,
+    };
     loop {
         // Commands that arrive while all slots are taken join the next batch.
-        let slots = if ops.replica().is_leader() { IN_FLIGHT_ENTRIES_MAX } else { IN_FLIGHT_FORWARDS_MAX };
+        let slots = slots(&ops, lane, queued.has_overflow());
         let has_space = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot()) < slots;
         tokio::select! {
             biased;
             Some(()) = in_flight.next() => {}
             () = ops.queue(lane).wait_slot_released(), if !has_space => {}
-            batch = queued.next_batch(ops.limits()), if has_space => match batch {
+            batch = queued.next_batch(limits.batch_bytes_max, commands_max), if has_space => match batch {
                 Some(units) => in_flight.push(propose_batch(&ops, lane, units)),
                 None => return,
             },
         }
+    }
+}
+
+/// How many batches may be in flight. `is_full`: the last one was.
+fn slots(ops: &Ops, lane: Lane, is_full: bool) -> usize {
+    match (ops.replica().is_leader(), is_full) {
+        // Apply is then idle during each commit, so followers catch up.
+        (true, true) if lane == Lane::Normal && ops.peers().follower_backlog().exists() => 1,
+        (true, _) => IN_FLIGHT_ENTRIES_MAX,
+        (false, true) => ops.inner.admission.batch_limit.batches_in_flight(),
+        (false, false) => IN_FLIGHT_FORWARDS_MAX,
     }
 }
 
@@ -212,8 +227,12 @@ pub(super) async fn write_entry(
     let parts = vec![header];
     let entry = commands.with_header(&Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() });
     let writing = async {
-        let _slot = match ops.replica().write(EncodedBatch(entry), term).await {
-            Ok(()) => None,
+        let started = rt::now();
+        let _slot = match commit(ops, EncodedBatch(entry), term, commands.is_keys_only).await {
+            Ok(_index) => {
+                ops.inner.admission.batch_limit.record_commit(rt::elapsed_since(started));
+                None
+            }
             // The next leader decides whether the entry is committed.
             Err(WriteError::Unknown) => Some(ops.queue(lane).release_slot()),
             Err(error) => return Err(error.into()),
@@ -221,6 +240,18 @@ pub(super) async fn write_entry(
         answer_of(ops.leader_outcome(&mut part, header).await)
     };
     rt::timeout(deadline.remaining(), writing).await.unwrap_or(Err(OpsError::OutcomeUnknown))
+}
+
+/// Returns the entry's index.
+async fn commit(ops: &Ops, entry: EncodedBatch, term: u64, is_keys_only: bool) -> Result<u64, WriteError> {
+    if is_keys_only || mutant_active!(RenewalMissesRevocation) {
+        return ops.replica().submit(entry, term).await?.await;
+    }
+    let write = ops.inner.lease_writes.begin(term);
+    let committed = ops.replica().submit(entry, term).await?;
+    // In a task, because the entry may be committed after its caller has given up.
+    let tracked = rt::spawn(async move { committed.await.inspect(|index| write.record_commit(*index)) });
+    tracked.await.unwrap_or(Err(WriteError::Unknown))
 }
 
 fn answer_of(outcome: PartOutcome) -> Answer {
@@ -245,11 +276,12 @@ fn forwarded_request(
 ) -> peer::ProposeRequest {
     let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
     let header = Batch { parts: vec![part.header(commands.count)], ..Batch::default() };
-    let commands = CommandBatch { encoded: commands.with_header(&header), count: commands.count };
+    let commands = CommandBatch { encoded: commands.with_header(&header), ..commands };
     let propose_by = units.iter().map(PendingProposal::propose_by).fold(deadline, Deadline::min);
     peer::ProposeRequest {
         count: commands.count as u32,
         checksum: commands.checksum(),
+        is_keys_only: commands.is_keys_only,
         commands: commands.encoded,
         term,
         propose_by_ms: ops.inner.leader_clock.to_leader_ms(term, propose_by),
@@ -276,7 +308,7 @@ async fn forward(
         is_urgent: lane == Lane::Urgent,
         ..forwarded_request(ops, &part, units, term, deadline)
     };
-    let mut client = ops.client_of(leader)?;
+    let (mut client, sent_at) = (ops.client_of(leader)?, rt::now());
     let call = rt::timeout(deadline.remaining(), client.propose(with_timeout(request, deadline)));
     let mut call = pin!(ops.unless_replaced(leader, call.boxed()));
     let called = tokio::select! {
@@ -296,6 +328,8 @@ async fn forward(
         Some(Ok(Ok(response))) => {
             let response = response.into_inner();
             ops.inner.leader_clock.record(term, response.leader_clock_ms);
+            let round_trip = rt::elapsed_since(sent_at).saturating_sub(Duration::from_micros(response.held_us));
+            ops.inner.admission.batch_limit.record_forward(Duration::from_micros(response.commit_time_us), round_trip);
             if response.is_late {
                 return Err(OpsError::DeadlineExceeded);
             }

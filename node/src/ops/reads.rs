@@ -2,16 +2,20 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_proto::v1::switch::Feature;
 
 use super::{Deadline, Ops, OpsError};
-use crate::rt::{self, NotRun, ReadAttempt, ReadInfo};
+use crate::rt::{self, NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::storage::{CountedView, EngineError};
 use crate::types::{Priority, RequestClass};
 
 /// What a read may touch while large ranges are switched off: about 10,000 keys with their values.
 const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;
+
+/// Under overload, reads request their read index together, this often. They would wait far longer in their queue.
+const SHARED_ROUND_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Reads of the same kind touch about as many rows. `None`: unknown.
 pub type ReadKind = Option<u64>;
@@ -23,6 +27,22 @@ pub fn read_kind(request: impl Hash) -> ReadKind {
 }
 
 impl Ops {
+    /// For a linearizable read, before its read index: under overload the rounds would take more processor time than
+    /// the reads. Keep the result until [`Ops::read`].
+    pub async fn admit_read(
+        &self,
+        kind: ReadKind,
+        class: RequestClass,
+        start_by: Deadline,
+    ) -> Result<Option<ReadPlace>, OpsError> {
+        let place = rt::reads().reserve(self.read_info(kind, class, start_by)).map_err(|error| self.not_run(error))?;
+        if place.is_some() && start_by.remaining() > 10 * SHARED_ROUND_INTERVAL {
+            let past_us = self.lease_now().as_micros() % SHARED_ROUND_INTERVAL.as_micros();
+            rt::sleep(SHARED_ROUND_INTERVAL - Duration::from_micros(past_us as u64)).await;
+        }
+        Ok(place)
+    }
+
     /// Runs `read`, which may be stopped and repeated with a newer view. Rejected if it does not start by `start_by`,
     /// and stopped when the caller is dropped.
     pub async fn read<T, E>(
@@ -45,13 +65,24 @@ impl Ops {
             let view = CountedView::new(&*view, attempt).limited_to(rows_max);
             (read(&view), view.is_over_limit())
         };
-        let is_member_overloaded = self.inner.admission.gate.is_overloaded();
-        let info = ReadInfo { kind, start_by: start_by.instant(), class, is_member_overloaded };
-        match (rt::reads().read(info, read).await, switch) {
+        let pool = if class == RequestClass::Essential { rt::essential_reads() } else { rt::reads() };
+        match (pool.read(self.read_info(kind, class, start_by), read).await, switch) {
             (Ok((_, true)), Some(switch)) => Err(self.reject_by_switch(&switch, Priority::P2).into()),
             (Ok((result, _)), _) => result,
-            (Err(NotRun::Busy(priority)), _) => Err(self.reject_by_overload(priority).into()),
-            (Err(not_run), _) => Err(OpsError::from(not_run).into()),
+            (Err(not_run), _) => Err(self.not_run(not_run).into()),
+        }
+    }
+
+    fn read_info(&self, kind: ReadKind, class: RequestClass, start_by: Deadline) -> ReadInfo {
+        let is_member_overloaded = self.inner.admission.gate.is_overloaded();
+        ReadInfo { kind, start_by: start_by.instant(), class, is_member_overloaded }
+    }
+
+    /// Counts a rejection.
+    fn not_run(&self, not_run: NotRun) -> OpsError {
+        match not_run {
+            NotRun::Busy(priority) => self.reject_by_overload(priority),
+            failed @ NotRun::Failed(_) => failed.into(),
         }
     }
 }

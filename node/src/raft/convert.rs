@@ -226,7 +226,7 @@ pub fn append_response_to_wire(response: &AppendEntriesResponse<TypeConfig>) -> 
         AppendEntriesResponse::Conflict => (Wire::Conflict(peer::Blank {}), None),
         AppendEntriesResponse::HigherVote(vote) => (Wire::HigherVote(vote_to_wire(vote)), None),
     };
-    peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), data_dir_id: 0 }
+    peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), ..Default::default() }
 }
 
 pub fn append_response_from_wire(wire: peer::AppendResponse) -> io::Result<AppendEntriesResponse<TypeConfig>> {
@@ -247,7 +247,7 @@ pub fn stream_result_to_wire(result: &StreamAppendResult<TypeConfig>) -> peer::A
         Err(StreamAppendError::Conflict(at)) => (Wire::Conflict(peer::Blank {}), Some(at)),
         Err(StreamAppendError::HigherVote(vote)) => (Wire::HigherVote(vote_to_wire(vote)), None),
     };
-    peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), data_dir_id: 0 }
+    peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), ..Default::default() }
 }
 
 pub fn stream_result_from_wire(wire: peer::AppendResponse) -> io::Result<StreamAppendResult<TypeConfig>> {

@@ -39,6 +39,24 @@ pub async fn restore_from(
     metrics: &RepairMetrics,
 ) -> Result<usize, Status> {
     let mut restored = 0;
+    let result = restore_counting(peers, member, log, corrupt_entries, metrics, &mut restored).await;
+    if restored > 0 {
+        let (peer_id, peer_name) = (MemberId(member), peers.name_of(MemberId(member)));
+        let doc = "docs/OPERATIONS.md#raft-log-corrupt";
+        tracing::warn!(event = "repair", entries = restored, %peer_id, peer_name, doc, "raft log repaired");
+    }
+    result.map(|()| restored)
+}
+
+/// `restored` also counts the entries before an error.
+async fn restore_counting(
+    peers: &PeerPool,
+    member: u64,
+    log: &Arc<Wal>,
+    corrupt_entries: &CorruptEntries,
+    metrics: &RepairMetrics,
+    restored: &mut usize,
+) -> Result<(), Status> {
     for mut wanted in corrupt_entries.list().chunks(ENTRIES_MAX).map(<[LogId]>::to_vec) {
         while !wanted.is_empty() {
             let received = fetch(peers, member, &wanted).await?;
@@ -52,15 +70,10 @@ pub async fn restore_from(
             let (log, corrupt_entries) = (Arc::clone(log), corrupt_entries.clone());
             let written = rt::spawn_blocking(move || restore(&log, &corrupt_entries, &received)).await?;
             metrics.entries.inc_by(written as u64);
-            restored += written;
+            *restored += written;
         }
     }
-    if restored > 0 {
-        let (peer_id, peer_name) = (MemberId(member), peers.name_of(MemberId(member)));
-        let doc = "docs/OPERATIONS.md#raft-log-corrupt";
-        tracing::warn!(event = "repair", entries = restored, %peer_id, peer_name, doc, "raft log repaired");
-    }
-    Ok(restored)
+    Ok(())
 }
 
 async fn fetch(peers: &PeerPool, member: u64, wanted: &[LogId]) -> Result<SalvagedEntries, Status> {

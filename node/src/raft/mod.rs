@@ -29,6 +29,7 @@ mod failed_transfer;
 mod file_digests;
 mod flow;
 mod flusher;
+mod follower_backlog;
 mod fsync_monitor;
 mod heartbeat;
 mod index_sync;
@@ -242,23 +243,29 @@ impl Replica {
         }
     }
 
-    /// Proposes a batch if this member is the leader of `term`, and waits until it is committed. `apply/` has the
-    /// results. The caller sets a deadline.
-    pub async fn write(&self, batch: EncodedBatch, term: u64) -> Result<(), WriteError> {
+    /// Proposes a batch if this member is the leader of `term`. If cancelled, nothing is proposed. The returned future
+    /// has the index when the entry is committed, and `apply/` the results. The caller sets a deadline.
+    pub async fn submit(
+        &self,
+        batch: EncodedBatch,
+        term: u64,
+    ) -> Result<impl Future<Output = Result<u64, WriteError>> + Send + use<>, WriteError> {
         if self.is_leader() && !self.admission.admits_proposal(batch.0.len() as u64) {
             return Err(WriteError::NoSpace);
         }
         let (responder, committed) = ProgressResponder::complete_only();
         let stopped = |error: &dyn fmt::Display| WriteError::Stopped(error.to_string());
         self.raft.write(batch).with_leader(term).responder(responder).await.map_err(|fatal| stopped(&fatal))?;
-        match committed.await {
-            Ok(Ok(_committed)) => Ok(()),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(WriteError::NotLeader { leader: forward.leader_id.map(MemberId) })
+        Ok(async move {
+            match committed.await {
+                Ok(Ok(committed)) => Ok(committed.log_id.index),
+                Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
+                    Err(WriteError::NotLeader { leader: forward.leader_id.map(MemberId) })
+                }
+                Ok(Err(_discarded)) => Err(WriteError::Unknown),
+                Err(_dropped) => Err(stopped(&"raft core stopped")),
             }
-            Ok(Err(_discarded)) => Err(WriteError::Unknown),
-            Err(_dropped) => Err(stopped(&"raft core stopped")),
-        }
+        })
     }
 
     /// The log position that a linearizable read must wait for, after a quorum has confirmed this leader (Raft

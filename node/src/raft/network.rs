@@ -280,12 +280,13 @@ impl PeerConnection {
             futures::stream::once(
                 async move { stuck.load(Ordering::Relaxed).then(|| Err(broken(NEXT_ENTRY_UNREADABLE))) },
             );
-        let (acknowledged, target) = (Arc::clone(self.peers.acknowledged()), self.target);
+        let (peers, target) = (self.peers.clone(), self.target);
         let failure = Arc::new(Mutex::new(None));
         let failed = Arc::clone(&failure);
         let answers = answers.map(move |answer| {
             let answer = answer.inspect_err(|status| *failed.lock() = Some(status.clone()))?;
-            acknowledged.record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
+            peers.acknowledged().record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
+            peers.follower_backlog().record(target, answer.unapplied_entries);
             Ok::<_, Status>(answer)
         });
         let answers = with_answer_timeouts(answers, flow, self.target);

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::acknowledged::Acknowledged;
+use super::follower_backlog::FollowerBacklog;
 use super::peer_urls::PeerUrls;
 use crate::rt;
 use crate::types::{ClusterId, MemberId, MemberRole};
@@ -68,6 +69,7 @@ struct Inner {
     /// When each member last sent entries or a heartbeat, as leaders do.
     last_leader_messages: Mutex<BTreeMap<u64, rt::Instant>>,
     acknowledged: Arc<Acknowledged>,
+    follower_backlog: FollowerBacklog,
 }
 
 impl PeerPool {
@@ -78,9 +80,18 @@ impl PeerPool {
         tls: rt::PeerTls,
         acknowledged: Arc<Acknowledged>,
     ) -> Self {
-        let (channels, urls) = (Mutex::default(), Mutex::default());
-        let (names, last_leader_messages) = (Mutex::default(), Mutex::default());
-        let inner = Inner { cluster, member_id, role, tls, channels, urls, names, last_leader_messages, acknowledged };
+        let inner = Inner {
+            cluster,
+            member_id,
+            role,
+            tls,
+            channels: Mutex::default(),
+            urls: Mutex::default(),
+            names: Mutex::default(),
+            last_leader_messages: Mutex::default(),
+            acknowledged,
+            follower_backlog: FollowerBacklog::default(),
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -117,6 +128,10 @@ impl PeerPool {
 
     pub fn acknowledged(&self) -> &Arc<Acknowledged> {
         &self.inner.acknowledged
+    }
+
+    pub fn follower_backlog(&self) -> &FollowerBacklog {
+        &self.inner.follower_backlog
     }
 
     pub fn envelope(&self, to: u64) -> peer::Envelope {

@@ -31,6 +31,9 @@ use crate::rt::watch::WatchReceiver as _;
 use crate::types::{LogId, MemberId};
 use crate::wal::Wal;
 
+/// A search holds a whole segment in memory.
+const ENTRY_READS_MAX: usize = 2;
+
 /// The `Raft` service of one node.
 pub struct RaftService {
     raft: Raft,
@@ -40,6 +43,8 @@ pub struct RaftService {
     transfer: Arc<Mutex<Option<IncomingSnapshot>>>,
     checkpoints: Checkpoints,
     log: Arc<Wal>,
+    /// For the corrupt entries of peers. A search goes on after its call has timed out, and must not pile up.
+    entry_reads: Arc<tokio::sync::Semaphore>,
     fsync_monitor: FsyncMonitor,
     applied: rt::watch::Receiver<LogId>,
     corrupt_entries: CorruptEntries,
@@ -56,6 +61,7 @@ impl RaftService {
             transfer: Arc::new(Mutex::new(None)),
             checkpoints: replica.checkpoints.clone(),
             log: Arc::clone(&replica.log),
+            entry_reads: Arc::new(tokio::sync::Semaphore::new(ENTRY_READS_MAX)),
             fsync_monitor: replica.fsync_monitor.clone(),
             applied: replica.applied.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
@@ -169,15 +175,17 @@ impl RaftApi for RaftService {
             };
             futures::future::ready(request)
         });
-        let corrupt_entries = self.corrupt_entries.clone();
+        let (corrupt_entries, applied) = (self.corrupt_entries.clone(), self.applied.clone());
         let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
-            let corrupt_entries = corrupt_entries.clone();
+            let (corrupt_entries, applied) = (corrupt_entries.clone(), applied.borrow_watched().index);
             async move {
                 let result = result.map_err(stopped)?;
+                let mut unapplied_entries = 0;
                 if let Ok(Some(matched)) = &result {
                     corrupt_entries.wait_whole_through(matched.index).await;
+                    unapplied_entries = matched.index.saturating_sub(applied);
                 }
-                Ok(peer::AppendResponse { data_dir_id, ..convert::stream_result_to_wire(&result) })
+                Ok(peer::AppendResponse { data_dir_id, unapplied_entries, ..convert::stream_result_to_wire(&result) })
             }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));
@@ -341,7 +349,12 @@ impl RaftApi for RaftService {
         let message = request.into_inner();
         self.admit(message.envelope.as_ref())?;
         let log = Arc::clone(&self.log);
-        let found = rt::spawn_blocking(move || entry_repair::read_wanted(&log, &message.wanted)).await?;
+        let reading = Arc::clone(&self.entry_reads).acquire_owned().await.map_err(stopped)?;
+        let read = move || {
+            let _reading = reading;
+            entry_repair::read_wanted(&log, &message.wanted)
+        };
+        let found = rt::spawn_blocking(read).await?;
         Ok(Response::new(found))
     }
 

@@ -77,7 +77,7 @@ impl SnapshotFallback {
             tracing::error!(
                 %log_id,
                 doc = "docs/OPERATIONS.md#raft-log-corrupt",
-                "log entry unreadable, sending snapshot"
+                "applied log entry unreadable"
             );
             self.inner.added.notify_one();
         }

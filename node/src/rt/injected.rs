@@ -16,6 +16,8 @@ pub enum InjectedFault {
     Latency(Duration),
     /// Added to each sync of a file.
     SlowDisk(Duration),
+    /// Added for every 100 keys of a scan, as if their blocks were not cached.
+    SlowScans(Duration),
     /// Never ahead, because the time in the log cannot go back afterwards.
     ClockBehind(Duration),
 }
@@ -54,19 +56,33 @@ impl fmt::Display for InjectedFault {
             Self::Isolation => f.write_str("cut off"),
             Self::Latency(delay) => write!(f, "network {} ms slower", delay.as_millis()),
             Self::SlowDisk(delay) => write!(f, "disk {} ms slower", delay.as_millis()),
+            Self::SlowScans(delay) => write!(f, "scans {} ms slower for every 100 keys", delay.as_millis()),
             Self::ClockBehind(offset) => write!(f, "clock {} ms behind", offset.as_millis()),
         }
     }
 }
 
 /// Blocks for the delay of a slow disk, if that is the fault.
-#[expect(clippy::disallowed_methods, reason = "the caller is about to block on the disk")]
 pub fn wait_for_injected_disk() {
     if let Some(InjectedFault::SlowDisk(delay)) = injected_fault() {
-        let end = super::now() + delay;
-        // In steps, so that it ends with the fault.
-        while super::now() < end && injected_fault().is_some() {
-            std::thread::sleep((end - super::now().min(end)).min(Duration::from_millis(100)));
-        }
+        block_for(delay);
+    }
+}
+
+/// The same for slow scans, at a scan's key with this number, from 1.
+pub fn wait_for_injected_scan(key_number: u64) {
+    if key_number.is_multiple_of(100)
+        && let Some(InjectedFault::SlowScans(delay)) = injected_fault()
+    {
+        block_for(delay);
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the caller may block on the disk too")]
+fn block_for(delay: Duration) {
+    let end = super::now() + delay;
+    // In steps, so that it ends with the fault.
+    while super::now() < end && injected_fault().is_some() {
+        std::thread::sleep((end - super::now().min(end)).min(Duration::from_millis(100)));
     }
 }

@@ -49,8 +49,12 @@ pub use backend::{
     Elapsed, HAS_THREADS, Instant, JoinHandle, Rt, Sleep, Timeout, block_in_place, lower_thread_priority, sleep,
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
-pub use client_pool::{HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadStopped, conversions, passwords, reads};
-pub use injected::{InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk};
+pub use client_pool::{
+    HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, conversions, essential_reads, passwords, reads,
+};
+pub use injected::{
+    InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk, wait_for_injected_scan,
+};
 #[cfg(not(madsim))]
 pub use isolated::IsolatedRuntime;
 pub use net::{

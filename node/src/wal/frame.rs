@@ -90,8 +90,10 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Frame<'_>> {
 
 /// The index of a possible frame, unverified: a fast filter.
 pub(super) fn claimed_index(bytes: &[u8]) -> Option<u64> {
-    let mut field = bytes.get(16..24)?;
-    (bytes[7] == 0).then(|| field.get_u64_le())
+    let mut fields = bytes.get(16..32)?;
+    let (index, durable_before) = (fields.get_u64_le(), fields.get_u64_le());
+    // From its offset on, an index record looks like a frame of megabytes. But its crc is then in `durable_before`.
+    (bytes[7] == 0 && durable_before <= index.saturating_add(u32::MAX.into())).then_some(index)
 }
 
 /// Whether there is no frame, or a truncation erased it.
@@ -133,6 +135,13 @@ mod tests {
         for length in 0..bytes.len() {
             assert_eq!(parse(&bytes[..length]), None, "cut to {length}");
         }
+    }
+
+    #[test]
+    fn index_record_is_no_candidate_for_a_long_frame() {
+        let offset = Some(4_000_000);
+        let record = crate::wal::index_record::IndexRecord { head: head(3000), crc: 0x1234_5678, chain_crc: 1, offset };
+        assert_eq!(claimed_index(&record.encode()[16..]), None, "a search would checksum 4 MB for each record");
     }
 
     #[test]

@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 13] = [
+const PLAIN: [(&str, usize, &str); 14] = [
     ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -24,6 +24,7 @@ const PLAIN: [(&str, usize, &str); 13] = [
     ("env/halt.rs", 3, "the supervision itself"),
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
     ("ops/membership.rs", 1, "one membership change, awaited by its caller"),
+    ("ops/propose.rs", 1, "waits for the commit of one entry, awaited by its caller"),
     ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
     ("ops/disk_space.rs", 1, "one leadership transfer, repeated while space is short"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),

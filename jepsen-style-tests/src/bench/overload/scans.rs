@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use tonic::Request;
 
 use super::{
-    Counts, DATA, Essential, OverloadArgs, call_failed, connect, essential_calls, fill, p99_text, peak_memory,
+    Counts, DATA, Essential, OverloadArgs, call_failed, connect, essential_calls, fill, on_own_thread, p99_text,
+    peak_memory,
 };
 use crate::bench::cluster::BenchCluster;
 use crate::bench::error::BenchError;
@@ -38,19 +39,16 @@ pub(super) async fn measure(cluster: &BenchCluster, args: &OverloadArgs) -> Resu
     eprintln!("bench: {scanners} clients scan {KEYS} keys");
     let channels = connect(&urls, urls.len())?;
     fill(&channels[0], KEYS).await.map_err(call_failed("fill", &urls))?;
-    let unloaded = essential_calls(&channels, duration).await.map_err(call_failed("lease grant", &urls))?;
-    // On a thread of its own, because decoding a response would delay the calls of P0 in this process.
+    let unloaded = essential_calls(&urls, duration).await.map_err(call_failed("lease grant", &urls))?;
+    // On a thread of its own, because decoding a response takes long.
     let scanned_urls = urls.clone();
-    let scanning = tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        runtime.block_on(scan(&scanned_urls, scanners, duration))
-    });
+    let scanning = on_own_thread(async move || scan(&scanned_urls, scanners, duration).await);
     let (counts, loaded, resident_bytes_max) =
-        tokio::join!(scanning, essential_calls(&channels, duration), peak_memory(cluster, duration));
+        tokio::join!(scanning, essential_calls(&urls, duration), peak_memory(cluster, duration));
     Ok(Scans {
         scanners,
         seconds: args.seconds,
-        counts: counts.expect("the scanners do not panic")?,
+        counts: counts?,
         unloaded,
         loaded: loaded.map_err(call_failed("lease grant", &urls))?,
         has_leader_changed: !cluster.wait_replicated().await.is_ok_and(|state| state.leader == leader),

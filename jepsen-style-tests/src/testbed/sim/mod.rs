@@ -41,7 +41,7 @@ pub use cluster::SimCluster;
 pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
-pub use overload::{Keys, exactly_once, late_write, outcome_in_snapshot, overload};
+pub use overload::{Keys, exactly_once, late_write, outcome_in_snapshot, overload, renewal_beside_slow_apply};
 pub use scenarios::{catch_up, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;

@@ -9,7 +9,9 @@ use holdfast_node::env::CrashPolicy;
 use holdfast_node::rt::{self, nemesis};
 use holdfast_node::types::FeatureLevel;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
-use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse};
+use holdfast_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
+};
 use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, REPLAYED, RETRY_AFTER_MS};
 use holdfast_proto::v3lockpb::lock_client::LockClient;
 use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
@@ -188,6 +190,39 @@ pub async fn late_write(trace: Trace) {
     nemesis::set_link_faults(Default::default(), BTreeSet::new());
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
     check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The TTL after a renewal. `None` if that takes longer than a few round trips.
+async fn renew(cluster: &SimCluster, node: NodeIndex, id: i64) -> Option<i64> {
+    let renewing = async move {
+        let renewal = futures::stream::iter([LeaseKeepAliveRequest { id }]);
+        let mut answers =
+            LeaseClient::new(SimCluster::channel(node)).lease_keep_alive(renewal).await.ok()?.into_inner();
+        Some(answers.message().await.ok()??.ttl)
+    };
+    let call = cluster.client().spawn(async move { rt::timeout(Duration::from_millis(100), renewing).await });
+    call.await.expect("the client runs").ok().flatten()
+}
+
+/// While the leader applies nothing, a renewal passes a committed put, but not a committed revocation.
+pub async fn renewal_beside_slow_apply(trace: Trace) {
+    let cluster = start(&trace).await;
+    let leader = cluster.wait_leader(None).await;
+    let follower = (leader + 1) % cluster.len();
+    let leases = move || LeaseClient::new(SimCluster::channel(follower));
+    let grant = cluster.client().spawn(async move { leases().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await });
+    let id = grant.await.expect("the client runs").expect("a healthy cluster answers").into_inner().id;
+    cluster.converge().await;
+
+    nemesis::set_disk_stalled(cluster.machine_id(leader), true);
+    put(&cluster, follower, "key", &[], Duration::from_secs(1)).await.expect("the followers are a quorum");
+    assert_eq!(renew(&cluster, leader, id).await, Some(60), "the renewal waited for the put");
+    let revoke = cluster.client().spawn(async move { leases().lease_revoke(LeaseRevokeRequest { id }).await });
+    revoke.await.expect("the client runs").expect("the followers are a quorum");
+    assert_ne!(renew(&cluster, leader, id).await, Some(60), "a revoked lease was renewed");
+    nemesis::set_disk_stalled(cluster.machine_id(leader), false);
+    cluster.converge().await;
+    assert_eq!(renew(&cluster, leader, id).await, Some(0));
 }
 
 /// The mean time to take and release a lock, until `end`.

@@ -1,7 +1,7 @@
 //! The pool of a simulated node: work runs inline, after a simulated delay. Reads are stopped early, so that the
 //! simulator covers repeated ones.
 
-use super::{NotRun, ReadAttempt, ReadInfo};
+use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::rt::spawn_blocking;
 
 const ROWS_MAX: [u64; 3] = [16, 256, u64::MAX];
@@ -15,6 +15,10 @@ pub fn reads() -> &'static ClientPool {
     &ClientPool
 }
 
+pub fn essential_reads() -> &'static ClientPool {
+    &ClientPool
+}
+
 pub fn passwords() -> &'static ClientPool {
     &ClientPool
 }
@@ -24,6 +28,11 @@ pub fn conversions() -> &'static ClientPool {
 }
 
 impl ClientPool {
+    /// There are no queues.
+    pub fn reserve(&self, _info: ReadInfo) -> Result<Option<ReadPlace>, NotRun> {
+        Ok(None)
+    }
+
     pub async fn read<T, F>(&self, info: ReadInfo, read: F) -> Result<T, NotRun>
     where
         F: Fn(&ReadAttempt<'_>) -> T + Send + 'static,

@@ -23,6 +23,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::sync::Arc;
 
 use super::Instant;
 use crate::types::{Priority, RequestClass};
@@ -41,7 +42,7 @@ use inline as backend;
 #[cfg(not(madsim))]
 use threads as backend;
 
-pub use backend::{HeldBytes, conversions, passwords, reads};
+pub use backend::{HeldBytes, conversions, essential_reads, passwords, reads};
 
 /// Rows between two pauses.
 const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };
@@ -73,6 +74,11 @@ impl ReadInfo {
     pub fn essential(kind: Option<u64>, start_by: Instant) -> Self {
         Self { kind, start_by, class: RequestClass::Essential, is_member_overloaded: false }
     }
+}
+
+/// Counts as a read that waits in an overloaded queue, until it is dropped.
+pub struct ReadPlace {
+    _counted: Arc<()>,
 }
 
 /// One attempt of a read. The read must count its rows here, and end with the error.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{ReadAttempt, ReadInfo};
+use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::rt::{self, Instant, QueueDelay, Wait};
 use crate::types::{Priority, RequestClass};
 
@@ -92,6 +92,8 @@ struct Queue {
     /// The first jobs, which have passed the others.
     urgent: usize,
     urgent_in_a_row: usize,
+    /// Each [`ReadPlace`] holds a clone.
+    places: Arc<()>,
     delay: QueueDelay,
     /// Rows touched, weighted. The queue with the least is next.
     used: u64,
@@ -101,7 +103,7 @@ impl Default for Scheduler {
     fn default() -> Self {
         let queues = std::array::from_fn(|queue| {
             let delay = QueueDelay::new(if queue <= SHORT { SHORT_WAIT_TARGET } else { LONG_WAIT_TARGET });
-            Queue { waiting: VecDeque::new(), urgent: 0, urgent_in_a_row: 0, delay, used: 0 }
+            Queue { waiting: VecDeque::new(), urgent: 0, urgent_in_a_row: 0, places: Arc::default(), delay, used: 0 }
         });
         Self { queues, whole_running: 0, known: HashMap::new() }
     }
@@ -141,6 +143,16 @@ impl Scheduler {
         self.queues.iter().map(|queue| queue.waiting.len()).sum()
     }
 
+    /// As after seconds in which a late read started every `interval`.
+    #[cfg(test)]
+    pub fn overload(&mut self, queue: usize, interval: Duration) {
+        let now = rt::now();
+        for start in (0..1000).map(|number| now + interval * number) {
+            let wait = Wait { since: start - Duration::from_millis(300), deadline: start + Duration::from_secs(60) };
+            self.queues[queue].delay.starts(wait, start);
+        }
+    }
+
     /// Returns false if too much such work is waiting.
     pub fn push(&mut self, job: Job) -> bool {
         let queues = if job.queue == STEPS { &mut self.queues[..SHORT] } else { &mut self.queues[SHORT..] };
@@ -154,16 +166,33 @@ impl Scheduler {
         self.enqueue(job)
     }
 
-    /// The queue for reads of this kind, or the job's own.
-    fn known_queue(&self, job: &Job) -> usize {
-        let known = job.read.and_then(|read| self.known.get(&read.kind?).copied());
-        known.unwrap_or(job.queue).max(job.queue)
+    /// `None` unless the read's queue is overloaded.
+    pub fn reserve(&mut self, read: ReadInfo) -> Result<Option<ReadPlace>, NotRun> {
+        let (number, now) = (self.queue_of(Some(read), SHORT), rt::now());
+        let priority = if number > SHORT { Priority::P2 } else { read.class.priority() };
+        let queue = &mut self.queues[number];
+        if priority == Priority::P0 || !matches!(read.class, RequestClass::Data(_)) || !queue.delay.is_overloaded(now) {
+            return Ok(None);
+        }
+        // Places alone reject nothing. Otherwise a slow read index would keep the queue empty, and overloaded.
+        let ahead =
+            if queue.waiting.is_empty() { 0 } else { queue.waiting.len() + Arc::strong_count(&queue.places) - 1 };
+        if !queue.delay.admits(Wait { since: now, deadline: read.start_by }, ahead) {
+            return Err(NotRun::Busy(priority));
+        }
+        Ok(Some(ReadPlace { _counted: Arc::clone(&queue.places) }))
+    }
+
+    /// The queue for reads of this kind and class, at least `first`.
+    fn queue_of(&self, read: Option<ReadInfo>, first: usize) -> usize {
+        let known = read.and_then(|read| self.known.get(&read.kind?).copied());
+        let is_background = read.is_some_and(|read| read.class == RequestClass::Data(Priority::P2));
+        known.unwrap_or(first).max(first).max(if is_background { SHORT + 1 } else { STEPS })
     }
 
     /// Returns false if the job is rejected.
     fn enqueue(&mut self, mut job: Job) -> bool {
-        let is_background = job.read.is_some_and(|read| read.class == RequestClass::Data(Priority::P2));
-        job.queue = self.known_queue(&job).max(if is_background { SHORT + 1 } else { STEPS });
+        job.queue = self.queue_of(job.read, job.queue);
         job.queued_at = rt::now();
         job.caller.is_long.store(job.queue > SHORT, Ordering::Relaxed);
         let must_yield = self.queues[SHORT].delay.is_overloaded(job.queued_at)
@@ -193,7 +222,7 @@ impl Scheduler {
         loop {
             let queue = self.next_queue(paused, is_memory_full)?;
             let (job, may_start) = self.queues[queue].pop()?;
-            if may_start && self.known_queue(&job) > queue {
+            if may_start && self.queue_of(job.read, job.queue) > queue {
                 // Another read of its kind was too long while it waited.
                 self.enqueue(job);
             } else if may_start {

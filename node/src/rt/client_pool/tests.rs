@@ -170,6 +170,23 @@ fn p0_passes_waiting_reads_and_p2_yields_under_overload() {
 }
 
 #[test]
+fn overloaded_queue_rejects_a_read_before_it_is_prepared() {
+    let (mut queues, read) = (Scheduler::default(), info(None, Duration::from_secs(60)));
+    assert!(matches!(queues.reserve(read), Ok(None)));
+    queues.overload(SHORT, Duration::from_millis(100));
+    let places: Vec<_> = std::iter::from_fn(|| queues.reserve(read).ok()?).take(10).collect();
+    assert_eq!(places.len(), 10, "nothing waits in the queue");
+    drop(places);
+    assert!(queues.push(read_job(Priority::P1, false)));
+    let places: Vec<_> = std::iter::from_fn(|| queues.reserve(read).ok()?).take(10).collect();
+    assert_eq!(places.len(), 2, "the next would wait for 300 ms");
+    assert!(matches!(queues.reserve(read), Err(NotRun::Busy(Priority::P1))));
+    assert!(matches!(queues.reserve(ReadInfo { class: RequestClass::Data(Priority::P0), ..read }), Ok(None)));
+    drop(places);
+    assert!(matches!(queues.reserve(read), Ok(Some(_))));
+}
+
+#[test]
 fn each_queue_gets_half_the_share_of_the_one_before() {
     let mut queues = Scheduler::default();
     let mut taken = [0; 4];

@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
-use super::{NotRun, ReadAttempt, ReadInfo};
+use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::rt::{self, Panicked, catch_unwind};
 use crate::types::Priority;
 
@@ -22,6 +22,7 @@ pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 const PASSWORD_THREADS: usize = 2;
 
 static READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads", threads_max()));
+static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1));
 static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS));
 static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max()));
 
@@ -32,6 +33,11 @@ fn threads_max() -> usize {
 /// For reads of many rows.
 pub fn reads() -> &'static ClientPool {
     &READS
+}
+
+/// For the reads of locks and elections. A thread of [`reads`] may wait long for a processor, as it is always busy.
+pub fn essential_reads() -> &'static ClientPool {
+    &ESSENTIAL_READS
 }
 
 /// For password hashes, which take 50 ms each.
@@ -76,6 +82,11 @@ impl ClientPool {
     pub(super) fn new(name: &'static str, threads_max: usize) -> Self {
         let (state, changed, held_bytes) = (Mutex::default(), Condvar::new(), AtomicUsize::new(0));
         Self { shared: Arc::new(Shared { name, threads_max, state, changed, held_bytes }) }
+    }
+
+    /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
+    pub fn reserve(&self, info: ReadInfo) -> Result<Option<ReadPlace>, NotRun> {
+        self.shared.state.lock().queues.reserve(info)
     }
 
     /// Runs a read, possibly several times until it is complete. It must count its rows.

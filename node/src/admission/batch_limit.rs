@@ -1,0 +1,173 @@
+//! Sizes log entries so that applying one takes about as long as committing one.
+//!
+//! Two entries are in flight, so the next is committed when apply needs it: smaller entries would leave apply idle.
+//! Larger ones would only lengthen the backlog in the log, which a write of P0 cannot pass. This is the
+//! bandwidth-delay product of BBR (Cardwell et al., 2016), with apply as the bottleneck. A slow disk or a far zone
+//! raises the limit, because all writes of an entry share its sync and its round trip.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::rt::{self, Instant};
+
+/// An entry may take this long in apply, however fast commits are. The fixed cost of shorter ones lowers throughput.
+const APPLY_TIME_MIN: Duration = Duration::from_millis(2);
+/// The limit after a calm time. The cost of a sudden flood is not known before its first writes are applied.
+const LIMIT_INITIAL: usize = 16;
+const CALM_TIME: Duration = Duration::from_secs(1);
+/// A commit or round trip counts for at most this many times the average, so that one stall changes little.
+const SAMPLE_FACTOR_MAX: u32 = 4;
+/// On the leader, and on a follower next to it.
+const BATCHES_IN_FLIGHT_MIN: usize = 2;
+const BATCHES_IN_FLIGHT_MAX: usize = 64;
+/// The weight of the past in each average.
+const DECAY: f64 = 7.0 / 8.0;
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct BatchLimit(Arc<Mutex<Averages>>);
+
+#[derive(Debug, Default)]
+struct Averages {
+    /// Decaying sums over the last steps of apply.
+    commands: f64,
+    apply_s: f64,
+    last_step: Option<Instant>,
+    commit_time: Duration,
+    /// To the leader.
+    round_trip: Duration,
+}
+
+impl BatchLimit {
+    /// Commands for one entry, at least one.
+    pub fn get(&self) -> usize {
+        self.0.lock().limit(rt::now())
+    }
+
+    /// After a step of apply.
+    pub fn record_apply(&self, commands: usize, time: Duration) {
+        self.0.lock().record_apply(commands, time, rt::now());
+    }
+
+    /// On the leader: from the proposal of an entry to its commit.
+    pub fn record_commit(&self, time: Duration) {
+        self.0.lock().record_commit(time);
+    }
+
+    /// The leader's average, which it sends to the other members.
+    pub fn commit_time(&self) -> Duration {
+        self.0.lock().commit_time
+    }
+
+    /// On a follower, after a response of the leader. `round_trip` is without the time that the leader took.
+    pub fn record_forward(&self, commit_time: Duration, round_trip: Duration) {
+        let mut averages = self.0.lock();
+        (averages.commit_time, averages.round_trip) = (commit_time, average(averages.round_trip, round_trip));
+    }
+
+    /// Full batches that keep apply busy. A far follower needs more of them. Larger ones would delay P0 on all members.
+    pub fn batches_in_flight(&self) -> usize {
+        let averages = self.0.lock();
+        let on_the_way = (averages.round_trip.as_secs_f64() / averages.budget_s()) as usize;
+        (BATCHES_IN_FLIGHT_MIN + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
+    }
+}
+
+fn average(past: Duration, sample: Duration) -> Duration {
+    past.mul_f64(DECAY) + sample.min(past.max(APPLY_TIME_MIN) * SAMPLE_FACTOR_MAX).mul_f64(1.0 - DECAY)
+}
+
+impl Averages {
+    fn budget_s(&self) -> f64 {
+        self.commit_time.max(APPLY_TIME_MIN).as_secs_f64()
+    }
+
+    fn limit(&self, now: Instant) -> usize {
+        let Some(last_step) = self.last_step else { return LIMIT_INITIAL };
+        // The conversion saturates if no time was measured.
+        let limit = ((self.budget_s() * self.commands / self.apply_s).round() as usize).max(1);
+        let is_calm = now - last_step > CALM_TIME + 2 * self.commit_time;
+        if is_calm { limit.min(LIMIT_INITIAL) } else { limit }
+    }
+
+    fn record_apply(&mut self, commands: usize, time: Duration, now: Instant) {
+        if commands == 0 {
+            return;
+        }
+        // A higher cost cannot lower the limit further, and one stall would take long to decay.
+        let time_s = time.as_secs_f64().min(commands as f64 * self.budget_s());
+        self.commands = self.commands * DECAY + commands as f64;
+        self.apply_s = self.apply_s * DECAY + time_s;
+        self.last_step = Some(now);
+    }
+
+    fn record_commit(&mut self, time: Duration) {
+        (self.commit_time, self.round_trip) = (average(self.commit_time, time), Duration::ZERO);
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Entries that are as large as the limit allows. Returns the limit after them.
+    fn run(averages: &mut Averages, entries: usize, commit_time: Duration, cost: Duration) -> usize {
+        let now = rt::now();
+        for _ in 0..entries {
+            let commands = averages.limit(now);
+            averages.record_commit(commit_time);
+            averages.record_apply(commands, cost * commands as u32, now);
+        }
+        averages.limit(now)
+    }
+
+    #[test]
+    fn entry_takes_as_long_in_apply_as_its_commit() {
+        let limit = |commit_time, cost| run(&mut Averages::default(), 100, commit_time, cost);
+        assert_eq!([MS / 100, MS, 100 * MS].map(|cost| limit(5 * MS, cost)), [500, 5, 1]);
+        assert_eq!([MS / 10, 200 * MS].map(|commit_time| limit(commit_time, MS)), [2, 200]);
+    }
+
+    #[test]
+    fn limit_follows_a_change_of_cost_within_a_few_entries() {
+        let mut averages = Averages::default();
+        run(&mut averages, 100, 2 * MS, MS / 100);
+        assert!(run(&mut averages, 1, 2 * MS, MS) <= LIMIT_INITIAL);
+        assert!(run(&mut averages, 40, 2 * MS, MS / 100) >= 100);
+    }
+
+    #[test]
+    fn one_slow_write_does_not_shrink_later_entries_for_long() {
+        let mut averages = Averages::default();
+        run(&mut averages, 100, 2 * MS, MS / 100);
+        averages.record_apply(1, 10_000 * MS, rt::now());
+        assert!(averages.limit(rt::now()) >= 150);
+    }
+
+    #[test]
+    fn one_slow_commit_does_not_inflate_later_entries() {
+        let mut averages = Averages::default();
+        run(&mut averages, 100, 2 * MS, MS);
+        assert_eq!(run(&mut averages, 1, 2000 * MS, MS), 3);
+    }
+
+    #[test]
+    fn far_follower_has_a_round_trip_of_batches_in_flight() {
+        let limit = BatchLimit::default();
+        (0..100).for_each(|_| limit.record_forward(2 * MS, 81 * MS));
+        assert_eq!(limit.batches_in_flight(), 42);
+        limit.record_commit(2 * MS);
+        assert_eq!(limit.batches_in_flight(), 2, "as the leader");
+    }
+
+    #[test]
+    fn calm_time_resets_a_high_limit() {
+        let mut averages = Averages::default();
+        assert_eq!(run(&mut averages, 100, 2 * MS, MS / 100), 200);
+        assert_eq!(averages.limit(rt::now() + 2 * CALM_TIME), LIMIT_INITIAL);
+    }
+}
