@@ -5,6 +5,7 @@
 #![cfg(not(madsim))]
 
 mod faults;
+mod floods;
 mod keys;
 mod policy;
 
@@ -87,4 +88,9 @@ async fn switches_turn_features_off_and_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn background_work_waits_while_it_is_switched_off() {
     policy::background_switches().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_client_holds_bounded_memory_and_is_named() {
+    floods::stalled_client().await;
 }

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use holdfast_client::proto::etcdserverpb::RangeRequest;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::{Access, Client, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn};
+use holdfast_client::proto::v3lockpb::lock_client::LockClient;
+use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
+use holdfast_client::{Access, Client, Compare, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 use tonic_types::StatusExt as _;
@@ -100,6 +102,9 @@ pub async fn switches() {
     let write_and_read = |prefix| client.txn().then(Put::new("other", "")).then(Get::new(prefix).prefix());
     expect_error(write_and_read("key/").await, "switched off: large-ranges");
     write_and_read("key/000").await.expect("a smaller range");
+    let all_empty = Compare::value("key/").prefix().equal("");
+    expect_error(client.txn().when(all_empty).then(Put::new("other", "")).await, "switched off: large-ranges");
+    expect_error(client.delete("key/").prefix().prev_kv().await, "switched off: large-ranges");
     let warnings = client.topology().await.expect("a topology").warnings;
     assert!(warnings.iter().any(|text| text.starts_with("switched off: large-ranges, watch-history")), "{warnings:?}");
     expect_error(watch_from(2).await, "switched off: watch-history");
@@ -111,6 +116,13 @@ pub async fn switches() {
     }
     assert_eq!(read_all().await.expect("it is on again").count, 20_000);
     drop(watch_from(2).await.expect("it is on again"));
+
+    let locks = LockClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    let lock = locks.clone().lock(LockRequest { name: "key/lock".into(), lease: 0 }).await.expect("a lock");
+    client.switch_off(Switch::Tenant(prefix("key/")), "eve", "incident 8").await.expect("a switch");
+    let unlock = async |key| locks.clone().unlock(UnlockRequest { key }).await;
+    unlock(lock.into_inner().key).await.expect("a tenant can release its locks");
+    assert!(unlock("key/00007".into()).await.expect_err("no key of a lock").message().contains("switched off"));
 }
 
 pub async fn background_switches() {

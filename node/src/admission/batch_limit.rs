@@ -19,8 +19,8 @@ const LIMIT_INITIAL: usize = 16;
 const CALM_TIME: Duration = Duration::from_secs(1);
 /// A commit or round trip counts for at most this many times the average, so that one stall changes little.
 const SAMPLE_FACTOR_MAX: u32 = 4;
-/// On the leader, and on a follower next to it.
-const BATCHES_IN_FLIGHT_MIN: usize = 2;
+/// On the leader, and on a follower next to it: one is replicated while the next is filled.
+pub const BATCHES_IN_FLIGHT_MIN: usize = 2;
 const BATCHES_IN_FLIGHT_MAX: usize = 64;
 /// The weight of the past in each average.
 const DECAY: f64 = 7.0 / 8.0;
@@ -69,9 +69,13 @@ impl BatchLimit {
 
     /// Full batches that keep apply busy. A far follower needs more of them. Larger ones would delay P0 on all members.
     pub fn batches_in_flight(&self) -> usize {
+        self.0.lock().batches_in_flight()
+    }
+
+    /// Commands of the batches in flight, and of the one that is being filled.
+    pub fn commands_running(&self) -> usize {
         let averages = self.0.lock();
-        let on_the_way = (averages.round_trip.as_secs_f64() / averages.budget_s()) as usize;
-        (BATCHES_IN_FLIGHT_MIN + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
+        averages.limit(rt::now()).saturating_mul(averages.batches_in_flight() + 1)
     }
 }
 
@@ -82,6 +86,11 @@ fn average(past: Duration, sample: Duration) -> Duration {
 impl Averages {
     fn budget_s(&self) -> f64 {
         self.commit_time.max(APPLY_TIME_MIN).as_secs_f64()
+    }
+
+    fn batches_in_flight(&self) -> usize {
+        let on_the_way = (self.round_trip.as_secs_f64() / self.budget_s()) as usize;
+        (BATCHES_IN_FLIGHT_MIN + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
     }
 
     fn limit(&self, now: Instant) -> usize {

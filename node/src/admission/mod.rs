@@ -14,6 +14,6 @@ mod batch_limit;
 mod token_bucket;
 mod write_gate;
 
-pub use batch_limit::BatchLimit;
+pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
 pub use token_bucket::TokenBucket;
-pub use write_gate::{NotAdmitted, WriteGate};
+pub use write_gate::{NotAdmitted, WriteGate, WriteSize};

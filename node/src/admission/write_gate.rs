@@ -16,7 +16,7 @@ use crate::types::{Limits, Priority, RequestClass};
 /// The wait that overload is reduced to.
 const WAIT_TARGET: Duration = Duration::from_millis(250);
 const P0_RUNNING_MAX: usize = 512;
-/// Beyond this, a write for which the client chose P0 has P1.
+/// Beyond this, a write for which the client chose P0 has P1. So have writes of ranges beyond the adaptive limit.
 const CHOSEN_P0_RUNNING_MAX: usize = 32;
 /// A larger write has P1 at most, also the value of an election.
 const P0_BYTES_MAX: usize = 64 * 1024;
@@ -45,6 +45,8 @@ struct State {
     lanes: [Lane; 3],
     /// For P1 and P2 together.
     limit: usize,
+    /// Each running write of ranges for which the client chose P0 holds a clone.
+    chosen_p0: Arc<()>,
 }
 
 struct Lane {
@@ -62,11 +64,20 @@ struct Waiter {
     start: oneshot::Sender<WritePermit>,
 }
 
+/// What is known of a write's cost before it is applied.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteSize {
+    pub bytes: usize,
+    /// Whether it compares, reads or deletes a range of keys. Only matters with P0.
+    pub has_ranges: bool,
+}
+
 /// The write counts as running until this is dropped.
 pub struct WritePermit {
     gate: WriteGate,
     priority: Priority,
     bytes: usize,
+    _chosen_p0: Option<Arc<()>>,
 }
 
 /// A write of this priority was rejected, or has waited until its deadline.
@@ -76,7 +87,11 @@ pub struct NotAdmitted(pub Priority);
 impl WriteGate {
     pub fn new(limits: &Limits, batch_limit: BatchLimit, metrics: AdmissionMetrics) -> Self {
         let shared = Shared {
-            state: Mutex::new(State { lanes: std::array::from_fn(|_| Lane::new()), limit: 0 }),
+            state: Mutex::new(State {
+                lanes: std::array::from_fn(|_| Lane::new()),
+                limit: 0,
+                chosen_p0: Arc::default(),
+            }),
             waiting_max: limits.proposals_waiting_max,
             waiting_bytes_max: limits.proposals_waiting_bytes_max,
             running_max: limits.writes_running_max,
@@ -100,20 +115,22 @@ impl WriteGate {
     pub async fn admit(
         &self,
         class: RequestClass,
-        bytes: usize,
+        size: WriteSize,
         deadline: Instant,
     ) -> Result<WritePermit, NotAdmitted> {
-        let wait = Wait { since: rt::now(), deadline };
+        let (wait, bytes) = (Wait { since: rt::now(), deadline }, size.bytes);
         let (priority, started) = {
             let mut state = self.shared.state.lock();
             if state.limited(|lane| lane.running) == 0 {
                 // The limit may be that of a load long ago.
                 self.shared.update_limit(&mut state);
             }
-            let priority = state.priority_of(class, bytes);
+            let priority = state.priority_of(class, size);
             if state.lane(priority).waiting.is_empty() && state.can_start(priority) {
                 state.lane_mut(priority).start(wait, wait.since, bytes);
-                return Ok(WritePermit { gate: self.clone(), priority, bytes });
+                let is_chosen_p0 = priority == Priority::P0 && class != RequestClass::Essential;
+                let _chosen_p0 = (is_chosen_p0 && size.has_ranges).then(|| Arc::clone(&state.chosen_p0));
+                return Ok(WritePermit { gate: self.clone(), priority, bytes, _chosen_p0 });
             }
             (priority, self.enqueue(&mut state, priority, bytes, wait)?)
         };
@@ -152,9 +169,7 @@ impl WriteGate {
 
 impl Shared {
     fn update_limit(&self, state: &mut State) {
-        // One more batch is being filled.
-        let batches = self.batch_limit.batches_in_flight() + 1;
-        state.limit = self.batch_limit.get().saturating_mul(batches).min(self.running_max);
+        state.limit = self.batch_limit.commands_running().min(self.running_max);
         self.metrics.write_limit.set(state.limit as i64);
     }
 }
@@ -177,7 +192,8 @@ impl Drop for WritePermit {
         drop(state);
         for (priority, waiter) in started {
             // Without the lock, because the permit is dropped here if the caller has just left.
-            let _gone = waiter.start.send(WritePermit { gate: self.gate.clone(), priority, bytes: waiter.bytes });
+            let permit = WritePermit { gate: self.gate.clone(), priority, bytes: waiter.bytes, _chosen_p0: None };
+            let _gone = waiter.start.send(permit);
         }
     }
 }
@@ -196,8 +212,10 @@ impl State {
         of(self.lane(Priority::P1)) + of(self.lane(Priority::P2))
     }
 
-    fn priority_of(&self, class: RequestClass, bytes: usize) -> Priority {
-        let is_p0_taken = || self.lane(Priority::P0).running >= CHOSEN_P0_RUNNING_MAX;
+    fn priority_of(&self, class: RequestClass, WriteSize { bytes, has_ranges }: WriteSize) -> Priority {
+        // Costly writes with P0 would delay the administration that ends them.
+        let is_too_costly = has_ranges && Arc::strong_count(&self.chosen_p0) > self.limit;
+        let is_p0_taken = || self.lane(Priority::P0).running >= CHOSEN_P0_RUNNING_MAX || is_too_costly;
         match class {
             _ if mutant_active!(PriorityIgnored) => Priority::P1,
             _ if bytes > P0_BYTES_MAX => class.priority().max(Priority::P1),
@@ -285,7 +303,7 @@ mod tests {
     }
 
     fn admit(gate: &WriteGate, class: RequestClass, bytes: usize) -> BoxFuture<'_, Result<WritePermit, NotAdmitted>> {
-        gate.admit(class, bytes, rt::now() + Duration::from_secs(60)).boxed()
+        gate.admit(class, WriteSize { bytes, has_ranges: false }, rt::now() + Duration::from_secs(60)).boxed()
     }
 
     /// Permits, until a write must wait.
@@ -303,6 +321,21 @@ mod tests {
         assert_eq!(counts, [2, 6, CHOSEN_P0_RUNNING_MAX, P0_RUNNING_MAX - CHOSEN_P0_RUNNING_MAX]);
         assert_eq!([P2, P1].map(|class| fill(&gate, class, RUNNING_BYTES_MAX / 4).len()), [1, 4]);
         assert_eq!(fill(&gate, RequestClass::Essential, P0_BYTES_MAX + 1).len(), 8, "too large for P0");
+    }
+
+    #[tokio::test]
+    async fn costly_writes_get_few_places_of_p0() {
+        let (batch_limit, metrics) = (BatchLimit::default(), Metrics::new(&NodeLabels::default()).state.admission);
+        let gate = WriteGate::new(&Limits::default(), batch_limit.clone(), metrics);
+        let with_p0 = |has_ranges| {
+            let (size, deadline) = (WriteSize { bytes: 1, has_ranges }, rt::now() + Duration::from_secs(60));
+            let admit = || gate.admit(RequestClass::Data(Priority::P0), size, deadline).now_or_never()?.ok();
+            let permits: Vec<_> = std::iter::from_fn(admit).collect();
+            permits.iter().filter(|permit| permit.priority() == Priority::P0).count()
+        };
+        assert_eq!(with_p0(true), CHOSEN_P0_RUNNING_MAX);
+        batch_limit.record_apply(1, Duration::from_millis(100));
+        assert_eq!([true, false].map(with_p0), [3, CHOSEN_P0_RUNNING_MAX]);
     }
 
     #[tokio::test]

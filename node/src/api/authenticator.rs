@@ -4,7 +4,7 @@
 //! configured keys. A member behind the token's log index catches up first, so clients can authenticate at one member
 //! and continue at another.
 //!
-//! bcrypt is slow by design: passwords are hashed in a pool of their own.
+//! bcrypt is slow by design: passwords are hashed in a pool of their own, in which the user names take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,12 +15,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use super::grpc_status;
+use super::login_queues::LoginQueues;
 use crate::auth::{
     self, AuthState, Caller, JwtIdentity, RequiredAccess, SIMPLE_SECRET_BYTES, SimpleToken, TokenProvider, UserIdentity,
 };
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::rt;
 use crate::storage::View;
+use crate::types::Priority;
 
 /// Metadata keys that carry a token: gRPC's, then HTTP's.
 pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
@@ -70,6 +72,7 @@ struct Inner {
     tokens: TokenProvider,
     hash_cost: u32,
     used_tokens: Mutex<UsedTokens>,
+    login_queues: LoginQueues,
 }
 
 /// Last use of simple tokens on this member, by nonce: each use extends the lifetime, as in etcd.
@@ -129,7 +132,8 @@ enum TokenCheck {
 
 impl Authenticator {
     pub fn new(ops: Ops, tokens: TokenProvider, hash_cost: u32) -> Self {
-        let inner = Inner { ops, tokens, hash_cost, used_tokens: Mutex::default() };
+        let inner =
+            Inner { ops, tokens, hash_cost, used_tokens: Mutex::default(), login_queues: LoginQueues::default() };
         Self { inner: Arc::new(inner) }
     }
 
@@ -262,6 +266,8 @@ impl Authenticator {
             Some(user) => user.fields.password.clone(),
             None => auth::dummy_hash(self.inner.hash_cost).into(),
         };
+        let turn = self.inner.login_queues.wait_for_turn(name, deadline.remaining()).await;
+        let _turn = turn.ok_or_else(|| self.inner.ops.reject_by_overload(Priority::P1))?;
         let fits = run_hash(deadline, move || auth::verify_password(&password, &hash)).await?;
         let Some(user) = with_password.filter(|_| fits) else { return Err(grpc_status::auth_failed()) };
         let now_unix_ms = rt::wall_unix_ms();

@@ -12,8 +12,6 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_proto::log::Guard;
 use holdfast_proto::log::outcome::Result as Outcome;
-use holdfast_proto::v1::switch::Feature;
-use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::authenticator::authorize_in;
@@ -70,13 +68,15 @@ impl KvService {
             // A given revision may be newer than the local state.
             let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
             range.serializable |= age_max.is_some_and(|age_max| self.context.ops().is_current_within(age_max));
-            self.read_range(range, call, Reply::of_read).await
+            self.read_range(range, call, Reply::of_key, Reply::of_read).await
         };
         self.range.serve(learner_policy(&request), Subject::Key(request.key.clone()), head, request, read).await
     }
 
     pub async fn serve_put(&self, head: &RequestHead, request: PutRequest) -> Result<Reply<PutResponse>, Status> {
-        let put = |put, call| self.answer_put(put, metadata::from_metadata(&head.metadata), call);
+        let put = async |put, call| {
+            Reply::of_write(self.answer_put(put, metadata::from_metadata(&head.metadata), call).await?).await
+        };
         self.put.serve(LearnerPolicy::Rejected, Subject::Key(request.key.clone()), head, request, put).await
     }
 
@@ -97,14 +97,15 @@ impl KvService {
     }
 
     pub async fn answer_range(&self, request: RangeRequest, call: CallContext) -> Result<RangeResponse, Status> {
-        self.read_range(request, call, |response, _view| Ok(response)).await
+        self.read_range(request, call, Ok, |response, _view| Ok(response)).await
     }
 
-    /// `convert` runs on the thread that read.
-    async fn read_range<T: From<RangeResponse> + Send + 'static>(
+    /// `convert` runs on the thread that read, `convert_key` for one key on the async thread.
+    async fn read_range<T: Send + 'static>(
         &self,
         request: RangeRequest,
         call: CallContext,
+        convert_key: fn(RangeResponse) -> Result<T, Status>,
         convert: Convert<RangeResponse, T>,
     ) -> Result<T, Status> {
         validate::range(&request)?;
@@ -128,8 +129,7 @@ impl KvService {
             let engine = ops.store().engine();
             let mut response = read_range(&*engine.view(), &self.page_counts, state_id, &request, caller_to_authorize)?;
             self.context.complete_header(&mut response.header);
-            tenants.count_response(|| response.encoded_len());
-            return Ok(response.into());
+            return tenants.count_response_if_ok(response, convert_key);
         }
         let (kind, context, page_counts) = (kind(), self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
@@ -224,9 +224,6 @@ impl KvService {
         guard: Option<Guard>,
         call: CallContext,
     ) -> Result<TxnResponse, Status> {
-        if self.context.ops().switched_off(Feature::LargeRanges).is_some() {
-            Box::pin(self.require_small_ranges(&request, &call)).await?;
-        }
         let command = command::guarded(command::txn(request), guard);
         let mut response = self
             .context
@@ -237,23 +234,6 @@ impl KvService {
             .await?;
         self.context.complete_header(&mut response.header);
         Ok(response)
-    }
-
-    /// Tries the ranges of a write on the local state, because apply must not stop a command for its size.
-    async fn require_small_ranges(&self, request: &TxnRequest, call: &CallContext) -> Result<(), Status> {
-        let mut ranges = Vec::new();
-        collect_ranges(request, &mut ranges);
-        if ranges.is_empty() {
-            return Ok(());
-        }
-        let (ops, page_counts, caller) = (self.context.ops(), Arc::clone(&self.page_counts), call.caller.clone());
-        let state_id = ops.store().installs();
-        let read = move |view: &CountedView<'_>| {
-            // Apply reports other errors, if it takes the branch.
-            ranges.iter().for_each(|range| drop(read_range(view, &page_counts, state_id, range, Some(&caller))));
-            Ok::<_, Status>(())
-        };
-        ops.read(None, call.class, call.deadline, read).await
     }
 
     /// `convert` runs on the thread that read.
@@ -321,17 +301,6 @@ fn first_key(txn: &TxnRequest) -> Option<Bytes> {
         Operation::RequestDeleteRange(delete) => Some(delete.key.clone()),
         Operation::RequestTxn(inner) => first_key(inner),
     })
-}
-
-/// The reads of more than one key, in both branches.
-fn collect_ranges(txn: &TxnRequest, ranges: &mut Vec<RangeRequest>) {
-    for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
-        match operation {
-            Operation::RequestRange(range) if !range.range_end.is_empty() => ranges.push(range.clone()),
-            Operation::RequestTxn(inner) => collect_ranges(inner, ranges),
-            _ => {}
-        }
-    }
 }
 
 /// Read-only transactions are not replicated. Guards can be checked only in apply.

@@ -4,8 +4,8 @@
 //! Raft cannot run. So a [`Reply`] with many rows is encoded before, and [`with_encoded_body`] replaces the body of the
 //! library's response.
 //!
-//! The encoded bytes count as memory of the pool for reads until they are sent, so that it starts no more large reads
-//! than fit. So a client that stops reading loses its response.
+//! The encoded bytes count for a budget until they are sent (`response_memory.rs`). So a client that stops reading
+//! loses its response.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,7 +17,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use holdfast_proto::etcdserverpb::{
-    DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, RangeResponse, TxnResponse, response_op,
+    DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, TxnResponse,
+    response_op,
 };
 use holdfast_proto::log::Replay;
 use holdfast_proto::metadata::{REPLAYED, REPLAYED_HEADER, REPLAYED_WHOLE};
@@ -31,6 +32,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
+use super::response_memory::{Budget, HeldMemory, PROGRESS_INTERVAL, Progress};
 use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
 use crate::ops::OpsError;
 use crate::rt;
@@ -40,9 +42,6 @@ use crate::storage::CountedView;
 const INLINE_ROWS_MAX: usize = 1000;
 /// Approximate size of a piece.
 const PIECE_BYTES: usize = 64 * 1024;
-/// A client must read this many pieces, or the rest, in this time.
-const PROGRESS_PIECES: usize = 16;
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response of a unary call.
 pub struct Reply<A> {
@@ -154,8 +153,16 @@ impl<A: LargeResponse> Reply<A> {
         if is_small(&response) {
             return Ok(response.into());
         }
-        let pieces = response.into_pieces(&mut || Ok(view.count_bytes(PIECE_BYTES)?))?;
-        EncodedResponse::new(pieces).map(Self::of_encoded)
+        let budget = if view.is_short() { Budget::ShortReads } else { Budget::LongReads };
+        Self::encode(response, budget, &mut || Ok(view.count_bytes(PIECE_BYTES)?))
+    }
+
+    /// For the response of a read of one key.
+    pub fn of_key(response: A) -> Result<Self, Status> {
+        if is_small(&response) {
+            return Ok(response.into());
+        }
+        Self::encode(response, Budget::ShortReads, &mut || Ok(()))
     }
 
     /// For the response of a write.
@@ -163,12 +170,16 @@ impl<A: LargeResponse> Reply<A> {
         if is_small(&response) {
             return Ok(response.into());
         }
-        let encode = move || EncodedResponse::new(response.into_pieces(&mut || Ok(()))?);
-        match rt::conversions().run_step(encode).await {
-            Ok(Ok(encoded)) => Ok(Self::of_encoded(encoded)),
+        match rt::conversions().run_step(move || Self::encode(response, Budget::Writes, &mut || Ok(()))).await {
+            Ok(Ok(reply)) => Ok(reply),
             // The write was executed, and clients repeat one that was rejected for overload.
             Ok(Err(_)) | Err(_) => Err(OpsError::OutcomeUnknown.into()),
         }
+    }
+
+    fn encode(response: A, budget: Budget, pause: &mut Pause<'_>) -> Result<Self, Status> {
+        budget.check()?;
+        EncodedResponse::new(response.into_pieces(pause)?, budget).map(Self::of_encoded)
     }
 }
 
@@ -228,6 +239,12 @@ impl LargeResponse for TxnResponse {
     }
 }
 
+impl LargeResponse for PutResponse {
+    fn rows(&self) -> usize {
+        1
+    }
+}
+
 impl LargeResponse for DeleteRangeResponse {
     fn rows(&self) -> usize {
         self.prev_kvs.len()
@@ -262,32 +279,31 @@ pub struct EncodedResponse {
 struct Unsent {
     pieces: VecDeque<Bytes>,
     trailers: Option<HeaderMap>,
-    #[expect(dead_code, reason = "it is held, and nothing more")]
-    held: rt::HeldBytes,
+    held: HeldMemory,
 }
 
 impl EncodedResponse {
     /// A gRPC message.
-    fn new(mut pieces: VecDeque<Bytes>) -> Result<Self, Status> {
+    fn new(mut pieces: VecDeque<Bytes>, budget: Budget) -> Result<Self, Status> {
         pieces.retain(|piece| !piece.is_empty());
         let message_bytes = pieces.iter().map(Bytes::len).sum();
         pieces.push_front(Bytes::copy_from_slice(&message_prefix(message_bytes)?));
-        Ok(Self::of_pieces(message_bytes, pieces, Some(ok_trailers())))
+        Ok(Self::of_pieces(message_bytes, pieces, Some(ok_trailers()), budget))
     }
 
-    fn of_pieces(message_bytes: usize, pieces: VecDeque<Bytes>, trailers: Option<HeaderMap>) -> Self {
-        let held = rt::reads().hold(message_bytes);
+    fn of_pieces(message_bytes: usize, pieces: VecDeque<Bytes>, trailers: Option<HeaderMap>, budget: Budget) -> Self {
+        let held = budget.hold(message_bytes);
         Self { message_bytes, unsent: Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held }))) }
     }
 
     /// For a response that is not gRPC.
     pub fn of_text(text: &[u8]) -> Self {
-        Self::of_pieces(text.len(), pieces_of(text), None)
+        Self::of_pieces(text.len(), pieces_of(text), None, Budget::LongReads)
     }
 
     /// Starts a task, so it must run on an async thread.
     pub fn into_body(self) -> Body {
-        Body::new(EncodedBody::new(&self, PROGRESS_TIMEOUT))
+        Body::new(EncodedBody::new(&self, PROGRESS_INTERVAL))
     }
 }
 
@@ -307,15 +323,11 @@ struct EncodedBody {
 }
 
 impl EncodedBody {
-    fn new(response: &EncodedResponse, progress_timeout: Duration) -> Self {
-        let (sending, sent) = oneshot::channel();
-        let mut pieces_before = usize::MAX;
-        let is_read = move |unsent: &Unsent| {
-            let pieces = unsent.pieces.len();
-            pieces + PROGRESS_PIECES <= std::mem::replace(&mut pieces_before, pieces)
-        };
+    fn new(response: &EncodedResponse, interval: Duration) -> Self {
+        let ((sending, sent), mut progress) = (oneshot::channel(), Progress::new());
+        let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), unsent.held.budget.is_used_up());
         // A task of its own, because a body is not polled while the client does not read.
-        rt::spawn(drop_unread(Arc::downgrade(&response.unsent), sent, progress_timeout, is_read));
+        rt::spawn(drop_unread(Arc::downgrade(&response.unsent), sent, interval, is_read));
         Self { unsent: Arc::clone(&response.unsent), sending }
     }
 }
@@ -419,8 +431,8 @@ mod tests {
     #[tokio::test]
     async fn response_is_dropped_when_its_client_stops_reading() {
         let text = vec![b' '; 100 * PIECE_BYTES];
-        let response = || EncodedResponse::of_pieces(text.len(), pieces_of(&text), None);
-        let mut body = EncodedBody::new(&response(), Duration::from_millis(50));
+        let response = || EncodedResponse::of_text(&text);
+        let mut body = EncodedBody::new(&response(), Duration::from_millis(5));
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap().len(), PIECE_BYTES);
         rt::sleep(Duration::from_millis(500)).await;
         assert!(body.frame().await.unwrap().unwrap_err().message().contains("stopped reading"));

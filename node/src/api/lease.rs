@@ -113,7 +113,7 @@ impl LeaseService {
         call: CallContext,
     ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
         let ops = self.context.ops();
-        ops.admit_tenants(call.requester(), Vec::new)?;
+        let tenants = ops.admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
         let term = ops.lease_remaining(id, call.deadline).await?;
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
@@ -129,7 +129,8 @@ impl LeaseService {
                     authorize_in(view, &call.caller, &[RequiredAccess::ReadKeysOf(id)])?;
                     let keys = lease::attached_keys(view, id)?;
                     let header = Some(context.ops().header()?);
-                    Reply::of_read(LeaseTimeToLiveResponse { header, keys, ..response.clone() }, view)
+                    let response = LeaseTimeToLiveResponse { header, keys, ..response.clone() };
+                    tenants.count_response_if_ok(response, |response| Reply::of_read(response, view))
                 };
                 return ops.read(None, call.class, call.deadline, read).await;
             }
@@ -139,13 +140,14 @@ impl LeaseService {
     }
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
-        self.context.ops().admit_tenants(call.requester(), Vec::new)?;
+        let tenants = self.context.ops().admit_tenants(call.requester(), Vec::new)?;
         self.context.read_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
             let leases = lease::leases(view)?.into_iter().map(|(id, _ttl_s)| LeaseStatus { id: id.0 }).collect();
             let header = Some(context.ops().header()?);
-            Reply::of_read(LeaseLeasesResponse { header, leases }, view)
+            tenants
+                .count_response_if_ok(LeaseLeasesResponse { header, leases }, |response| Reply::of_read(response, view))
         };
         self.context.ops().read(read_kind("leases"), call.class, call.deadline, read).await
     }

@@ -72,8 +72,8 @@ impl PolicyService {
                 event = "configuration",
                 tenant,
                 user,
-                limit.requests_per_s,
-                limit.bytes_per_s,
+                requests_per_s = limit.requests_per_s,
+                bytes_per_s = limit.bytes_per_s,
                 keys,
                 stored_bytes,
                 "limit set"

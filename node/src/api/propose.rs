@@ -5,16 +5,19 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Replay};
+use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
 
 use super::grpc_status;
+use super::large_ranges::require_small_reads;
 use super::rpc::{CallContext, RpcContext};
-use crate::auth;
+use crate::auth::{self, RequiredAccess};
+use crate::lock::key;
 use crate::metrics::RejectionReason;
 use crate::ops::Tenants;
-use crate::rt;
 use crate::types::{FeatureLevel, RequestClass, Revision};
+use crate::{mvcc, rt};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
@@ -30,8 +33,10 @@ impl RpcContext {
         command.caller = call.caller.to_wire();
         let tenants = match &command.request {
             // Releasing a lock frees it for other tenants.
-            Some(Request::DeleteRange(_) | Request::Txn(_))
-                if call.class == RequestClass::Essential && command.value_checksums.is_empty() =>
+            Some(request @ (Request::DeleteRange(_) | Request::Txn(_)))
+                if call.class == RequestClass::Essential
+                    && command.value_checksums.is_empty()
+                    && self.is_of_lock(request) =>
             {
                 Some(Tenants::default())
             }
@@ -42,6 +47,12 @@ impl RpcContext {
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
+        let is_restricted = || self.ops().switched_off(Feature::LargeRanges).is_some();
+        if let Some(request) =
+            command.request.as_ref().filter(|_| call.class != RequestClass::Essential && is_restricted())
+        {
+            Box::pin(require_small_reads(self.ops(), request, call)).await?;
+        }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
@@ -111,6 +122,23 @@ impl RpcContext {
     pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
         let _place = self.ops().admit_read(kind, call.class, call.deadline).await?;
         self.read_barrier(call).await
+    }
+
+    /// Whether the request names only keys of locks, or keys that do not exist. Unlock and Resign take any key.
+    fn is_of_lock(&self, request: &Request) -> bool {
+        // Without limits and switches, the answer makes no difference.
+        if self.ops().policy().is_none() {
+            return true;
+        }
+        let engine = self.ops().store().engine();
+        let is_of_lock = |name: &[u8]| match mvcc::key_meta(&*engine.view(), name) {
+            Ok(Some(meta)) => key::prefix_of_key(name)
+                .zip(meta.lease)
+                .is_some_and(|(queue, lease)| key::waiter_key(queue, lease.0) == name),
+            Ok(None) | Err(_) => true,
+        };
+        let needs = auth::required_access_of_command(request, None);
+        needs.iter().filter_map(RequiredAccess::keys).all(|keys| is_of_lock(&keys.start))
     }
 }
 

@@ -23,8 +23,9 @@ use crate::types::{Priority, RequestClass};
 
 type Chunks = Streaming<RangeStreamResponse>;
 
-/// Keys of one stream while large ranges are switched off.
+/// Of one stream, while large ranges are switched off.
 const SMALL_RANGE_KEYS_MAX: usize = 10_000;
+const SMALL_RANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 pub struct RangeStreamReader {
     context: RpcContext,
@@ -34,6 +35,7 @@ pub struct RangeStreamReader {
     client: Option<ProxyClient>,
     tenants: Tenants,
     keys_read: usize,
+    bytes_read: usize,
 }
 
 /// The chunks. The last one has the header, the count and the `more` flag.
@@ -76,7 +78,7 @@ impl RangeStreamReader {
         stopping: TerminationSignal,
         client: Option<ProxyClient>,
     ) -> Self {
-        Self { context, request, call, stopping, client, tenants: Tenants::default(), keys_read: 0 }
+        Self { context, request, call, stopping, client, tenants: Tenants::default(), keys_read: 0, bytes_read: 0 }
     }
 
     /// Validates and admits the request, and waits until the state is new enough for it.
@@ -129,7 +131,8 @@ impl RangeStreamReader {
     /// Leaves `position` unchanged on an error.
     async fn read(&mut self, position: &mut RangeChunks) -> Result<RangeResponse, Status> {
         let ops = self.context.ops();
-        if let Some(switch) = ops.switched_off(Feature::LargeRanges).filter(|_| self.keys_read > SMALL_RANGE_KEYS_MAX) {
+        let is_large = self.keys_read > SMALL_RANGE_KEYS_MAX || self.bytes_read > SMALL_RANGE_BYTES_MAX;
+        if let Some(switch) = ops.switched_off(Feature::LargeRanges).filter(|_| is_large) {
             return Err(ops.reject_by_switch(&switch, Priority::P2).into());
         }
         let class = if self.keys_read == 0 { self.call.class } else { RequestClass::Continuation };
@@ -144,7 +147,9 @@ impl RangeStreamReader {
         let (after, mut chunk) = read.await?;
         *position = after;
         self.keys_read += chunk.kvs.len();
-        self.tenants.count_response(|| chunk.encoded_len());
+        let bytes = chunk.encoded_len();
+        self.bytes_read += bytes;
+        self.tenants.count_response(|| bytes);
         // Check the token only once, permissions for every chunk.
         self.call.caller = self.call.caller.at_any_revision();
         if chunk.header.is_some() {

@@ -49,6 +49,8 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Minimum interval between log lines about failed requests.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between events about overload, which would displace all others in the journal.
+const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Context shared by all services. Cheap to clone.
 #[derive(Clone)]
@@ -67,6 +69,7 @@ struct Inner {
     request_count: AtomicU64,
     failure_log_limit: rt::LogLimit,
     overload_sample: Mutex<OverloadSample>,
+    overload_event_limit: rt::LogLimit,
     tracer: Option<rt::Tracer>,
     allows_gameday: bool,
 }
@@ -181,6 +184,7 @@ impl RpcContext {
             request_count: requests,
             failure_log_limit: failure_lines,
             overload_sample: Mutex::default(),
+            overload_event_limit: rt::LogLimit::new(OVERLOAD_EVENT_INTERVAL),
             tracer: options.tracer.clone(),
             allows_gameday: options.allows_gameday,
         };

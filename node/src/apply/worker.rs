@@ -167,9 +167,11 @@ impl ApplyWorker {
         };
         let mut entries = raw.iter().cloned().map(entry::decode).collect::<io::Result<Vec<_>>>()?;
         let marker = self.applier.markers.truncate_after_first(&mut entries);
-        raw[..entries.len()].iter().for_each(|raw| self.emit_applied(raw));
+        let mut raw = raw.iter();
         while !entries.is_empty() {
             let rest = entries.split_off(group_len(&entries, self.applier.batch_limit.get()));
+            // Before the write, whose outcomes other tasks may use at once.
+            raw.by_ref().take(entries.len()).for_each(|raw| self.emit_applied(raw));
             self.apply_group(std::mem::replace(&mut entries, rest))?;
         }
         Ok(marker.map_or(Step::Applied, Step::AtMarker))

@@ -83,6 +83,9 @@ async fn shutdown_completes_with_hung_raft_core() {
     let stopped = rt::timeout(Duration::from_secs(30), node.stop()).await;
     drop(release);
     assert!(stopped.is_ok(), "the shutdown hangs with the core");
+    // The core ends now. A later call gets an error, and does not panic.
+    let failed = async { while node.ops().replica().is_initialized().await.is_ok() {} };
+    assert!(rt::timeout(Duration::from_secs(30), failed).await.is_ok(), "the core still runs");
 }
 
 fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {

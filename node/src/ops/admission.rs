@@ -1,6 +1,7 @@
 //! What a client's request must pass before it starts: switches, the rates of its tenants, and for a write its turn.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::OptionFuture;
 use holdfast_proto::log::{Command, Outcome, Policy};
@@ -11,12 +12,24 @@ use prost::Message;
 
 use super::proposal_queue::Lane;
 use super::{Deadline, Ops, OpsError};
-use crate::admission::{BatchLimit, NotAdmitted, TokenBucket, WriteGate};
+use crate::admission::{BatchLimit, NotAdmitted, TokenBucket, WriteGate, WriteSize};
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
 use crate::metrics::{RejectionReason, StateMetrics};
 use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
 use crate::rt;
-use crate::types::{KeyRange, Limits, Priority, RequestClass};
+use crate::types::{KeyRange, Limits, Priority, RangeEnd, RequestClass};
+
+/// A member counts as overloaded from this many rejections on, until there is none for this time.
+const OVERLOAD_REJECTIONS_MIN: u64 = 50;
+const OVERLOAD_GAP: Duration = Duration::from_secs(3);
+
+/// Rejections for overload without a gap between them.
+#[derive(Clone, Copy)]
+struct Rejections {
+    first: rt::Instant,
+    last: rt::Instant,
+    count: u64,
+}
 
 pub(super) struct Admission {
     pub gate: WriteGate,
@@ -24,6 +37,7 @@ pub(super) struct Admission {
     policy: Arc<PolicyCache>,
     /// The policy, and one entry for each of its limits.
     rates: Mutex<(Arc<Policy>, Vec<SharedRates>)>,
+    rejections: Mutex<Option<Rejections>>,
 }
 
 type SharedRates = Arc<Mutex<Rates>>;
@@ -67,7 +81,7 @@ impl Tenants {
 impl Admission {
     pub fn new(limits: &Limits, policy: Arc<PolicyCache>, batch_limit: BatchLimit, metrics: &StateMetrics) -> Self {
         let gate = WriteGate::new(limits, batch_limit.clone(), metrics.admission.clone());
-        Self { gate, batch_limit, policy, rates: Mutex::default() }
+        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default() }
     }
 
     /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.
@@ -106,9 +120,24 @@ impl Ops {
         OpsError::SwitchedOff { switch: describe_switch(switch) }
     }
 
-    pub(super) fn reject_by_overload(&self, priority: Priority) -> OpsError {
+    pub fn reject_by_overload(&self, priority: Priority) -> OpsError {
         self.state_metrics().admission.count_rejection(priority, RejectionReason::Overload);
         OpsError::Overloaded
+    }
+
+    /// For each call that ends with [`OpsError::Overloaded`], whichever queue or budget has rejected it.
+    pub fn record_overload(&self) {
+        let (mut rejections, now) = (self.inner.admission.rejections.lock(), rt::now());
+        *rejections = Some(match rejections.filter(|before| now - before.last < OVERLOAD_GAP) {
+            Some(before) => Rejections { last: now, count: before.count + 1, ..before },
+            None => Rejections { first: now, last: now, count: 1 },
+        });
+    }
+
+    /// For how long this member has been rejecting requests for overload.
+    pub(super) fn overloaded_for(&self) -> Option<Duration> {
+        let Rejections { first, last, count } = (*self.inner.admission.rejections.lock())?;
+        (count >= OVERLOAD_REJECTIONS_MIN && rt::elapsed_since(last) < OVERLOAD_GAP).then(|| rt::elapsed_since(first))
     }
 
     /// Rejects a request if one of its tenants is off or over its rates. Otherwise counts it for all of them.
@@ -169,7 +198,14 @@ impl Ops {
         deadline: Deadline,
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
-        let admit = |class| self.inner.admission.gate.admit(class, command.encoded_len(), deadline.instant());
+        let admit = |class| {
+            let has_ranges = class == RequestClass::Data(Priority::P0) && has_ranges(&command);
+            self.inner.admission.gate.admit(
+                class,
+                WriteSize { bytes: command.encoded_len(), has_ranges },
+                deadline.instant(),
+            )
+        };
         let admitted = rt::Trace::in_span(trace, "wait for turn", OptionFuture::from(class.map(admit))).await;
         let permit = match admitted.transpose() {
             Ok(permit) => permit,
@@ -180,6 +216,11 @@ impl Ops {
         let is_urgent = permit.as_ref().is_some_and(|permit| permit.priority() == Priority::P0);
         self.propose_in(if is_urgent { Lane::Urgent } else { Lane::Normal }, command, deadline, trace).await
     }
+}
+
+fn has_ranges(command: &Command) -> bool {
+    let mut needs = command.request.iter().flat_map(|request| auth::required_access_of_command(request, None));
+    needs.any(|need| need.keys().is_some_and(|keys| keys.end != RangeEnd::Single))
 }
 
 fn check_rates(rates: &mut Rates, status: &LimitStatus) -> Result<(), OpsError> {

@@ -1,11 +1,18 @@
 //! The entries of a leader that grant or end leases.
 //!
-//! A renewal must see all of them that are committed, but no writes of keys. If it waited for those too, one deletion
-//! that takes seconds in apply would let leases expire.
+//! A renewal must see those of its own lease that are committed, but no other entries. If it waited for those too, one
+//! deletion that takes seconds in apply would let leases expire.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use holdfast_proto::log::Batch;
+use holdfast_proto::log::command::Request;
 use parking_lot::Mutex;
+use prost::Message as _;
+
+use crate::types::LeaseId;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaseWrites(Arc<Mutex<OfTerm>>);
@@ -13,47 +20,81 @@ pub(super) struct LeaseWrites(Arc<Mutex<OfTerm>>);
 #[derive(Debug, Default)]
 struct OfTerm {
     term: u64,
+    /// Leases with entries that may not be applied yet.
+    leases: BTreeMap<LeaseId, OfLease>,
+    /// The entries of earlier terms end before it.
+    first_read_index: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct OfLease {
     /// Entries whose index is not known yet.
     pending: usize,
     /// The highest index of the others.
     committed_index: u64,
-    /// The entries of earlier terms end before it.
-    first_read_index: Option<u64>,
 }
 
 /// An entry that is being proposed. Dropping it means that it will not be committed in its term.
 pub(super) struct LeaseWrite {
     writes: LeaseWrites,
     term: u64,
+    ids: Vec<LeaseId>,
+}
+
+/// The leases that an encoded [`Batch`] grants or ends. Apply stops at a batch that cannot be decoded.
+pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseId> {
+    let commands = Batch::decode(encoded).unwrap_or_default().commands;
+    let ids = commands.into_iter().filter_map(|command| command.request).flat_map(|request| match request {
+        Request::LeaseGrant(grant) => vec![grant.id],
+        Request::LeaseRevoke(revoke) => vec![revoke.id],
+        Request::LeaseExpire(expire) => expire.lease_ids,
+        Request::Put(_)
+        | Request::DeleteRange(_)
+        | Request::Txn(_)
+        | Request::Compact(_)
+        | Request::Alarm(_)
+        | Request::AuthChange(_)
+        | Request::RaiseFeatureLevel(_)
+        | Request::PolicyChange(_) => Vec::new(),
+    });
+    ids.map(LeaseId).collect()
 }
 
 impl LeaseWrite {
     pub fn record_commit(self, index: u64) {
-        self.writes.change(self.term, |writes| writes.committed_index = writes.committed_index.max(index));
+        self.change_each(|lease| lease.committed_index = lease.committed_index.max(index));
+    }
+
+    fn change_each(&self, change: impl Fn(&mut OfLease)) {
+        self.writes.change(self.term, |writes| {
+            self.ids.iter().for_each(|id| change(writes.leases.entry(*id).or_default()));
+        });
     }
 }
 
 impl Drop for LeaseWrite {
     fn drop(&mut self) {
-        self.writes.change(self.term, |writes| writes.pending -= 1);
+        self.change_each(|lease| lease.pending -= 1);
     }
 }
 
 impl LeaseWrites {
-    /// Before such an entry is proposed.
-    pub fn begin(&self, term: u64) -> LeaseWrite {
-        self.change(term, |writes| writes.pending += 1);
-        LeaseWrite { writes: self.clone(), term }
+    /// Before an entry with these leases is proposed. Forgets the entries up to `applied_index`.
+    pub fn begin(&self, term: u64, ids: Vec<LeaseId>, applied_index: u64) -> LeaseWrite {
+        let is_unapplied = |lease: &OfLease| lease.pending > 0 || lease.committed_index > applied_index;
+        self.change(term, |writes| writes.leases.retain(|_, lease| is_unapplied(lease)));
+        let write = LeaseWrite { writes: self.clone(), term, ids };
+        write.change_each(|lease| lease.pending += 1);
+        write
     }
 
-    /// The index from which on the lease table is the same as at `read_index`, which must be of `term`.
-    pub fn index_to_apply(&self, term: u64, read_index: u64) -> u64 {
+    /// Once this index is applied, the leases are as at `read_index`, which must be of `term`.
+    pub fn index_to_apply(&self, term: u64, ids: &[LeaseId], read_index: u64) -> u64 {
         let mut index = read_index;
         self.change(term, |writes| {
             let first = *writes.first_read_index.get_or_insert(read_index);
-            if writes.pending == 0 {
-                index = first.max(writes.committed_index).min(read_index);
-            }
+            let of_lease = |lease: &OfLease| if lease.pending > 0 { read_index } else { lease.committed_index };
+            index = ids.iter().filter_map(|id| writes.leases.get(id)).map(of_lease).fold(first, u64::max).min(index);
         });
         index
     }
@@ -74,22 +115,35 @@ impl LeaseWrites {
 mod tests {
     use super::*;
 
-    #[test]
-    fn renewal_skips_only_entries_that_cannot_change_leases() {
-        let writes = LeaseWrites::default();
-        assert_eq!(writes.index_to_apply(2, 10), 10, "earlier terms are unknown");
-        assert_eq!(writes.index_to_apply(2, 20), 10);
-        let write = writes.begin(2);
-        assert_eq!(writes.index_to_apply(2, 30), 30);
-        write.record_commit(25);
-        assert_eq!([24, 40].map(|read_index| writes.index_to_apply(2, read_index)), [24, 25]);
-        drop(writes.begin(2));
-        assert_eq!(writes.index_to_apply(2, 45), 25, "an entry that was not proposed");
+    const OWN: LeaseId = LeaseId(1);
+    const OTHER: LeaseId = LeaseId(2);
 
-        let old = writes.begin(2);
-        assert_eq!(writes.index_to_apply(3, 50), 50);
-        let _new = writes.begin(3);
+    #[test]
+    fn renewal_skips_only_entries_that_cannot_change_its_leases() {
+        let writes = LeaseWrites::default();
+        let index = |term, read_index| writes.index_to_apply(term, &[OWN], read_index);
+        let begin = |term, id| writes.begin(term, vec![id], 0);
+        assert_eq!(index(2, 10), 10, "earlier terms are unknown");
+        let _other = begin(2, OTHER);
+        assert_eq!((index(2, 20), writes.index_to_apply(2, &[OWN, OTHER], 20)), (10, 20));
+        let write = begin(2, OWN);
+        assert_eq!(index(2, 30), 30);
+        write.record_commit(25);
+        assert_eq!([24, 40].map(|read_index| index(2, read_index)), [24, 25]);
+        drop(begin(2, OWN));
+        assert_eq!(index(2, 45), 25, "an entry that was not proposed");
+
+        let old = begin(2, OWN);
+        assert_eq!(index(3, 50), 50);
+        let _new = begin(3, OWN);
         old.record_commit(46);
-        assert_eq!(writes.index_to_apply(3, 60), 60, "an entry of the old term has ended, not this one");
+        assert_eq!(index(3, 60), 60, "an entry of the old term has ended, not this one");
+    }
+
+    #[test]
+    fn applied_entries_are_forgotten() {
+        let writes = LeaseWrites::default();
+        (1..100).for_each(|index| writes.begin(2, vec![LeaseId(index as i64)], index - 1).record_commit(index));
+        assert_eq!(writes.0.lock().leases.len(), 1);
     }
 }

@@ -91,7 +91,7 @@ impl Ops {
     pub async fn renew_leases_as_leader(&self, ids: &[LeaseId], deadline: Deadline) -> Result<Vec<i64>, OpsError> {
         loop {
             if !mutant_active!(LeaseRenewedUnproved) {
-                self.confirm_leadership(deadline).await?;
+                self.confirm_leadership(ids, deadline).await?;
             }
             let mut finished = pin!(self.inner.lease_promotion.expiries_finished.notified());
             finished.as_mut().enable();
@@ -130,7 +130,7 @@ impl Ops {
         id: LeaseId,
         deadline: Deadline,
     ) -> Result<Option<LeaseTtl>, OpsError> {
-        self.confirm_leadership(deadline).await?;
+        self.confirm_leadership(&[id], deadline).await?;
         remaining_in(&self.inner.leases.lock(), id, self.lease_now())
     }
 
@@ -144,8 +144,8 @@ impl Ops {
         self.inner.leases.lock().count()
     }
 
-    /// Confirms leadership, applies all earlier entries that change leases, and sets the deadlines.
-    async fn confirm_leadership(&self, deadline: Deadline) -> Result<(), OpsError> {
+    /// Confirms leadership, applies all earlier entries that change these leases, and sets the deadlines.
+    async fn confirm_leadership(&self, ids: &[LeaseId], deadline: Deadline) -> Result<(), OpsError> {
         // A witness has no leases. The caller retries with the next leader.
         if self.is_witness() {
             return Err(OpsError::NotLeader { leader: None });
@@ -156,7 +156,7 @@ impl Ops {
         if position.term != before.term {
             return Err(OpsError::NotLeader { leader: None });
         }
-        let index = self.inner.lease_writes.index_to_apply(before.term, position.index);
+        let index = self.inner.lease_writes.index_to_apply(before.term, ids, position.index);
         match rt::timeout(deadline.remaining(), self.replica().wait_applied(index)).await {
             Ok(result) => result?,
             Err(_elapsed) => return Err(OpsError::DeadlineExceeded),
@@ -226,7 +226,7 @@ pub async fn run(ops: Ops) {
             Some(term) if term == ops.replica().term() => expire(&ops, term).await,
             _ => {
                 // Nothing expires until leadership is confirmed.
-                if let Err(error) = ops.confirm_leadership(Deadline::after(EXPIRE_DEADLINE)).await {
+                if let Err(error) = ops.confirm_leadership(&[], Deadline::after(EXPIRE_DEADLINE)).await {
                     tracing::debug!(%error, "leadership not confirmed yet");
                 }
             }

@@ -33,6 +33,7 @@ remedies! {
     MEMBERSHIP "holdfastctl member list" "docs/OPERATIONS.md#adding-a-member"
     NO_LEADER "journalctl -u holdfast | grep 'peer unreachable'" "docs/OPERATIONS.md#peer-unreachable"
     NO_QUORUM "holdfastctl topology" "docs/OPERATIONS.md#quorum-loss"
+    OVERLOAD "holdfastctl events --kind overload" "docs/OVERLOAD.md#requests-are-rejected"
     PEER_PORT "holdfastctl member list" "docs/OPERATIONS.md#peer-unreachable"
     REJOIN "holdfastctl member list" "docs/OPERATIONS.md#automatic-rejoin"
     REMOVED "systemctl stop holdfast" "docs/OPERATIONS.md#replacing-a-member"

@@ -1,7 +1,7 @@
 //! Proposal pipeline: queue, batch, leader.
 //!
 //! ```text
-//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (IN_FLIGHT_ENTRIES_MAX)
+//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (BATCHES_IN_FLIGHT_MIN)
 //!                                                               otherwise  forward to it (IN_FLIGHT_FORWARDS_MAX)
 //!   callers <------------------------- outcomes <-- this member's own apply
 //! ```
@@ -21,6 +21,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use holdfast_proto::log::Batch;
@@ -30,18 +31,18 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::leader_call::LEADER_WAIT;
+use super::lease_writes::changed_leases;
 use super::proposal_queue::{
     Answer, CommandBatch, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
 };
 use super::{Deadline, Ops, OpsError};
+use crate::admission::BATCHES_IN_FLIGHT_MIN;
 use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
 use crate::rt;
 use crate::types::MemberId;
 
-/// Log entries in flight: one is replicated while the next is filled.
-const IN_FLIGHT_ENTRIES_MAX: usize = 2;
 /// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
 const IN_FLIGHT_FORWARDS_MAX: usize = 1;
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
@@ -76,7 +77,7 @@ fn slots(ops: &Ops, lane: Lane, is_full: bool) -> usize {
     match (ops.replica().is_leader(), is_full) {
         // Apply is then idle during each commit, so followers catch up.
         (true, true) if lane == Lane::Normal && ops.peers().follower_backlog().exists() => 1,
-        (true, _) => IN_FLIGHT_ENTRIES_MAX,
+        (true, _) => BATCHES_IN_FLIGHT_MIN,
         (false, true) => ops.inner.admission.batch_limit.batches_in_flight(),
         (false, false) => IN_FLIGHT_FORWARDS_MAX,
     }
@@ -228,7 +229,7 @@ pub(super) async fn write_entry(
     let entry = commands.with_header(&Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() });
     let writing = async {
         let started = rt::now();
-        let _slot = match commit(ops, EncodedBatch(entry), term, commands.is_keys_only).await {
+        let _slot = match commit(ops, entry, term, commands.is_keys_only).await {
             Ok(_index) => {
                 ops.inner.admission.batch_limit.record_commit(rt::elapsed_since(started));
                 None
@@ -243,12 +244,13 @@ pub(super) async fn write_entry(
 }
 
 /// Returns the entry's index.
-async fn commit(ops: &Ops, entry: EncodedBatch, term: u64, is_keys_only: bool) -> Result<u64, WriteError> {
-    if is_keys_only || mutant_active!(RenewalMissesRevocation) {
-        return ops.replica().submit(entry, term).await?.await;
+async fn commit(ops: &Ops, entry: Bytes, term: u64, is_keys_only: bool) -> Result<u64, WriteError> {
+    let leases = if is_keys_only { Vec::new() } else { changed_leases(entry.clone()) };
+    if leases.is_empty() || mutant_active!(RenewalMissesRevocation) {
+        return ops.replica().submit(EncodedBatch(entry), term).await?.await;
     }
-    let write = ops.inner.lease_writes.begin(term);
-    let committed = ops.replica().submit(entry, term).await?;
+    let write = ops.inner.lease_writes.begin(term, leases, ops.replica().applied().index);
+    let committed = ops.replica().submit(EncodedBatch(entry), term).await?;
     // In a task, because the entry may be committed after its caller has given up.
     let tracked = rt::spawn(async move { committed.await.inspect(|index| write.record_commit(*index)) });
     tracked.await.unwrap_or(Err(WriteError::Unknown))

@@ -120,6 +120,7 @@ impl Ops {
             damage: self.damage().unwrap_or_default(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
+            overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
         }
     }
@@ -137,6 +138,7 @@ impl Ops {
             .find_map(|(_, answer)| answer.as_ref().map(|hello| hello.last_index))
             .unwrap_or_else(|| self.status().last_log_index);
         let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
+        let overload = overload_warning(&members, &answers);
         let damage: Vec<_> =
             answers.iter().map(|it| it.as_ref().map(|it| it.damage.clone()).unwrap_or_default()).collect();
         let rows = members.members.iter().zip(answers).map(|(view, answer)| {
@@ -167,7 +169,7 @@ impl Ops {
             warnings.push(Problem { member: Some(id), ..Problem::new(text, Remedy::REMOVED) });
         }
         warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
-        warnings.extend(faults);
+        warnings.extend(faults.into_iter().chain(overload));
         warnings.extend(member_warnings(&rows, &damage));
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(broken_links);
@@ -295,6 +297,16 @@ fn fault_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>])
         Some(Problem::new(text, Remedy::GAMEDAY))
     };
     members.members.iter().zip(answers).filter_map(warning).collect()
+}
+
+/// Without its source, for the same reason as [`switch_warning`].
+fn overload_warning(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Option<Problem> {
+    let times = members.members.iter().zip(answers);
+    let times = times.filter_map(|(view, answer)| Some((view.member.name.as_str(), answer.as_ref()?.overloaded_ms?)));
+    let (names, times_ms): (Vec<_>, Vec<_>) = times.unzip();
+    let age = Some(Duration::from_millis(times_ms.into_iter().max()?));
+    let text = format!("overloaded: requests are rejected by {}", names.join(", "));
+    Some(Problem { age, ..Problem::new(text, Remedy::OVERLOAD) })
 }
 
 /// Names members that run, but that others cannot connect to.

@@ -87,12 +87,17 @@ pub fn is_of_tenant(tenant: Option<&Tenant>, user: &str, keys: &[&KeyRange]) -> 
     }
 }
 
-/// Whether all these ranges of a tenant's request begin in its keys.
+/// Whether one of these ranges of a tenant's request has only its keys.
 pub fn owns_keys(tenant: Option<&Tenant>, keys: &[&KeyRange]) -> bool {
     match tenant.and_then(|tenant| tenant.tenant.as_ref()) {
-        Some(TenantKind::Prefix(prefix)) => keys.iter().all(|keys| keys.start.starts_with(prefix)),
+        Some(TenantKind::Prefix(prefix)) => keys.iter().any(|keys| is_within_prefix(keys, prefix)),
         Some(TenantKind::User(_)) | None => true,
     }
+}
+
+fn is_within_prefix(keys: &KeyRange, prefix: &Bytes) -> bool {
+    let end = range_of_prefix(prefix).end;
+    keys.start.starts_with(prefix) && (end.is_empty() || !keys.contains(&end))
 }
 
 fn overlaps_prefix(keys: &KeyRange, prefix: &[u8]) -> bool {
@@ -159,6 +164,17 @@ mod tests {
         assert!(overlaps("b/", "") && overlaps("b/x", "") && overlaps("b/x", "c"));
         assert!(overlaps("a", "b/x") && overlaps("a", "\0") && overlaps("a", "c"));
         assert!(!overlaps("b", "") && !overlaps("a", "b/") && !overlaps("b0", "\0"));
+    }
+
+    #[test]
+    fn response_counts_for_a_prefix_that_contains_one_of_the_ranges() {
+        let tenant = Tenant { tenant: Some(TenantKind::Prefix("b/".into())) };
+        let owns = |key: &'static str, end: &'static str| {
+            let other = KeyRange::from_wire("z".into(), Bytes::new());
+            owns_keys(Some(&tenant), &[&KeyRange::from_wire(key.into(), end.into()), &other])
+        };
+        assert!(owns("b/x", "") && owns("b/", "b0") && owns("b/x", "b/y"));
+        assert!(!owns("b/", "\0") && !owns("b/", "c") && !owns("a", "b0"));
     }
 
     #[test]

@@ -75,14 +75,7 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: D
     let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);
     // Otherwise a leader that still hears from its followers rejects it.
     request.leadership_transfer = true;
-    // Ends with the core: openraft panics in a call that notices its end after another such call was cancelled.
-    let mut metrics = raft.server_metrics();
-    let stopped = async { while metrics.changed().await.is_ok() {} };
-    tokio::select! {
-        biased;
-        () = stopped => {}
-        voted = raft.vote(request) => if let Err(error) = voted {
-            tracing::debug!(%error, "raft stopped during a leadership transfer");
-        },
+    if let Err(error) = raft.vote(request).await {
+        tracing::debug!(%error, "raft stopped during a leadership transfer");
     }
 }

@@ -427,12 +427,15 @@ impl Replica {
         let _no_core = self.raft.external_request(move |_| block()).await;
     }
 
-    /// Rejects further messages from peers, then stops Raft.
+    /// Rejects further messages from peers, then stops Raft. Cancel-safe.
     pub async fn shutdown(&self) {
         // By itself, openraft ends the leader's stream only at the next entry.
         self.admission.close();
         rt::sleep(ANSWER_TIME).await;
-        if let Err(error) = self.raft.shutdown().await {
+        // In a task, because the caller gives up on a hung core. If openraft's wait for its core is canceled, each
+        // later call of it panics.
+        let raft = self.raft.clone();
+        if let Err(error) = rt::spawn(async move { raft.shutdown().await }).await.and_then(|stopped| stopped) {
             tracing::warn!(%error, "raft shutdown failed");
         }
     }

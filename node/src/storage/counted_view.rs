@@ -36,6 +36,11 @@ impl<'a> CountedView<'a> {
         self.rows_left.get().is_none()
     }
 
+    /// See [`ReadAttempt::is_short`].
+    pub fn is_short(&self) -> bool {
+        self.attempt.is_short()
+    }
+
     /// For work on what was read.
     pub fn count_bytes(&self, bytes: usize) -> Result<(), EngineError> {
         self.count(0, bytes)

@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 14] = [
+const PLAIN: [(&str, usize, &str); 15] = [
     ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -27,6 +27,7 @@ const PLAIN: [(&str, usize, &str); 14] = [
     ("ops/propose.rs", 1, "waits for the commit of one entry, awaited by its caller"),
     ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
     ("ops/disk_space.rs", 1, "one leadership transfer, repeated while space is short"),
+    ("raft/mod.rs", 1, "stops Raft's core, awaited by the node's shutdown"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
     ("apply/metrics.rs", 1, "counts the keys once, for a metric"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),

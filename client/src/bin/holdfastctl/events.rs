@@ -13,7 +13,7 @@ use crate::output::{self, Format, Incident, Timeline, go};
 
 /// Members that log the same within this time have seen the same thing.
 const SAME_EVENT_MS: u64 = 5000;
-const KINDS: [&str; 16] = [
+const KINDS: [&str; 17] = [
     "alarm",
     "archive",
     "audit",
@@ -26,6 +26,7 @@ const KINDS: [&str; 16] = [
     "member",
     "membership",
     "network",
+    "overload",
     "repair",
     "restore",
     "switch",

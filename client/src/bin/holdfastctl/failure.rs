@@ -174,7 +174,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "unhealthy cluster",
             "start the members that are down; if a quorum is lost for good, see docs/OPERATIONS.md#quorum-loss",
         ),
-        ("too many requests", "the server is overloaded, or a limit applies (`limits list`): send less, or later"),
+        ("too many requests", "send less, or later; `status` shows an overload, and `limits list` the limits"),
         ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on` ends that"),
         ("storage limit reached", "`limits list` shows the usage: delete keys, or raise the limit with `limits set`"),
         (

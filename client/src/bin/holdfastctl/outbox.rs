@@ -12,8 +12,8 @@ use crate::output::OutboxEntries;
 #[derive(Debug, Args)]
 pub(crate) struct OutboxArgs {
     /// Directory of the outbox
-    #[arg(long)]
-    dir: PathBuf,
+    #[arg(long, global = true)]
+    dir: Option<PathBuf>,
     #[command(subcommand)]
     command: OutboxCommand,
 }
@@ -31,12 +31,13 @@ enum OutboxCommand {
 
 /// Prints the writes that are in the outbox after the command.
 pub(crate) async fn outbox(session: &Session, args: OutboxArgs) -> Result<(), Failure> {
+    let dir = args.dir.ok_or_else(|| Failure::args("--dir is missing: the directory of the outbox"))?;
     match args.command {
         OutboxCommand::List => {}
-        OutboxCommand::Retry { id } => Outbox::open_offline(&args.dir).await?.retry(id).await?,
-        OutboxCommand::Drop { id } => Outbox::open_offline(&args.dir).await?.drop(id).await?,
+        OutboxCommand::Retry { id } => Outbox::open_offline(&dir).await?.retry(id).await?,
+        OutboxCommand::Drop { id } => Outbox::open_offline(&dir).await?.drop(id).await?,
     }
-    session.printer.show(&OutboxEntries(Outbox::inspect(&args.dir).await?))
+    session.printer.show(&OutboxEntries(Outbox::inspect(&dir).await?))
 }
 
 impl From<OutboxError> for Failure {

@@ -149,10 +149,13 @@ pub(crate) async fn limits(session: &Session, command: LimitsCommand) -> Result<
         }
         LimitsCommand::Remove(tenant) => {
             let tenant = tenant.into_tenant()?;
-            if status_of(client.policy().await?, tenant.clone()) == unlimited(tenant.clone()) {
+            let policy = client.policy().await?;
+            if status_of(policy.clone(), tenant.clone()) == unlimited(tenant.clone()) {
                 warn("Warning: this tenant had no limits; `limits list` shows those that have");
+                (policy, tenant)
+            } else {
+                (client.set_limit(tenant.clone(), Limit::default()).await?, tenant)
             }
-            (client.set_limit(tenant.clone(), Limit::default()).await?, tenant)
         }
     };
     session.printer.show(&Limits(vec![status_of(policy, tenant)]))
@@ -176,10 +179,13 @@ pub(crate) async fn switch(session: &Session, command: SwitchCommand) -> Result<
             let switch = switch.into_switch()?;
             let wanted = v1::Switch::from(switch.clone());
             let is_wanted = |off: &v1::Switch| (off.feature, &off.tenant) == (wanted.feature, &wanted.tenant);
-            if !session.client.policy().await?.switches_off.iter().any(is_wanted) {
+            let policy = session.client.policy().await?;
+            if policy.switches_off.iter().any(is_wanted) {
+                session.client.switch_on(switch).await?
+            } else {
                 warn("Warning: this switch was not off; compare it with the list");
+                policy
             }
-            session.client.switch_on(switch).await?
         }
         SwitchCommand::List => read_policy(session).await?,
     };
@@ -200,7 +206,8 @@ async fn read_policy(session: &Session) -> Result<PolicyResponse, Failure> {
     let client = session.client.with_timeout(session.options.request_timeout / 2);
     match client.policy().await {
         Err(Error::Unavailable { .. }) => {
-            let policy = client.policy_serializable().await?;
+            // With the whole timeout, because each frozen member takes a part of it.
+            let policy = session.client.policy_serializable().await?;
             warn("Warning: no quorum answered; this is the state of one member, which may be outdated");
             Ok(policy)
         }

@@ -12,7 +12,7 @@ use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
 };
-use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, REPLAYED, RETRY_AFTER_MS};
+use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, PRIORITY, REPLAYED, RETRY_AFTER_MS};
 use holdfast_proto::v3lockpb::lock_client::LockClient;
 use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
 use madsim::rand::{Rng, thread_rng};
@@ -204,19 +204,26 @@ async fn renew(cluster: &SimCluster, node: NodeIndex, id: i64) -> Option<i64> {
     call.await.expect("the client runs").ok().flatten()
 }
 
-/// While the leader applies nothing, a renewal passes a committed put, but not a committed revocation.
+/// While the leader applies nothing, a renewal passes committed writes, but not the revocation of its own lease.
 pub async fn renewal_beside_slow_apply(trace: Trace) {
     let cluster = start(&trace).await;
     let leader = cluster.wait_leader(None).await;
     let follower = (leader + 1) % cluster.len();
     let leases = move || LeaseClient::new(SimCluster::channel(follower));
-    let grant = cluster.client().spawn(async move { leases().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await });
-    let id = grant.await.expect("the client runs").expect("a healthy cluster answers").into_inner().id;
+    let grant = async || {
+        let grant = async move { leases().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await };
+        cluster.client().spawn(grant).await.expect("the client runs").expect("a quorum answers").into_inner().id
+    };
+    let id = grant().await;
     cluster.converge().await;
 
     nemesis::set_disk_stalled(cluster.machine_id(leader), true);
-    put(&cluster, follower, "key", &[], Duration::from_secs(1)).await.expect("the followers are a quorum");
+    // With P0, because a leader has only two entries of each lane in flight.
+    let urgent = [(PRIORITY, "p0".to_owned())];
+    put(&cluster, follower, "key", &urgent, Duration::from_secs(1)).await.expect("the followers are a quorum");
     assert_eq!(renew(&cluster, leader, id).await, Some(60), "the renewal waited for the put");
+    grant().await;
+    assert_eq!(renew(&cluster, leader, id).await, Some(60), "the renewal waited for another lease");
     let revoke = cluster.client().spawn(async move { leases().lease_revoke(LeaseRevokeRequest { id }).await });
     revoke.await.expect("the client runs").expect("the followers are a quorum");
     assert_ne!(renew(&cluster, leader, id).await, Some(60), "a revoked lease was renewed");

@@ -339,11 +339,12 @@ impl SimTestbed {
 fn other_settings(settings: &mut Settings, node: NodeIndex) {
     if node % 2 == 0 {
         settings.log.data_bytes *= 2;
-        settings.timing.snapshot_entries /= 2;
+        // Rounded up, because repeated restarts would reach 0, which the flag does not allow.
+        settings.timing.snapshot_entries = settings.timing.snapshot_entries.div_ceil(2);
         settings.timing.catch_up_entries += 30;
     } else {
         settings.timing.election_ms = 500;
-        settings.limits.stream_watchers_max /= 2;
+        settings.limits.stream_watchers_max = settings.limits.stream_watchers_max.div_ceil(2);
         settings.limits.batch_commands_max = 8;
     }
 }

@@ -1,5 +1,6 @@
 //! What is recorded when a call ends: metrics, a log line for errors, and the audit log.
 
+use std::error::Error as _;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -8,10 +9,12 @@ use tonic::{Code, Status};
 use super::RpcMethod;
 use super::overload_sample::Rejected;
 use crate::api::audit::{AuditKind, AuditRecord};
+use crate::api::response_memory::BudgetUsedUp;
 use crate::api::{grpc_status, transport};
 use crate::auth::{AuthState, Caller};
-use crate::metrics::{SERVER_ERROR_CODES, status_name};
+use crate::metrics::{RejectionReason, SERVER_ERROR_CODES, status_name};
 use crate::rt;
+use crate::types::Priority;
 
 /// What a call is about.
 pub enum Subject {
@@ -47,6 +50,15 @@ impl CallRecord {
         if let Some(status) = error {
             self.rpc.context.record_damage(status);
             self.span.in_scope(|| self.log(status));
+            if status.source().is_some_and(|source| source.is::<BudgetUsedUp>()) {
+                // The encoder of a response has no metrics.
+                self.rpc
+                    .context
+                    .ops()
+                    .state_metrics()
+                    .admission
+                    .count_rejection(Priority::P1, RejectionReason::Overload);
+            }
             if grpc_status::is_overloaded(status) {
                 self.sample_overload();
             }
@@ -71,12 +83,16 @@ impl CallRecord {
     }
 
     fn sample_overload(&self) {
+        self.rpc.context.ops().record_overload();
         let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
         let client = self.remote.map(|remote| remote.ip());
         let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
         let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
         if let Some([method, user, client, prefix]) = sources {
             let doc = "docs/OVERLOAD.md#requests-are-rejected";
+            if self.rpc.context.inner.overload_event_limit.admit(rt::now()).is_some() {
+                return tracing::warn!(event = "overload", method, user, client, prefix, doc, "member overloaded");
+            }
             tracing::warn!(method, user, client, prefix, doc, "member overloaded");
         }
     }

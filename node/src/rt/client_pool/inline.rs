@@ -58,6 +58,10 @@ impl ClientPool {
     pub fn hold(&self, _bytes: usize) -> HeldBytes {
         HeldBytes
     }
+
+    pub fn is_memory_full(&self) -> bool {
+        false
+    }
 }
 
 /// `None` if it was stopped.

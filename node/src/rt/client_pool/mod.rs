@@ -47,6 +47,9 @@ pub use backend::{HeldBytes, conversions, essential_reads, passwords, reads};
 /// Rows between two pauses.
 const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };
 
+/// Rows that a read of the short queue may touch.
+const SHORT_ROWS_MAX: u64 = 1 << 10;
+
 /// Work that was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum NotRun {
@@ -105,6 +108,11 @@ impl<'p> ReadAttempt<'p> {
     pub fn count_rows(&self, rows: u64) -> Result<(), ReadStopped> {
         self.rows.set(self.rows.get() + rows);
         if self.rows_since_pause() < PAUSE_ROWS { Ok(()) } else { self.take_pause() }
+    }
+
+    /// Whether it may have started while the memory for responses was full.
+    pub fn is_short(&self) -> bool {
+        self.rows_max <= SHORT_ROWS_MAX
     }
 
     #[cold]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
+use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace, SHORT_ROWS_MAX};
 use crate::rt::{self, Instant, QueueDelay, Wait};
 use crate::types::{Priority, RequestClass};
 
@@ -18,7 +18,7 @@ pub const SHORT: usize = 1;
 pub const WHOLE: usize = QUEUES - 1;
 
 /// Rows that a read may touch in each queue.
-pub const ROWS_MAX: [u64; QUEUES] = [u64::MAX, 1 << 10, 1 << 14, 1 << 18, u64::MAX];
+pub const ROWS_MAX: [u64; QUEUES] = [u64::MAX, SHORT_ROWS_MAX, 1 << 14, 1 << 18, u64::MAX];
 /// What a step counts for the share of its queue.
 pub const STEP_ROWS: u64 = 1 << 12;
 

@@ -155,6 +155,11 @@ impl ClientPool {
         self.shared.held_bytes.fetch_add(bytes, Ordering::Relaxed);
         HeldBytes { shared: Arc::clone(&self.shared), bytes }
     }
+
+    /// Whether the responses that are held take all memory that they may.
+    pub fn is_memory_full(&self) -> bool {
+        self.shared.is_memory_full()
+    }
 }
 
 /// Marks a caller as gone.

@@ -42,8 +42,12 @@ fn family(event: &Event) -> &str {
     }
 }
 
+fn field<'e>(event: &'e Event, name: &str) -> Option<&'e str> {
+    event.fields.iter().find(|field| field.name == name).map(|field| field.value.as_str())
+}
+
 fn peer(event: &Event) -> Option<&str> {
-    event.fields.iter().find(|field| field.name == "peer_name").map(|field| field.value.as_str())
+    field(event, "peer_name")
 }
 
 /// Whether a later ordinary event shows that the fault is over.
@@ -54,8 +58,10 @@ fn ends(event: &Event, warning: &Event) -> bool {
     }
     // Either side may have been the one that was cut off, and only a leader notices that a peer is back.
     let is_reached = |name: &str| ["network", "leader"].contains(&event.kind.as_str()) && peer(event) == Some(name);
+    // A peer has no name before its first start is complete.
+    let has_same_id = field(warning, "peer_id").is_some_and(|id| field(event, "peer_id") == Some(id));
     peer(warning).is_some_and(|name| is_back(name) || is_reached(name))
-        || event.kind == "network" && is_reached(&warning.member)
+        || event.kind == "network" && (has_same_id || is_reached(&warning.member))
 }
 
 fn is_warning(event: &Event) -> bool {
@@ -238,7 +244,7 @@ impl Incident {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_client::proto::v1::MemberTraffic;
+    use holdfast_client::proto::v1::{EventField, MemberTraffic};
 
     use super::*;
 
@@ -261,6 +267,16 @@ mod tests {
         });
         let traffic = TrafficResponse { from_unix_s: 9, to_unix_s: 20, step_s: 1, members, header: None };
         Incident { events: events.collect(), silent_members: Vec::new(), journal_begins_unix_ms: 0, traffic }.markdown()
+    }
+
+    #[test]
+    fn warning_about_a_peer_without_a_name_ends() {
+        let about = |id: &str, name: &str| {
+            let fields = [("peer_id", id), ("peer_name", name)];
+            let fields = fields.map(|(name, value)| EventField { name: name.to_owned(), value: value.to_owned() });
+            Event { member: "n2".to_owned(), kind: "network".to_owned(), fields: fields.into(), ..Event::default() }
+        };
+        assert_eq!([about("a1", "n1"), about("a3", "n3")].map(|event| ends(&event, &about("a1", ""))), [true, false]);
     }
 
     #[test]

@@ -1,0 +1,56 @@
+//! What one client can do to a member, and what the operator sees meanwhile.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
+use tonic::transport::Endpoint;
+use tonic::{Code, Request, Status};
+
+use crate::{metric, started};
+
+const VALUE_BYTES: usize = 1024 * 1024;
+/// The budget for such responses, and twice as many reads.
+const HELD_MAX: usize = 256;
+const READS: usize = 2 * HELD_MAX;
+
+/// Sends reads of one large value, and never reads their responses.
+pub async fn stalled_client() {
+    let cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    client.put("large/a", vec![0; VALUE_BYTES]).await.expect("a write");
+    let endpoint = Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint");
+    let mut stalled = tonic::client::Grpc::new(endpoint.initial_stream_window_size(1).connect_lazy());
+    stalled.ready().await.expect("a channel");
+    let open = async |_| -> Result<tonic::Streaming<RangeResponse>, Status> {
+        let (mut grpc, range) = (stalled.clone(), RangeRequest { key: "large/a".into(), ..RangeRequest::default() });
+        grpc.ready().await.expect("a channel");
+        let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Range");
+        Ok(grpc.server_streaming(Request::new(range), path, tonic_prost::ProstCodec::default()).await?.into_inner())
+    };
+    let calls = join_all((0..READS).map(open)).await;
+    let rejected = calls.iter().filter(|call| call.as_ref().is_err_and(|it| it.code() == Code::ResourceExhausted));
+    // A slow machine may drop the first responses before the last read.
+    let rejected = rejected.count();
+    assert!(rejected >= HELD_MAX / 2, "the member holds any number of responses");
+    let series = r#"holdfast_requests_rejected_total{priority="p1",reason="overload"}"#;
+    assert_eq!(metric(&cluster, 0, series), rejected as f64);
+
+    let warnings = client.topology().await.expect("a topology").warnings;
+    assert!(warnings.iter().any(|text| text.starts_with("overloaded: requests are rejected by")), "{warnings:?}");
+    let events = client.events(0..u64::MAX).await.expect("events").events;
+    assert!(events.iter().any(|it| it.kind == "overload" && format!("{it:?}").contains("large/")), "{events:?}");
+
+    let replaced = client.put("large/a", vec![1; VALUE_BYTES]).prev_kv().await.expect("writes have their own budget");
+    assert_eq!(replaced.prev_kv.map(|kv| kv.value.len()), Some(VALUE_BYTES));
+
+    // Sooner than the 30 s after which a response is dropped in any case.
+    let kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    until(Duration::from_secs(20), "memory for other clients", || async {
+        let read = kv.clone().range(RangeRequest { key: "large/a".into(), ..RangeRequest::default() }).await;
+        read.map(drop).map_err(|status| status.to_string())
+    })
+    .await;
+}

@@ -1,0 +1,65 @@
+//! The switch `large-ranges` for writes. What a write reads is tried on the local state first, because apply must not
+//! stop a command for its size.
+
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::compare::CompareTarget;
+use holdfast_proto::etcdserverpb::request_op::Request as Operation;
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
+use holdfast_proto::log::command::Request;
+use tonic::Status;
+
+use super::authenticator::authorize_in;
+use super::rpc::CallContext;
+use crate::ops::Ops;
+use crate::storage::CountedView;
+use crate::{auth, mvcc};
+
+/// So many single keys are no large range, whatever their values.
+const UNTRIED_KEYS_MAX: usize = 32;
+
+/// Fails if the switch would reject the reads of the write.
+pub async fn require_small_reads(ops: &Ops, request: &Request, call: &CallContext) -> Result<(), Status> {
+    let mut reads = Vec::new();
+    match request {
+        Request::Txn(txn) => add_txn(txn, &mut reads),
+        Request::DeleteRange(delete) => add_delete(delete, &mut reads),
+        _ => {}
+    }
+    if reads.len() <= UNTRIED_KEYS_MAX && reads.iter().all(|read| read.range_end.is_empty()) {
+        return Ok(());
+    }
+    let (caller, needs) = (call.caller.clone(), auth::required_access_of_command(request, None));
+    let try_reads = move |view: &CountedView<'_>| {
+        // Apply reports missing permissions, and the errors of the branch that it takes.
+        if authorize_in(view, &caller.at_any_revision(), &needs).is_ok() {
+            reads.iter().for_each(|read| drop(mvcc::range(view, read)));
+        }
+        Ok::<_, Status>(())
+    };
+    ops.read(None, call.class, call.deadline, try_reads).await
+}
+
+fn read_of(key: &Bytes, range_end: &Bytes) -> RangeRequest {
+    RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() }
+}
+
+/// A deletion that returns nothing stays allowed, because operators clean up with it.
+fn add_delete(delete: &DeleteRangeRequest, reads: &mut Vec<RangeRequest>) {
+    reads.extend(delete.prev_kv.then(|| read_of(&delete.key, &delete.range_end)));
+}
+
+/// The comparisons, and both branches.
+fn add_txn(txn: &TxnRequest, reads: &mut Vec<RangeRequest>) {
+    for compare in &txn.compare {
+        let keys_only = compare.target() != CompareTarget::Value;
+        reads.push(RangeRequest { keys_only, ..read_of(&compare.key, &compare.range_end) });
+    }
+    for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
+        match operation {
+            Operation::RequestRange(range) => reads.push(range.clone()),
+            Operation::RequestPut(put) => reads.extend(put.prev_kv.then(|| read_of(&put.key, &Bytes::new()))),
+            Operation::RequestDeleteRange(delete) => add_delete(delete, reads),
+            Operation::RequestTxn(inner) => add_txn(inner, reads),
+        }
+    }
+}
