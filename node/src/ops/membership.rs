@@ -47,8 +47,13 @@ impl Ops {
         let engine = self.store().engine();
         match state::membership(engine.view().as_ref())? {
             Some((_, membership)) => Ok(MemberList::from_wire(membership)),
-            // Nothing was applied yet. All initial members start with the same list.
-            None => Ok(self.members()),
+            // Nothing was applied yet. All initial members start with the same list. A history id in the log may
+            // still be reverted, and a member that adopted it would be rejected for good.
+            None => {
+                let mut initial = self.members();
+                initial.members.iter_mut().for_each(|entry| entry.member.history_id = 0);
+                Ok(initial)
+            }
         }
     }
 
