@@ -133,7 +133,7 @@ pub struct Entry {
     pub may_be_executed: bool,
     /// The latest of the earlier entries that touch its keys.
     pub waits_for: Option<u64>,
-    /// Why the last attempt failed. Not stored on disk.
+    /// Why the last attempt failed. [`list`](super::Outbox::list) has only the attempts since the opening.
     pub last_error: Option<String>,
 }
 

@@ -38,8 +38,8 @@
 //!   expr: holdfast_outbox_oldest_age_seconds > 600
 //! ```
 //!
-//! `holdfastctl outbox --dir DIR list` shows the writes, also while the application runs. Its `retry ID` and `drop ID`
-//! need the application to be stopped.
+//! `holdfastctl outbox --dir DIR list` shows the writes and why each one waits, also while the application runs. Its
+//! `retry ID` and `drop ID` need the application to be stopped.
 
 mod entry;
 mod queue;
@@ -95,6 +95,9 @@ pub enum OutboxError {
     /// Another [`Outbox`] has this directory open.
     #[error("outbox in use: {}; stop the application that has it open, or use its retry and drop", .0.display())]
     InUse(PathBuf),
+    /// No application has opened this directory as an outbox.
+    #[error("not an outbox: {}; no writes and no file OUTBOX; use the directory of the application", .0.display())]
+    NoOutbox(PathBuf),
     /// No write has this ID.
     #[error("write not found: {0}; it may have been delivered, so list the outbox again")]
     NotFound(u64),
@@ -160,14 +163,23 @@ impl Outbox {
     /// Opens an existing outbox without delivering anything, for repairs.
     ///
     /// # Errors
-    /// [`OutboxError::InUse`] if the directory is open already.
+    /// [`OutboxError::InUse`] if the directory is open already, [`OutboxError::NoOutbox`].
     pub async fn open_offline(dir: impl AsRef<Path>) -> Result<Self, OutboxError> {
+        on_disk(dir.as_ref(), store::require_outbox).await?;
         Ok(Self { state: OutboxState::load(dir.as_ref(), OutboxOptions::default()).await?, sender: None })
     }
 
     /// Lists the writes in `dir` without changing it. Another process may have it open.
+    ///
+    /// # Errors
+    /// [`OutboxError::NoOutbox`].
     pub async fn inspect(dir: impl AsRef<Path>) -> Result<Vec<Entry>, OutboxError> {
-        on_disk(dir.as_ref(), |dir| Ok(Queue::new(store::read_records(dir)?).entries())).await
+        let inspect = |dir: &Path| {
+            store::require_outbox(dir)?;
+            let with_error = |entry: Entry| Entry { last_error: store::read_last_error(dir, entry.id), ..entry };
+            Ok(Queue::new(store::read_records(dir)?).entries().into_iter().map(with_error).collect())
+        };
+        on_disk(dir.as_ref(), inspect).await
     }
 
     /// Adds a [`Put`](crate::Put), a [`Delete`](crate::Delete) or a [`Txn`](crate::Txn), and returns its ID once it is
@@ -279,6 +291,7 @@ impl OutboxState {
 
     fn rewrite(&self, store: &Store, record: Record) -> Result<(), OutboxError> {
         store.write(&record)?;
+        store.set_last_error(record.id, None);
         self.queue.lock().replace(record);
         Ok(())
     }

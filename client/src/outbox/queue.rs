@@ -191,10 +191,11 @@ impl Queue {
         Some(write.record.clone())
     }
 
-    pub(super) fn back_off(&mut self, id: u64, error: String) {
-        self.writes.entry(id).and_modify(|write| {
-            (write.due, write.last_error) = (Some(Instant::now() + write.backoff.step()), Some(error));
-        });
+    /// Returns whether the error differs from the last one.
+    pub(super) fn back_off(&mut self, id: u64, error: String) -> bool {
+        let Some(write) = self.writes.get_mut(&id) else { return false };
+        write.due = Some(Instant::now() + write.backoff.step());
+        write.last_error.replace(error) != write.last_error
     }
 
     pub(super) fn has_deliverable(&self) -> bool {

@@ -69,9 +69,17 @@ async fn deliver(state: &Arc<OutboxState>, client: &Client, record: Record) {
     let id = record.id;
     if let Err(error) = attempt(state, client, record).await {
         tracing::debug!(id, %error, "outbox attempt failed");
-        state.queue.lock().back_off(id, error.to_string());
+        let error = error.to_string();
+        let is_new = state.queue.lock().back_off(id, error.clone());
         // The loop in `run` must see the new time of the next attempt.
         state.changed.send_replace(());
+        if is_new {
+            // The application may have dropped the write meanwhile.
+            let save = move |state: &OutboxState, store: &Store| {
+                state.record(id).map(|_| store.set_last_error(id, Some(&error)))
+            };
+            let _dropped_or_closed = state.change(save).await;
+        }
         rt::sleep(FAILURE_INTERVAL).await;
     }
 }

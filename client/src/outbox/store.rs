@@ -10,6 +10,9 @@
 //!
 //! Numbers are little-endian. A file is synced as `<id>.partial` and then renamed, so it is whole or absent.
 //! Only the sent mark is overwritten in place, so that an outbox on a full disk can still deliver its writes.
+//!
+//! Two files are only for operators. They are not synced, and the outbox works without them: an empty `OUTBOX`, which
+//! marks the directory, and `<id>.error` with the reason why the last attempt failed.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -30,6 +33,8 @@ const MARK_BYTES: usize = 12;
 const HEADER_BYTES: usize = MAGIC.len() + MARK_BYTES + 4;
 const WHOLE: &str = "write";
 const PARTIAL: &str = "partial";
+const ERROR: &str = "error";
+const MARKER: &str = "OUTBOX";
 
 /// The content of one file.
 #[derive(Clone, Debug, PartialEq)]
@@ -202,7 +207,14 @@ impl Store {
         write().map_err(failed_at(&path))
     }
 
+    /// `None` removes the error.
+    pub(super) fn set_last_error(&self, id: u64, error: Option<&str>) {
+        let path = file_path(&self.path, id, ERROR);
+        let _only_for_operators = error.map_or_else(|| fs::remove_file(&path), |error| fs::write(&path, error));
+    }
+
     pub(super) fn remove(&self, id: u64) -> Result<(), OutboxError> {
+        self.set_last_error(id, None);
         let path = file_path(&self.path, id, WHOLE);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(failed_at(&path)(error)),
@@ -224,7 +236,20 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), OutboxError> {
     let missing = dir.ancestors().take_while(|path| !path.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(failed_at(&dir))?;
     let sync = |parent| File::open(parent).and_then(|file| file.sync_all()).map_err(failed_at(parent));
+    let _only_for_operators = File::create_new(dir.join(MARKER));
     dir.ancestors().skip(1).take(missing).try_for_each(sync)
+}
+
+/// Fails for a directory that no application has opened, so that a wrong path does not look like an empty outbox.
+pub(super) fn require_outbox(dir: &Path) -> Result<(), OutboxError> {
+    if ids(dir, WHOLE)?.is_empty() && !dir.join(MARKER).exists() {
+        return Err(OutboxError::NoOutbox(dir.to_owned()));
+    }
+    Ok(())
+}
+
+pub(super) fn read_last_error(dir: &Path, id: u64) -> Option<String> {
+    fs::read_to_string(file_path(dir, id, ERROR)).ok().filter(|error| !error.is_empty())
 }
 
 /// All records in the order of their IDs. Needs no lock.

@@ -89,8 +89,10 @@ async fn reopened_outbox_has_its_writes_and_no_partial_files() {
 
     let outbox = Outbox::open_offline(&dir).await.expect("opens");
     assert_eq!(outbox.list().into_iter().map(|entry| entry.write).collect::<Vec<_>>(), writes.map(Some));
-    let sizes = fs::read_dir(&dir).expect("listed").map(|file| file.and_then(|file| file.metadata()).expect("read"));
-    assert_eq!(outbox.stats().bytes, sizes.map(|file| file.len()).sum::<u64>());
+    let files = fs::read_dir(&dir).expect("listed").map(|file| file.expect("listed").path());
+    let files = files.filter(|path| path.extension().is_none_or(|extension| extension != "error"));
+    assert_eq!(outbox.stats().bytes, files.map(|path| fs::metadata(path).expect("read").len()).sum::<u64>());
+    assert!(matches!(Outbox::inspect(parent.path()).await, Err(OutboxError::NoOutbox(_))));
     assert!(outbox.enqueue(put("a")).await.expect("enqueued") > last);
 }
 

@@ -156,9 +156,15 @@ async fn writes_of_switched_off_tenant_wait_and_keep_their_order() {
     wait_until("another tenant's write passes", async || version(&client, "other").await == 1).await;
     wait_until("a rejection clears the sent mark", async || !outbox.list()[0].may_be_executed).await;
     assert_eq!(outbox.stats().dead_letters, 0);
+    wait_until("an operator sees the reason", async || {
+        let on_disk = Outbox::inspect(dir.path()).await.expect("read");
+        on_disk[0].last_error.as_ref().is_some_and(|error| error.contains("switched off"))
+    })
+    .await;
 
     client.switch_on(switch).await.expect("on");
     assert_eq!(outbox.flush(TIMEOUT).await, OutboxStats::default());
+    assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 1, "only the marker is left");
     let stored = client.get("t/").prefix().await.expect("read").kvs;
     assert_eq!(
         stored.iter().map(|kv| (kv.value.as_ref(), kv.version)).collect::<Vec<_>>(),

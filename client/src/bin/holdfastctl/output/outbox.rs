@@ -38,6 +38,7 @@ fn cells(entry: &Entry, bytes: ByteStyle) -> Vec<String> {
         entry.dead_letter.as_ref().map(ToString::to_string),
         entry.may_be_executed.then(|| "may have been executed".to_owned()),
         entry.waits_for.map(|id| format!("waits for {id}")),
+        entry.last_error.as_ref().map(|error| format!("last attempt: {error}")),
     ];
     let details = details.into_iter().flatten().collect::<Vec<_>>().join("; ");
     let enqueued = utc_text(enqueued_unix_ms(entry));
@@ -73,6 +74,7 @@ impl ToJson for OutboxEntries {
                 .always("bytes", entry.bytes)
                 .always("may_be_executed", entry.may_be_executed)
                 .unless_zero("waits_for", entry.waits_for.unwrap_or(0))
+                .unless_zero("last_error", entry.last_error.clone().unwrap_or_default())
                 .unless_zero("reason", entry.dead_letter.as_ref().map(ToString::to_string).unwrap_or_default())
                 .into()
         });
