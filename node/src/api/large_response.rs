@@ -371,6 +371,9 @@ mod tests {
     use super::*;
     use crate::api::grpc_status::is_outcome_unknown;
 
+    /// Held by the tests that use the budget for writes, which the process has once.
+    static WRITE_BUDGET: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
     fn response(keys: usize) -> RangeResponse {
         let value = Bytes::from(vec![7; 100]);
         let kv =
@@ -391,7 +394,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_response_is_sent_as_one_grpc_message() {
-        let expected = response(5000);
+        let (expected, _budget) = (response(5000), WRITE_BUDGET.lock().await);
         let reply = Reply::of_write(expected.clone()).await.unwrap();
         assert!(matches!(reply.body, ReplyBody::Encoded(_)));
         assert_eq!(reply.message_bytes(), expected.encoded_len());
@@ -408,24 +411,16 @@ mod tests {
         assert_eq!(body_of(reply).await, (Bytes::new(), None));
     }
 
-    /// Represents a response that no thread is free to encode.
-    #[derive(Clone, PartialEq, Message)]
-    struct Unencodable {}
-
-    impl LargeResponse for Unencodable {
-        fn rows(&self) -> usize {
-            usize::MAX
-        }
-
-        fn into_pieces(self, _pause: &mut Pause<'_>) -> Result<VecDeque<Bytes>, Status> {
-            Err(OpsError::Overloaded.into())
-        }
-    }
-
     #[tokio::test]
     async fn executed_write_is_never_reported_as_rejected() {
-        let Err(status) = Reply::of_write(Unencodable {}).await else { panic!("it was encoded") };
+        let _budget = WRITE_BUDGET.lock().await;
+        let unread = Budget::Writes.hold(usize::MAX / 2);
+        let Err(status) = Reply::of_write(response(5000)).await else { panic!("the budget was ignored") };
         assert!(is_outcome_unknown(&status), "{status:?}");
+        assert!(Reply::of_write(response(10)).await.is_ok(), "small responses need no budget");
+        assert!(Reply::of_key(response(5000)).is_ok(), "reads have their own");
+        drop(unread);
+        assert!(Reply::of_write(response(5000)).await.is_ok());
     }
 
     #[tokio::test]

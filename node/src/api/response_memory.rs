@@ -30,10 +30,16 @@ pub enum Budget {
     Writes,
 }
 
-/// The source of the error for a response that does not fit.
+/// The source of the error for a response that does not fit. `rpc.rs` counts it, because encoders have no metrics.
 #[derive(Debug, thiserror::Error)]
 #[error("memory for responses is full")]
 pub struct BudgetUsedUp;
+
+impl BudgetUsedUp {
+    pub fn is_cause_of(status: &Status) -> bool {
+        std::error::Error::source(status).is_some_and(|source| source.is::<Self>())
+    }
+}
 
 /// Counts for a budget until it is dropped.
 pub struct HeldMemory {

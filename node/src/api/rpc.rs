@@ -28,6 +28,7 @@ use super::audit::AuditLog;
 use super::authenticator::{Authenticator, Credentials};
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
+use super::response_memory::BudgetUsedUp;
 use super::{ApiOptions, grpc_status, proxy, shutdown};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
@@ -302,12 +303,15 @@ impl RpcMethod {
         F: Future<Output = Result<R, Status>>,
     {
         let (call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
-        let (callers_end, keyed) = (call.client_deadline(), call.idempotency.clone());
+        let (callers_end, keyed, class) = (call.client_deadline(), call.idempotency.clone(), call.class);
         let mut result = tokio::select! {
             biased;
             result = work(request, call).instrument(call_record.span.clone()) => result.map(R::into),
             status = self.wait_until_cut_off() => Err(status),
         };
+        if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
+            result = Err(self.context.ops().reject_by_overload(class.priority()).into());
+        }
         if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
             result = result.map_err(grpc_status::as_deadline_exceeded);
         }

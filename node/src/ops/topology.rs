@@ -169,8 +169,8 @@ impl Ops {
             warnings.push(Problem { member: Some(id), ..Problem::new(text, Remedy::REMOVED) });
         }
         warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
-        warnings.extend(faults.into_iter().chain(overload));
-        warnings.extend(member_warnings(&rows, &damage));
+        let of_members = with_remedy_of(overload.as_ref(), member_warnings(&rows, &damage));
+        warnings.extend(faults.into_iter().chain(overload).chain(of_members));
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(broken_links);
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
@@ -309,6 +309,15 @@ fn overload_warning(members: &MemberList, answers: &[Option<peer::HelloResponse>
     Some(Problem { age, ..Problem::new(text, Remedy::OVERLOAD) })
 }
 
+/// Members lag under overload, and their disks are not the first thing to check then.
+fn with_remedy_of(overload: Option<&Problem>, mut warnings: Vec<Problem>) -> Vec<Problem> {
+    if let Some(overload) = overload {
+        let lagging = warnings.iter_mut().filter(|warning| warning.remedy == Remedy::LAGGING);
+        lagging.for_each(|warning| warning.remedy = overload.remedy);
+    }
+    warnings
+}
+
 /// Names members that run, but that others cannot connect to.
 fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
     let running = || members.members.iter().zip(answers).filter_map(|(view, answer)| Some((view, answer.as_ref()?)));
@@ -392,6 +401,15 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lag_under_overload_points_to_the_overload() {
+        let problem = |remedy| Problem::new(String::new(), remedy);
+        let warnings = || vec![problem(Remedy::LAGGING), problem(Remedy::DISK_STALL)];
+        let overload = problem(Remedy::OVERLOAD);
+        assert_eq!(with_remedy_of(Some(&overload), warnings()), [overload.clone(), problem(Remedy::DISK_STALL)]);
+        assert_eq!(with_remedy_of(None, warnings()), warnings());
+    }
 
     fn voter(id: u64, zone: &str, client_urls: &[&str]) -> MemberEntry {
         let client_urls = client_urls.iter().map(|url| (*url).to_owned()).collect();

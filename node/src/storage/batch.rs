@@ -28,6 +28,10 @@ pub struct Batch {
 }
 
 impl Batch {
+    pub fn with_capacity(ops: usize) -> Self {
+        Self { ops: Vec::with_capacity(ops) }
+    }
+
     pub fn put(&mut self, column: Column, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.ops.push(BatchOp::Put { column, key: key.into(), value: value.into() });
     }

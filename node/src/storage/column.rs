@@ -101,6 +101,11 @@ impl Column {
         !matches!(self, Column::Times | Column::Idempotency)
     }
 
+    /// Whether only reads outside the async threads look up its rows by key.
+    pub fn is_rarely_looked_up(self) -> bool {
+        matches!(self, Column::Versions | Column::LeaseKey)
+    }
+
     /// Whether its scans pass over deleted rows, so that many of them should be flushed soon.
     pub fn is_slowed_by_deletions(self) -> bool {
         self != Column::Idempotency

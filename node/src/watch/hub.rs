@@ -101,7 +101,7 @@ impl WatchHub {
         for revision_events in committed {
             assert!(revision_events.revision > newest, "{} is published after {newest}", revision_events.revision);
             newest = revision_events.revision;
-            registry.index.route(revision_events, &mut |subscription, batch| {
+            registry.index.route(revision_events, self.limits.watcher_events_max, &mut |subscription, batch| {
                 let queues = &subscription.queues;
                 if queues.push(subscription.watch_id, batch, &self.limits, publish) {
                     to_wake.push(queues.clone());

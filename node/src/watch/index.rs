@@ -104,19 +104,26 @@ impl WatcherIndex {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Calls `deliver` once for each watcher with events in this revision.
-    pub fn route(&self, revision_events: &RevisionEvents, deliver: &mut dyn FnMut(&Subscription, &EventBatch)) {
+    /// Calls `deliver` once for each watcher with events in this revision. A batch of more than `events_max` events
+    /// fits into no queue and may be incomplete: copying a million would keep the hub locked.
+    pub fn route(
+        &self,
+        revision_events: &RevisionEvents,
+        events_max: usize,
+        deliver: &mut dyn FnMut(&Subscription, &EventBatch),
+    ) {
         let mut picked: BTreeMap<u64, GroupMatch<'_>> = BTreeMap::new();
         for (position, event) in revision_events.events.iter().enumerate() {
             self.visit(&event.key, &mut |group| {
-                picked
-                    .entry(group.id)
-                    .or_insert_with(|| GroupMatch { group, positions: Vec::new() })
-                    .positions
-                    .push(position);
+                let fresh = || GroupMatch { group, positions: Vec::new(), counts: [0; 2] };
+                let GroupMatch { positions, counts, .. } = picked.entry(group.id).or_insert_with(fresh);
+                if counts[event.kind as usize] <= events_max {
+                    counts[event.kind as usize] += 1;
+                    positions.push(position);
+                }
             });
         }
-        for GroupMatch { group, positions } in picked.values() {
+        for GroupMatch { group, positions, .. } in picked.values() {
             let queued_bytes = &self.queued_bytes;
             let mut parcels = EventBatches { revision_events, positions, queued_bytes, built: [const { None }; 3] };
             for subscription in group.members.values() {
@@ -138,6 +145,8 @@ impl WatcherIndex {
 struct GroupMatch<'a> {
     group: &'a Group,
     positions: Vec<usize>,
+    /// Of puts and of deletions, because a watcher may want only one kind.
+    counts: [usize; 2],
 }
 
 /// Events for a group, built once per event type.
@@ -170,5 +179,36 @@ impl EventBatches<'_> {
         let events: Vec<Event> = of_group.filter(|event| kinds.include(event.kind)).cloned().collect();
         let revision = self.revision_events.revision;
         if events.is_empty() { None } else { Some(EventBatch::new(revision, events, self.queued_bytes)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::{EventKind, EventRevision};
+    use crate::types::{KeyRange, Revision};
+
+    #[test]
+    fn batch_for_no_queue_is_cut_but_the_other_kind_is_complete() {
+        let (mut index, revision) = (WatcherIndex::new(), Revision(2));
+        let queues = Arc::new(StreamQueues::new(Arc::new(|| ())));
+        for (id, event_types) in [(0, EventTypes::Deletes), (1, EventTypes::Puts), (2, EventTypes::All)] {
+            let filter = WatchFilter { range: KeyRange::from_wire("k".into(), "l".into()), event_types };
+            let (id, watch_id, queues) = (SubscriptionId(id), WatchId(id as i64), Arc::clone(&queues));
+            index.insert(Arc::new(Subscription { id, watch_id, filter, queues }));
+        }
+        let event = |sub| Event {
+            rev: EventRevision { main: revision, sub },
+            kind: if sub < 997 { EventKind::Delete } else { EventKind::Put },
+            key: format!("k{sub}").into(),
+            value: Bytes::new(),
+            create_revision: revision,
+            version: 1,
+            lease: None,
+            prev: None,
+        };
+        let (events, mut lengths) = ((0..1000).map(event).collect(), Vec::new());
+        index.route(&RevisionEvents { revision, events }, 10, &mut |_, batch| lengths.push(batch.events.len()));
+        assert_eq!(lengths, [11, 3, 14]);
     }
 }

@@ -1,6 +1,5 @@
 //! What is recorded when a call ends: metrics, a log line for errors, and the audit log.
 
-use std::error::Error as _;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -9,12 +8,10 @@ use tonic::{Code, Status};
 use super::RpcMethod;
 use super::overload_sample::Rejected;
 use crate::api::audit::{AuditKind, AuditRecord};
-use crate::api::response_memory::BudgetUsedUp;
 use crate::api::{grpc_status, transport};
 use crate::auth::{AuthState, Caller};
-use crate::metrics::{RejectionReason, SERVER_ERROR_CODES, status_name};
+use crate::metrics::{SERVER_ERROR_CODES, status_name};
 use crate::rt;
-use crate::types::Priority;
 
 /// What a call is about.
 pub enum Subject {
@@ -50,15 +47,6 @@ impl CallRecord {
         if let Some(status) = error {
             self.rpc.context.record_damage(status);
             self.span.in_scope(|| self.log(status));
-            if status.source().is_some_and(|source| source.is::<BudgetUsedUp>()) {
-                // The encoder of a response has no metrics.
-                self.rpc
-                    .context
-                    .ops()
-                    .state_metrics()
-                    .admission
-                    .count_rejection(Priority::P1, RejectionReason::Overload);
-            }
             if grpc_status::is_overloaded(status) {
                 self.sample_overload();
             }

@@ -1,10 +1,9 @@
 //! Recent rows in memory.
 //!
-//! Rows are found by a hash of their key. They are sorted only when a scan or the flush needs their order, which most
-//! writes never pay for.
+//! A write appends its rows, and indexes them by a hash of their key. They are sorted only when a scan or the flush
+//! needs their order. Columns that are rarely looked up get their hashes on demand too.
 //!
-//! Batches are numbered. A view reads the rows as of its batch, so older versions of a row are kept while a view may
-//! need them.
+//! Batches are numbered. A view reads the rows as of its batch, and follows their links to older versions.
 
 // Only for lookups, as in HashMap: no result depends on the seed.
 #![allow(clippy::disallowed_types)]
@@ -12,27 +11,32 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
-use parking_lot::{RwLock, RwLockReadGuard};
+use hashbrown::hash_table::Entry;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, Scan};
 
-/// Approximate memory of a row besides its key and value.
+/// Approximate memory of a row besides its key and value, with its share of the indexes.
 const ROW_BYTES: usize = 128;
-/// Rows that are copied or sorted at once, so that readers and writers wait for less than a millisecond.
+/// Rows share allocations of this size, which are freed together after the flush.
+const CHUNK_BYTES: usize = 64 * 1024;
+/// Larger rows have an allocation of their own, so that little of a chunk stays empty.
+const SHARED_ROW_BYTES_MAX: usize = CHUNK_BYTES / 8;
+/// Rows that are copied or indexed at once, so that readers and writers wait only briefly.
 const LOCKED_ROWS_MAX: usize = 1024;
+/// A new memtable reserves no more for a column. The last one may have had a batch of millions.
+const RESERVED_ROWS_MAX: usize = 128 * 1024;
 /// Rows that a cursor reads at once: few at first, because most scans are short.
 const CURSOR_ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     rows: RwLock<Rows>,
-    /// The newest batch that a view reads.
-    newest_view: AtomicU64,
-    hasher: RandomState,
+    /// The free part of each column's chunk. Only writers lock it, so readers do not wait for a copy.
+    chunks: Mutex<[BytesMut; Column::ALL.len()]>,
 }
 
 #[derive(Debug, Default)]
@@ -46,147 +50,221 @@ struct Rows {
 
 #[derive(Debug, Default)]
 struct ColumnRows {
-    /// In the order of their first write.
+    /// In the order of their writes.
     rows: Vec<Row>,
-    /// Positions in `rows`, by the hash of the key.
-    by_key: HashTable<u32>,
-    /// The same, by key, of the first rows.
-    sorted: BTreeMap<Bytes, u32>,
+    /// The newest position of each key among the first `hashed_rows`.
+    by_hash: HashTable<u32>,
+    hashed_rows: usize,
+    hasher: RandomState,
+    /// The same among the first `sorted_rows`.
+    by_key: BTreeMap<Bytes, u32>,
+    sorted_rows: usize,
     deletions: u64,
 }
 
-#[derive(Debug)]
-struct Row {
-    key: Bytes,
-    newest: Version,
-    /// Versions that views may still read, oldest first.
-    older: Vec<Version>,
+#[derive(Clone, Copy, Debug)]
+enum Index {
+    ByHash,
+    ByKey,
 }
 
+/// One version of a row.
 #[derive(Debug)]
-struct Version {
+struct Row {
+    /// The key, then the value.
+    data: Bytes,
+    key_bytes: u32,
+    is_deletion: bool,
     batch: u64,
-    change: Change,
+    /// The position of the version before. Set when either index gets this row.
+    older: Option<u32>,
+    /// Whether an index has got a newer version.
+    is_replaced: bool,
 }
 
 impl Row {
-    /// `None` if it was written later.
-    fn as_of(&self, batch: u64) -> Option<&Change> {
-        if self.newest.batch <= batch {
-            return Some(&self.newest.change);
-        }
-        self.older.iter().rev().find(|version| version.batch <= batch).map(|version| &version.change)
+    /// `None` is a deletion.
+    fn copy_into(chunk: &mut BytesMut, key: &[u8], value: Option<&[u8]>) -> Self {
+        let parts = [key, value.unwrap_or_default()];
+        let bytes = parts[0].len() + parts[1].len();
+        let data = if bytes > SHARED_ROW_BYTES_MAX {
+            Bytes::from(parts.concat())
+        } else {
+            if chunk.capacity() < bytes {
+                *chunk = BytesMut::with_capacity(CHUNK_BYTES);
+            }
+            parts.iter().for_each(|part| chunk.extend_from_slice(part));
+            chunk.split().freeze()
+        };
+        let key_bytes = u32::try_from(key.len()).expect("a request is far below 4 GiB");
+        Self { data, key_bytes, is_deletion: value.is_none(), batch: 0, older: None, is_replaced: false }
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.data[..self.key_bytes as usize]
+    }
+
+    /// Slices of the chunk, so not for callers that keep them.
+    fn key_and_change(&self) -> (Bytes, Change) {
+        let key_bytes = self.key_bytes as usize;
+        (self.data.slice(..key_bytes), (!self.is_deletion).then(|| self.data.slice(key_bytes..)))
+    }
+
+    /// Keeps no chunk in memory.
+    fn to_change(&self) -> Change {
+        let value = (!self.is_deletion).then(|| &self.data[self.key_bytes as usize..])?;
+        Some(if self.data.len() > SHARED_ROW_BYTES_MAX {
+            self.data.slice_ref(value)
+        } else {
+            Bytes::copy_from_slice(value)
+        })
     }
 }
 
 impl ColumnRows {
-    fn position(&self, hash: u64, key: &[u8]) -> Option<usize> {
-        self.by_key.find(hash, |&row| self.rows[row as usize].key == key).map(|&row| row as usize)
+    /// The version as of `batch`, from the position of a newer one. `None` if the row was first written later.
+    fn as_of(&self, position: u32, batch: u64) -> Option<&Row> {
+        let row = |position: u32| &self.rows[position as usize];
+        std::iter::successors(Some(row(position)), |newer| newer.older.map(row)).find(|row| row.batch <= batch)
     }
 
-    fn is_sorted(&self) -> bool {
-        self.sorted.len() == self.rows.len()
+    fn is_indexed(&self, index: Index, batch: u64) -> bool {
+        let indexed_rows = match index {
+            Index::ByHash => self.hashed_rows,
+            Index::ByKey => self.sorted_rows,
+        };
+        self.rows.get(indexed_rows).is_none_or(|next| next.batch > batch)
     }
 
-    fn sort_some(&mut self) {
-        let first = self.sorted.len();
-        let some = self.rows.iter().enumerate().skip(first).take(LOCKED_ROWS_MAX);
-        self.sorted.extend(some.map(|(position, row)| (row.key.clone(), position as u32)));
+    fn index_some(&mut self, index: Index) {
+        let indexed_rows = match index {
+            Index::ByHash => &mut self.hashed_rows,
+            Index::ByKey => &mut self.sorted_rows,
+        };
+        let end = self.rows.len().min(*indexed_rows + LOCKED_ROWS_MAX);
+        for position in std::mem::replace(indexed_rows, end)..end {
+            let newest = u32::try_from(position).expect("a memtable has far fewer rows");
+            let older = match index {
+                Index::ByHash => self.insert_by_hash(newest),
+                Index::ByKey => {
+                    let row = &self.rows[position];
+                    self.by_key.insert(row.data.slice_ref(row.key()), newest)
+                }
+            };
+            if let Some(older) = older {
+                self.rows[position].older = Some(older);
+                self.rows[older as usize].is_replaced = true;
+            }
+        }
     }
 
-    /// Avoids growing in steps, if this memtable gets as many rows as the last one.
+    /// Returns the position that the key had.
+    fn insert_by_hash(&mut self, position: u32) -> Option<u32> {
+        let key_at = |position: &u32| self.rows[*position as usize].key();
+        let (key, hash_at) = (key_at(&position), |position: &u32| self.hasher.hash_one(key_at(position)));
+        match self.by_hash.entry(hash_at(&position), |other| key_at(other) == key, hash_at) {
+            Entry::Occupied(mut known) => Some(std::mem::replace(known.get_mut(), position)),
+            Entry::Vacant(vacant) => {
+                vacant.insert(position);
+                None
+            }
+        }
+    }
+
+    fn reserve_hashes(&mut self, rows: usize) {
+        self.by_hash.reserve(rows, |&position| self.hasher.hash_one(self.rows[position as usize].key()));
+    }
+
+    /// Avoids growing in steps, if this memtable gets about as many rows as the last one.
     fn reserve_like(&mut self, last: &Self) {
-        self.rows.reserve(last.rows.len());
-        // An empty table moves no rows, so it needs no hashes.
-        self.by_key.reserve(last.rows.len(), |_| 0);
+        self.rows.reserve((last.rows.len() + last.rows.len() / 8).min(RESERVED_ROWS_MAX));
+        self.reserve_hashes(last.by_hash.len().min(RESERVED_ROWS_MAX));
     }
-}
-
-fn bytes_of(change: &Change) -> usize {
-    change.as_ref().map_or(0, Bytes::len)
 }
 
 impl Memtable {
-    /// A memtable that replaces this one. It already has the rows of `resident`.
+    /// A memtable that replaces this one. It already has the rows of `resident`. No batch may be written meanwhile.
     pub fn next(&self, resident: Column) -> Self {
         let next = Self::default();
-        let last = self.rows.read();
+        let last = self.indexed(resident, Index::ByHash, u64::MAX);
         next.rows.write().columns.iter_mut().zip(&last.columns).for_each(|(column, last)| column.reserve_like(last));
-        let live = last.columns[resident as usize].rows.iter();
-        next.insert_flushed(resident, live.filter_map(|row| Some((row.key.clone(), row.newest.change.clone()?))));
+        let newest = last.columns[resident as usize].rows.iter().filter(|row| !row.is_replaced);
+        next.insert_flushed(resident, newest.map(Row::key_and_change).filter_map(|(key, value)| Some((key, value?))));
         next
     }
 
     /// Inserts rows that the engine below has, before the first batch.
     pub fn insert_flushed(&self, column: Column, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
-        let mut inserted = self.rows.write();
-        for (key, value) in rows {
-            self.change(&mut inserted, column, key, Some(value));
-        }
-        inserted.bytes = 0;
+        let chunk = &mut self.chunks.lock()[column as usize];
+        let rows = rows.into_iter().map(|(key, value)| Row::copy_into(chunk, &key, Some(&value)));
+        self.rows.write().columns[column as usize].rows.extend(rows);
     }
 
-    pub fn write(&self, batch: Batch) {
-        let mut rows = self.rows.write();
-        rows.batch += 1;
-        for op in batch.into_ops() {
-            match op {
-                BatchOp::Put { column, key, value } => self.change(&mut rows, column, key, Some(value)),
-                BatchOp::Delete { column, key } => self.change(&mut rows, column, key, None),
+    /// Views get all rows of the batch at once, with its number. Until then, readers only wait for a piece of it.
+    pub fn write(&self, batch: &Batch) {
+        let (mut chunks, number) = (self.chunks.lock(), self.last_batch() + 1);
+        self.reserve_for(batch);
+        for ops in batch.ops().chunks(LOCKED_ROWS_MAX) {
+            let copy = |op: &BatchOp| {
+                let (column, key, value) = match op {
+                    BatchOp::Put { column, key, value } => (*column as usize, key, Some(&**value)),
+                    BatchOp::Delete { column, key } => (*column as usize, key, None),
+                };
+                (column, Row { batch: number, ..Row::copy_into(&mut chunks[column], key, value) })
+            };
+            let copied: Vec<(usize, Row)> = ops.iter().map(copy).collect();
+            let mut table = self.rows.write();
+            for (column, row) in copied {
+                table.bytes += row.data.len() + ROW_BYTES;
+                table.columns[column].deletions += u64::from(row.is_deletion);
+                table.columns[column].rows.push(row);
+            }
+            for column in Column::ALL.into_iter().filter(|column| !column.is_rarely_looked_up()) {
+                table.columns[column as usize].index_some(Index::ByHash);
+            }
+        }
+        self.rows.write().batch = number;
+    }
+
+    /// Grows each column once. Growing in steps would move the rows of a large batch while readers wait.
+    fn reserve_for(&self, batch: &Batch) {
+        let mut added = [0; Column::ALL.len()];
+        for BatchOp::Put { column, .. } | BatchOp::Delete { column, .. } in batch.ops() {
+            added[*column as usize] += 1;
+        }
+        let mut table = self.rows.write();
+        for ((column, rows), added) in Column::ALL.into_iter().zip(&mut table.columns).zip(added) {
+            rows.rows.reserve(added);
+            if !column.is_rarely_looked_up() {
+                rows.reserve_hashes(added);
             }
         }
     }
 
-    fn change(&self, table: &mut Rows, column: Column, key: Bytes, change: Change) {
-        let Rows { batch, bytes, columns } = table;
-        let column = &mut columns[column as usize];
-        column.deletions += u64::from(change.is_none());
-        let newest = Version { batch: *batch, change };
-        let hash = self.hasher.hash_one(&*key);
-        if let Some(position) = column.position(hash, &key) {
-            *bytes += bytes_of(&newest.change);
-            let row = &mut column.rows[position];
-            let before = std::mem::replace(&mut row.newest, newest);
-            if before.batch <= self.newest_view.load(Ordering::Relaxed) && before.batch < *batch {
-                *bytes += size_of::<Version>();
-                row.older.push(before);
-            } else if row.newest.change.is_some() {
-                // Not after a deletion: the key stays, and may be a slice of the same allocation as the value.
-                *bytes = bytes.saturating_sub(bytes_of(&before.change));
-            }
-            return;
-        }
-        *bytes += key.len() + bytes_of(&newest.change) + ROW_BYTES;
-        let position = u32::try_from(column.rows.len()).expect("a memtable has far less rows");
-        column.rows.push(Row { key, newest, older: Vec::new() });
-        let ColumnRows { rows, by_key, .. } = column;
-        by_key.insert_unique(hash, position, |&row| self.hasher.hash_one(&*rows[row as usize].key));
+    /// Writes wait until the result is dropped.
+    #[cfg(test)]
+    pub fn stall_writes(&self) -> impl Sized {
+        self.chunks.lock()
     }
 
-    /// The number of the last batch, for a view that will read it.
-    pub fn batch_for_view(&self) -> u64 {
-        // Locked until the view is registered, so that no writer replaces a version that it needs.
-        let rows = self.rows.read();
-        self.newest_view.fetch_max(rows.batch, Ordering::Relaxed);
-        rows.batch
+    /// The number of the last batch. 0 before the first.
+    pub fn last_batch(&self) -> u64 {
+        self.rows.read().batch
     }
 
     /// `None` if the row had not been written here before the end of `batch`.
     pub fn get(&self, column: Column, key: &[u8], batch: u64) -> Option<Change> {
-        let rows = self.rows.read();
-        let column = &rows.columns[column as usize];
+        let table = self.indexed(column, Index::ByHash, batch);
+        let column = &table.columns[column as usize];
         if column.rows.is_empty() {
             return None;
         }
-        column.rows[column.position(self.hasher.hash_one(key), key)?].as_of(batch).cloned()
+        let newest = column.by_hash.find(column.hasher.hash_one(key), |&at| column.rows[at as usize].key() == key)?;
+        column.as_of(*newest, batch).map(Row::to_change)
     }
 
     pub fn bytes(&self) -> usize {
         self.rows.read().bytes
-    }
-
-    pub fn is_written(&self) -> bool {
-        self.rows.read().batch > 0
     }
 
     /// Deletions in the column with the most.
@@ -198,22 +276,21 @@ impl Memtable {
 
     /// The newest changes, sorted by column and key. No batch may be written meanwhile.
     pub fn to_batch(&self) -> Batch {
-        let mut batch = Batch::default();
+        let mut batch = Batch::with_capacity(self.rows.read().columns.iter().map(|column| column.rows.len()).sum());
         for column in Column::ALL {
-            let mut changes: Vec<(Bytes, Change)> = Vec::new();
-            loop {
+            let row_count = self.rows.read().columns[column as usize].rows.len();
+            let mut changes: Vec<(Bytes, Change)> = Vec::with_capacity(row_count);
+            for first in (0..row_count).step_by(LOCKED_ROWS_MAX) {
                 let table = self.rows.read();
-                let rest = &table.columns[column as usize].rows[changes.len()..];
-                if rest.is_empty() {
-                    break;
-                }
-                changes.reserve(rest.len());
-                let some = rest.iter().take(LOCKED_ROWS_MAX);
-                changes.extend(some.map(|row| (row.key.clone(), row.newest.change.clone())));
+                let some = table.columns[column as usize].rows[first..].iter().take(LOCKED_ROWS_MAX);
+                changes.extend(some.filter(|row| !row.is_replaced).map(Row::key_and_change));
             }
-            changes.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-            for (key, change) in changes {
+            // Stable, so the newest version of a key is its last.
+            changes.sort_by(|(a, _), (b, _)| a.cmp(b));
+            let mut changes = changes.into_iter().peekable();
+            while let Some((key, change)) = changes.next() {
                 match change {
+                    _ if changes.peek().is_some_and(|(next, _)| *next == key) => {}
                     Some(value) => batch.put(column, key, value),
                     None => batch.delete(column, key),
                 }
@@ -237,15 +314,18 @@ impl Memtable {
         }
     }
 
-    /// Locks the rows, with those of `column` sorted.
-    fn sorted(&self, column: Column) -> RwLockReadGuard<'_, Rows> {
+    /// Locks the rows, once `index` has those of `column` up to the end of `batch`.
+    fn indexed(&self, column: Column, index: Index, batch: u64) -> RwLockReadGuard<'_, Rows> {
         loop {
             let rows = self.rows.read();
-            if rows.columns[column as usize].is_sorted() {
+            if rows.columns[column as usize].is_indexed(index, batch) {
                 return rows;
             }
             drop(rows);
-            self.rows.write().columns[column as usize].sort_some();
+            let mut rows = self.rows.write();
+            rows.columns[column as usize].index_some(index);
+            // Otherwise this thread would take the lock again before those that wait.
+            RwLockWriteGuard::unlock_fair(rows);
         }
     }
 }
@@ -270,13 +350,15 @@ impl MemtableCursor<'_> {
         if wanted == 0 || is_empty(&self.range) {
             return;
         }
-        let table = self.table.sorted(self.column);
+        let table = self.table.indexed(self.column, Index::ByKey, self.batch);
         let column = &table.columns[self.column as usize];
-        let mut range = column.sorted.range(self.range.clone());
+        let mut range = column.by_key.range(self.range.clone());
+        // Rows that are newer than the view count too: there may be a million.
+        let mut visited = 0;
         while let Some((key, &position)) = if self.is_backwards { range.next_back() } else { range.next() } {
-            let Some(change) = column.rows[position as usize].as_of(self.batch) else { continue };
-            self.rows.push_back((key.clone(), change.clone()));
-            if self.rows.len() == wanted {
+            self.rows.extend(column.as_of(position, self.batch).map(Row::key_and_change));
+            visited += 1;
+            if visited == wanted {
                 self.next_rows = (wanted * 2).min(*CURSOR_ROWS.end());
                 let read = Bound::Excluded(key.clone());
                 let bound = if self.is_backwards { &mut self.range.1 } else { &mut self.range.0 };
@@ -298,7 +380,7 @@ fn is_empty(range: &(Bound<Bytes>, Bound<Bytes>)) -> bool {
 
 impl ChangeCursor for MemtableCursor<'_> {
     fn peek(&mut self) -> Option<(&[u8], Option<&[u8]>)> {
-        if self.rows.is_empty() {
+        while self.rows.is_empty() && self.next_rows > 0 {
             self.read_more();
         }
         self.rows.front().map(|(key, change)| (&**key, change.as_deref()))

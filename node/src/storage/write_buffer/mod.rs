@@ -73,7 +73,10 @@ struct BufferedEngine {
 struct WriteBuffer {
     below: Arc<dyn Engine>,
     memtable_bytes_max: usize,
+    /// Locked only briefly: async threads need it for each view, and they queue behind a thread that waits to write.
     memtables: RwLock<Memtables>,
+    /// Locked while a batch is written, so that its memtable is not frozen meanwhile.
+    writing: Mutex<()>,
     /// Locked while the frozen memtable is flushed. True if the engine below has its rows, but not on disk.
     flushing: Mutex<bool>,
     /// The last flush failed. The next write repeats it, and fails with the reason.
@@ -101,6 +104,7 @@ impl WriteBuffer {
             below,
             memtable_bytes_max,
             memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None, flushed: 0 }),
+            writing: Mutex::new(()),
             flushing: Mutex::new(false),
             has_failed: AtomicBool::new(false),
         })
@@ -120,17 +124,28 @@ impl WriteBuffer {
         }
     }
 
+    fn active(&self) -> Arc<Memtable> {
+        Arc::clone(&self.memtables.read().active)
+    }
+
+    fn write_to_active(&self, batch: &Batch) {
+        let _writing = self.writing.lock();
+        self.active().write(batch);
+    }
+
     /// Starts a new memtable, unless the active one is empty. Returns `false` if there is still a frozen one.
     fn freeze(&self) -> bool {
-        let mut memtables = self.memtables.write();
-        if !memtables.active.is_written() {
+        let _writing = self.writing.lock();
+        let active = self.active();
+        if active.last_batch() == 0 {
             return true;
         }
-        if memtables.frozen.is_some() {
+        if self.memtables.read().frozen.is_some() {
             return false;
         }
-        let next = Arc::new(memtables.active.next(RESIDENT));
-        memtables.frozen = Some(std::mem::replace(&mut memtables.active, next));
+        let next = Arc::new(active.next(RESIDENT));
+        let mut memtables = self.memtables.write();
+        (memtables.active, memtables.frozen) = (next, Some(active));
         true
     }
 
@@ -178,7 +193,7 @@ impl Engine for BufferedEngine {
         if buffer.has_failed.load(Ordering::Relaxed) {
             buffer.flush_frozen()?;
         }
-        let is_full = buffer.memtables.read().active.bytes() >= buffer.memtable_bytes_max;
+        let is_full = buffer.active().bytes() >= buffer.memtable_bytes_max;
         if is_full {
             buffer.flush_frozen()?;
             buffer.freeze();
@@ -187,7 +202,7 @@ impl Engine for BufferedEngine {
                 None => buffer.flush_frozen()?,
             }
         }
-        buffer.memtables.read().active.write(batch);
+        buffer.write_to_active(&batch);
         Ok(())
     }
 

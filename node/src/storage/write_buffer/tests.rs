@@ -3,13 +3,14 @@
 // The race needs real threads.
 #![allow(clippy::disallowed_methods)]
 
+use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use super::{BufferedEngineFactory, WriteBuffer};
 use crate::env::{CrashPolicy, FaultyDisk};
-use crate::storage::{Batch, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, View};
+use crate::storage::{Batch, BatchOp, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, Scan, View};
 
 const DIR: &str = "/state";
 /// A few rows fill a memtable.
@@ -93,7 +94,7 @@ fn view_does_not_change() {
     let below = open(&FaultyDisk::new(1));
     write(&*below, 0).unwrap();
     let buffer = WriteBuffer::new(below, MEMTABLE_BYTES_MAX).unwrap();
-    let write = |number| buffer.memtables.read().active.write(batch(number));
+    let write = |number| buffer.write_to_active(&batch(number));
     write(1);
     let view = buffer.view();
     write(2);
@@ -105,27 +106,81 @@ fn view_does_not_change() {
     assert_eq!(last(&view), Some(1));
 }
 
-/// A version is replaced only if no view can need it, even one that is being created.
+/// Readers index the rows while a writer appends more.
 #[test]
 fn views_are_consistent_while_rows_are_replaced() {
-    const VIEWS: usize = 100_000;
+    const BATCHES: u64 = 50_000;
     let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
     let both = [Column::Current, Column::Lease];
     let write = |number: u64| {
         let mut batch = Batch::default();
         both.into_iter().for_each(|column| batch.put(column, "row", number.to_be_bytes().to_vec()));
-        buffer.memtables.read().active.write(batch);
+        buffer.write_to_active(&batch);
     };
     write(0);
-    let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| (1..).take_while(|_| !is_over.load(Ordering::Relaxed)).for_each(write));
-        let differing = (0..VIEWS).find_map(|_| {
-            let view = buffer.view();
-            let [current, lease] = both.map(|column| view.get(column, b"row").unwrap());
-            (current != lease || current.is_none()).then_some((current, lease))
-        });
-        is_over.store(true, Ordering::Relaxed);
+        let writer = scope.spawn(|| (1..BATCHES).for_each(write));
+        let differing =
+            std::iter::repeat_with(|| buffer.view()).take_while(|_| !writer.is_finished()).find_map(|view| {
+                let [current, lease] = both.map(|column| view.get(column, b"row").unwrap());
+                (current != lease || current.is_none()).then_some((current, lease))
+            });
         assert_eq!(differing, None);
     });
+}
+
+/// A deletion of a million keys is written for seconds, and a checkpoint or the end of a flush may come meanwhile.
+#[test]
+fn reads_do_not_wait_for_a_long_write() {
+    let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
+    buffer.write_to_active(&batch(0));
+    let (active, (answer, answered)) = (buffer.active(), mpsc::channel());
+    std::thread::scope(|scope| {
+        let stalled = active.stall_writes();
+        scope.spawn(|| buffer.write_to_active(&batch(1)));
+        std::thread::sleep(Duration::from_millis(50));
+        scope.spawn(|| buffer.flush_all().unwrap());
+        std::thread::sleep(Duration::from_millis(50));
+        scope.spawn(|| answer.send(last(&buffer.view())));
+        let read = answered.recv_timeout(Duration::from_secs(10));
+        drop(stalled);
+        assert_eq!(read, Ok(Some(0)));
+    });
+    assert_eq!(last(&buffer.view()), Some(1));
+}
+
+/// Small rows share a chunk and large ones do not. Batches are written and indexed in pieces.
+#[test]
+fn every_version_is_found_by_either_index_and_the_newest_is_flushed() {
+    for (column, keys, value_bytes) in
+        [(Column::Current, 3_u32, 20_000), (Column::Current, 3000, 10), (Column::Versions, 3000, 10)]
+    {
+        let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
+        let write = |version: u8| {
+            let mut batch = Batch::default();
+            for key in (0..keys).rev().map(|key| key.to_be_bytes().to_vec()) {
+                batch.delete(column, key.clone());
+                batch.put(column, key, vec![version; value_bytes]);
+            }
+            buffer.write_to_active(&batch);
+            (buffer.view(), vec![version; value_bytes])
+        };
+        for (view, value) in [1, 2, 3].map(write) {
+            let mut scanned = 0;
+            let all = Scan { from: b"", to: None, backwards: false };
+            view.scan(column, all, &mut |key, found| {
+                assert_eq!((key, found), (&u32::to_be_bytes(scanned)[..], &value[..]));
+                scanned += 1;
+                ControlFlow::Continue(())
+            })
+            .unwrap();
+            assert_eq!(scanned, keys);
+            assert_eq!(view.get(column, &(keys - 1).to_be_bytes()).unwrap().unwrap(), value);
+        }
+        // No scan has sorted this version.
+        write(4);
+        let flushed = buffer.active().to_batch().into_ops();
+        assert_eq!(flushed.len(), keys as usize);
+        assert!(flushed.iter().all(|op| matches!(op, BatchOp::Put { value, .. } if value[0] == 4)));
+    }
 }

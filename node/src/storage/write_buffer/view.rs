@@ -16,7 +16,7 @@ pub(super) struct MemtableView {
 
 impl MemtableView {
     pub fn new(table: &Arc<Memtable>) -> Self {
-        Self { table: Arc::clone(table), batch: table.batch_for_view() }
+        Self { table: Arc::clone(table), batch: table.last_batch() }
     }
 
     fn cursor(&self, column: Column, scan: Scan<'_>) -> MemtableCursor<'_> {
