@@ -20,7 +20,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
-.PHONY: dist install-test manifests console console-test docs
+.PHONY: pgo dist install-test manifests console console-test docs
 .PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver
 
 PROFILE ?= dev
@@ -125,6 +125,10 @@ clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Ho
 examples: deps ## run the Python and TypeScript examples; `test` runs those in Rust
 	cargo build --workspace --bins
 	@BIN=$(bins) deploy/compat/examples.sh
+
+pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
+	cargo build --release --workspace --bins
+	deploy/pgo.sh
 
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist
 	deploy/dist.sh

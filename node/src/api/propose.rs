@@ -21,9 +21,19 @@ use crate::{mvcc, rt};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
-    pub async fn propose<A>(
+    pub fn propose<A>(
         &self,
-        mut command: Command,
+        command: Command,
+        call: &CallContext,
+        answer_of: fn(Outcome) -> Option<A>,
+    ) -> impl Future<Output = Result<A, Status>> {
+        // Boxed, because each future on the way to the queue would have two copies of it.
+        self.propose_boxed(Box::new(command), call, answer_of)
+    }
+
+    async fn propose_boxed<A>(
+        &self,
+        mut command: Box<Command>,
         call: &CallContext,
         answer_of: fn(Outcome) -> Option<A>,
     ) -> Result<A, Status> {

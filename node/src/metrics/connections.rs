@@ -24,6 +24,8 @@ pub struct PortMetrics {
     pub rejected: IntCounter,
     /// Connections closed because the client no longer acknowledged data.
     pub closed_unreachable: IntCounter,
+    /// Connections closed because their unread responses took too much memory.
+    pub closed_unread: IntCounter,
     pub accept_failures: IntCounter,
 }
 
@@ -38,7 +40,7 @@ impl ConnectionMetrics {
             max: gauge("holdfast_connections_max", "Maximum number of connections; above it others are closed."),
             closed: counter(
                 "holdfast_connections_closed_total",
-                "Connections closed by this member: idle, in use or rejected at the limit, or client unreachable.",
+                "Connections closed: idle, in use or rejected at the limit, client unreachable, or responses unread.",
                 &["port", "reason"],
             ),
             accept_failures: counter(
@@ -59,6 +61,7 @@ impl ConnectionMetrics {
             closed_in_use: closed("in_use"),
             rejected: closed("rejected"),
             closed_unreachable: closed("unreachable"),
+            closed_unread: closed("unread"),
             accept_failures: self.accept_failures.with_label_values(&[port]),
         }
     }

@@ -69,7 +69,7 @@ impl<'v> Overlay<'v> {
 
     /// Sorted by column and key.
     pub fn into_batch(self) -> Batch {
-        let mut batch = Batch::default();
+        let mut batch = Batch::with_capacity(self.changes.iter().map(BTreeMap::len).sum());
         for (column, changes) in Column::ALL.into_iter().zip(self.changes) {
             for (key, change) in changes {
                 match change {

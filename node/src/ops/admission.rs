@@ -193,7 +193,7 @@ impl Ops {
     /// Proposes a client's command when it is its turn, and without a class at once.
     pub async fn propose_in_turn(
         &self,
-        command: Command,
+        command: Box<Command>,
         class: Option<RequestClass>,
         deadline: Deadline,
         trace: Option<&rt::Trace>,

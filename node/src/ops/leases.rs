@@ -246,7 +246,7 @@ async fn expire(ops: &Ops, term: u64) {
     }
     let commands = CommandBatch::of(vec![command::lease_expire(&expired, term)]);
     let result =
-        write_entry(ops, Lane::Urgent, &commands, commands.count, term, Deadline::after(EXPIRE_DEADLINE)).await;
+        write_entry(ops, Lane::Urgent, &[&commands], commands.count, term, Deadline::after(EXPIRE_DEADLINE)).await;
     match result {
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             tracing::warn!(

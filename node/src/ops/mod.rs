@@ -418,13 +418,13 @@ impl Ops {
 
     /// Proposes a command, through the leader if necessary.
     pub async fn propose(&self, command: Command, deadline: Deadline) -> Result<Outcome, OpsError> {
-        self.propose_in(Lane::Normal, command, deadline, None).await
+        self.propose_in(Lane::Normal, Box::new(command), deadline, None).await
     }
 
     async fn propose_in(
         &self,
         lane: Lane,
-        command: Command,
+        command: Box<Command>,
         deadline: Deadline,
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
@@ -433,7 +433,8 @@ impl Ops {
             return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
         let traced = trace.map(|trace| (trace, rt::now()));
-        let batch = self.queue(lane).submit(CommandBatch::of(vec![command]), deadline, ProposalOrigin::Local).await;
+        let commands = CommandBatch::of(vec![*command]);
+        let batch = self.queue(lane).submit(commands, deadline, ProposalOrigin::Local).await;
         if let Some((trace, proposed_at)) = traced {
             let apply = batch.as_ref().ok().and_then(|batch| self.inner.apply_steps.of_entry(batch.index));
             trace.add_span("replicate", proposed_at..apply.as_ref().map_or_else(rt::now, |apply| apply.start));

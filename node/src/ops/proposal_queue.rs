@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::log::command::Request;
@@ -12,6 +13,9 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::{Deadline, OpsError};
 use crate::rt;
 use crate::types::Limits;
+
+/// A lingering batch checks this often whether it is full. A wakeup for each command would cost more.
+pub const LINGER_STEP: Duration = Duration::from_millis(2);
 
 /// Each lane has its own queue and batcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +98,7 @@ pub struct ProposalReceiver {
     waiting_bytes: Arc<AtomicUsize>,
     /// Not part of a batch yet.
     gathered: Vec<PendingProposal>,
+    has_overflow: bool,
 }
 
 impl CommandBatch {
@@ -114,22 +119,17 @@ impl CommandBatch {
         crc32fast::hash(&self.encoded)
     }
 
-    pub fn concat<'a>(all: impl Iterator<Item = &'a CommandBatch> + Clone) -> Self {
-        let mut encoded = BytesMut::with_capacity(all.clone().map(|commands| commands.encoded.len()).sum());
+    /// One batch of all commands, with the fields of `header` in front.
+    pub fn concat<'a>(header: &Batch, all: impl Iterator<Item = &'a CommandBatch> + Clone) -> Self {
+        let bytes = header.encoded_len() + all.clone().map(|commands| commands.encoded.len()).sum::<usize>();
+        let mut encoded = BytesMut::with_capacity(bytes);
+        header.encode(&mut encoded).expect("a buffer that grows");
         let (mut count, is_keys_only) = (0, all.clone().all(|commands| commands.is_keys_only));
         for commands in all {
             encoded.extend_from_slice(&commands.encoded);
             count += commands.count;
         }
         Self { encoded: encoded.freeze(), count, is_keys_only }
-    }
-
-    /// The encoded batch, with the fields of `header` in front.
-    pub fn with_header(&self, header: &Batch) -> Bytes {
-        let mut batch = BytesMut::with_capacity(header.encoded_len() + self.encoded.len());
-        header.encode(&mut batch).expect("a buffer that grows");
-        batch.extend_from_slice(&self.encoded);
-        batch.freeze()
     }
 }
 
@@ -144,7 +144,7 @@ impl ProposalQueue {
             in_flight_without_slot: AtomicUsize::new(0),
             slot_released: Notify::new(),
         };
-        (queue, ProposalReceiver { receiver, waiting_bytes, gathered: Vec::new() })
+        (queue, ProposalReceiver { receiver, waiting_bytes, gathered: Vec::new(), has_overflow: false })
     }
 
     pub fn waiting(&self) -> usize {
@@ -193,39 +193,57 @@ impl ProposalQueue {
 impl ProposalReceiver {
     /// Whether a unit did not fit into the last batch.
     pub fn has_overflow(&self) -> bool {
-        !self.gathered.is_empty()
+        self.has_overflow
     }
 
-    /// Waits for a unit, then adds those that fit into the same log entry. Cancel-safe.
+    /// Waits for a unit, then adds those that fit into the same log entry. A batch that is not full waits for more
+    /// until `linger_until`. Cancel-safe.
     pub async fn next_batch(
         &mut self,
         bytes_max: usize,
         commands_max: impl Fn() -> usize,
+        linger_until: Option<Deadline>,
     ) -> Option<Vec<PendingProposal>> {
         if self.gathered.is_empty() {
             let first = self.receiver.recv().await?;
             self.gathered.push(first);
-            // Lets other connections read requests that have arrived, for larger batches. Costs a single client
-            // nothing.
-            rt::yield_now().await;
         }
-        let (mut bytes, mut count) = self.gathered.iter().fold((0, 0), |(bytes, count), proposal| {
-            (bytes + proposal.commands.encoded.len(), count + proposal.commands.count)
-        });
-        let (commands_max, mut next) = (commands_max(), None);
+        if !self.has_overflow {
+            rt::yield_while_growing(|| self.receiver.len()).await;
+        }
+        let next = loop {
+            let next = self.gather(bytes_max, commands_max());
+            match linger_until.map(Deadline::remaining).filter(|left| next.is_none() && !left.is_zero()) {
+                Some(left) => rt::sleep(left.min(LINGER_STEP)).await,
+                None => break next,
+            }
+        };
+        self.has_overflow = next.is_some();
+        self.waiting_bytes.fetch_sub(self.gathered_bytes(), Ordering::Relaxed);
+        Some(std::mem::replace(&mut self.gathered, next.into_iter().collect()))
+    }
+
+    /// Takes the waiting units. Returns the first that does not fit.
+    fn gather(&mut self, bytes_max: usize, commands_max: usize) -> Option<PendingProposal> {
+        let (mut bytes, mut count) = (self.gathered_bytes(), command_count(&self.gathered));
         while let Ok(unit) = self.receiver.try_recv() {
             bytes += unit.commands.encoded.len();
             count += unit.commands.count;
             if bytes > bytes_max || count > commands_max {
-                bytes -= unit.commands.encoded.len();
-                next = Some(unit);
-                break;
+                return Some(unit);
             }
             self.gathered.push(unit);
         }
-        self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        Some(std::mem::replace(&mut self.gathered, next.into_iter().collect()))
+        None
     }
+
+    fn gathered_bytes(&self) -> usize {
+        self.gathered.iter().map(|proposal| proposal.commands.encoded.len()).sum()
+    }
+}
+
+pub fn command_count(proposals: &[PendingProposal]) -> usize {
+    proposals.iter().map(|proposal| proposal.commands.count).sum()
 }
 
 #[cfg(test)]
@@ -243,15 +261,31 @@ mod tests {
     #[test]
     fn joined_commands_with_a_header_decode_as_one_batch() {
         let parts = [CommandBatch::of(vec![put("a"), put("b")]), CommandBatch::of(vec![put("c")])];
-        let joined = CommandBatch::concat(parts.iter());
-        assert_eq!(joined.count, 3);
         let part = |sequence| Part { sequence, ..Part::default() };
-        let forwarded = joined.with_header(&Batch { parts: vec![part(1)], ..Batch::default() });
-        let forwarded = CommandBatch { encoded: forwarded, ..joined };
+        let forwarded = CommandBatch::concat(&Batch { parts: vec![part(1)], ..Batch::default() }, parts.iter());
+        assert_eq!(forwarded.count, 3);
         let header = Batch { leader_unix_ms: 77, parts: vec![part(2)], ..Batch::default() };
-        let batch = Batch::decode(forwarded.with_header(&header)).unwrap();
+        let batch = Batch::decode(CommandBatch::concat(&header, [forwarded].iter()).encoded).unwrap();
         let commands = vec![put("a"), put("b"), put("c")];
         assert_eq!(batch, Batch { leader_unix_ms: 77, commands, parts: vec![part(2), part(1)] });
+    }
+
+    #[tokio::test]
+    async fn batch_lingers_until_it_is_full_and_loses_nothing_when_canceled() {
+        let ((queue, mut queued), late) = (ProposalQueue::new(&Limits::default()), Deadline::after_ms(3_600_000));
+        let submit = || {
+            let answer = queue.submit(CommandBatch::of(vec![put("a")]), late, ProposalOrigin::Local);
+            assert!(futures::FutureExt::now_or_never(answer).is_none());
+        };
+        submit();
+        assert!(rt::timeout(5 * LINGER_STEP, queued.next_batch(1000, || 3, Some(late))).await.is_err());
+        assert!(!queued.has_overflow());
+
+        (0..3).for_each(|_| submit());
+        let full = rt::timeout(Duration::from_secs(30), queued.next_batch(1000, || 3, Some(late))).await.unwrap();
+        assert_eq!((full.unwrap().len(), queued.has_overflow()), (3, true));
+        assert_eq!(queued.next_batch(1000, || 3, Some(Deadline::after(LINGER_STEP))).await.unwrap().len(), 1);
+        assert_eq!(queue.waiting_bytes.load(Ordering::Relaxed), 0);
     }
 
     #[test]

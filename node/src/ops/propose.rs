@@ -33,7 +33,8 @@ use tonic::{Code, Status};
 use super::leader_call::LEADER_WAIT;
 use super::lease_writes::changed_leases;
 use super::proposal_queue::{
-    Answer, CommandBatch, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
+    Answer, CommandBatch, LINGER_STEP, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
+    command_count,
 };
 use super::{Deadline, Ops, OpsError};
 use crate::admission::BATCHES_IN_FLIGHT_MIN;
@@ -45,6 +46,9 @@ use crate::types::MemberId;
 
 /// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
 const IN_FLIGHT_FORWARDS_MAX: usize = 1;
+/// See [`linger_after`]. Below 4,000 writes a second, it rarely delays a batch.
+const LINGER_PER_COMMAND: Duration = Duration::from_micros(250);
+const LINGER_MAX: Duration = Duration::from_millis(8);
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
 /// after other members were paused.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5000);
@@ -56,20 +60,31 @@ pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
         Lane::Normal => ops.inner.admission.batch_limit.get().min(limits.batch_commands_max),
         Lane::Urgent => limits.batch_commands_max,
     };
+    let mut linger_until: Option<Deadline> = None;
     loop {
         // Commands that arrive while all slots are taken join the next batch.
-        let slots = slots(&ops, lane, queued.has_overflow());
-        let has_space = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot()) < slots;
+        let slots_taken = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot());
+        let has_space = slots_taken < slots(&ops, lane, queued.has_overflow());
+        linger_until = linger_until.filter(|_| slots_taken > 0);
         tokio::select! {
             biased;
             Some(()) = in_flight.next() => {}
             () = ops.queue(lane).wait_slot_released(), if !has_space => {}
-            batch = queued.next_batch(limits.batch_bytes_max, commands_max), if has_space => match batch {
-                Some(units) => in_flight.push(propose_batch(&ops, lane, units)),
-                None => return,
-            },
+            batch = queued.next_batch(limits.batch_bytes_max, commands_max, linger_until), if has_space => {
+                let Some(units) = batch else { return };
+                let may_linger = lane == Lane::Normal && !queued.has_overflow();
+                linger_until = linger_after(command_count(&units)).filter(|_| may_linger).map(Deadline::after);
+                in_flight.push(propose_batch(&ops, lane, units));
+            }
         }
     }
+}
+
+/// How long the next batch waits for more commands while this one is in flight, as in Nagle's algorithm (RFC 896). An
+/// entry costs as much processor time as twenty puts, so a busy member must not follow a large one with a small one.
+fn linger_after(commands: usize) -> Option<Duration> {
+    let linger = LINGER_PER_COMMAND.saturating_mul(commands as u32).min(LINGER_MAX);
+    (linger >= LINGER_STEP).then_some(linger)
 }
 
 /// How many batches may be in flight. `is_full`: the last one was.
@@ -89,10 +104,7 @@ async fn propose_batch(ops: &Ops, lane: Lane, proposals: Vec<PendingProposal>) {
     let mut units = without_expired(proposals);
     // The leader's own commands are the first part of an entry.
     units.sort_by_key(|unit| !unit.is_local());
-    ops.inner
-        .metrics
-        .proposal_batch_size
-        .observe(units.iter().map(|proposal| proposal.commands.count).sum::<usize>() as f64);
+    ops.inner.metrics.proposal_batch_size.observe(command_count(&units) as f64);
     loop {
         let now = ops.replica().leadership();
         units = reject_forwarded(ops, without_expired(units), &now);
@@ -207,7 +219,7 @@ fn copy_error(error: &OpsError) -> OpsError {
 async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term: u64, deadline: Deadline) -> Answer {
     let own = units.iter().filter(|unit| unit.is_local());
     let own_count = own.map(|unit| unit.commands.count).sum();
-    let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
+    let commands = units.iter().map(|unit| &unit.commands).collect::<Vec<_>>();
     write_entry(ops, lane, &commands, own_count, term, deadline).await
 }
 
@@ -215,7 +227,7 @@ async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term:
 pub(super) async fn write_entry(
     ops: &Ops,
     lane: Lane,
-    commands: &CommandBatch,
+    commands: &[&CommandBatch],
     own_count: usize,
     term: u64,
     deadline: Deadline,
@@ -226,10 +238,11 @@ pub(super) async fn write_entry(
     };
     let header = part.header(own_count);
     let parts = vec![header];
-    let entry = commands.with_header(&Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() });
+    let stamped = Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() };
+    let entry = CommandBatch::concat(&stamped, commands.iter().copied());
     let writing = async {
         let started = rt::now();
-        let _slot = match commit(ops, entry, term, commands.is_keys_only).await {
+        let _slot = match commit(ops, entry.encoded, term, entry.is_keys_only).await {
             Ok(_index) => {
                 ops.inner.admission.batch_limit.record_commit(rt::elapsed_since(started));
                 None
@@ -276,9 +289,8 @@ fn forwarded_request(
     term: u64,
     deadline: Deadline,
 ) -> peer::ProposeRequest {
-    let commands = CommandBatch::concat(units.iter().map(|unit| &unit.commands));
-    let header = Batch { parts: vec![part.header(commands.count)], ..Batch::default() };
-    let commands = CommandBatch { encoded: commands.with_header(&header), ..commands };
+    let header = Batch { parts: vec![part.header(command_count(units))], ..Batch::default() };
+    let commands = CommandBatch::concat(&header, units.iter().map(|unit| &unit.commands));
     let propose_by = units.iter().map(PendingProposal::propose_by).fold(deadline, Deadline::min);
     peer::ProposeRequest {
         count: commands.count as u32,

@@ -16,8 +16,6 @@ use crate::types::LogId;
 use holdfast_proto::peer;
 
 const QUEUED_READS_MAX: usize = 65_536;
-/// A round starts when no more readers arrive, or after other tasks have run this often.
-const GATHER_YIELDS_MAX: usize = 8;
 /// Timeout of a ReadIndex request.
 const ROUND_TIMEOUT_MS: u64 = 500;
 
@@ -67,13 +65,7 @@ pub async fn run(ops: Ops, mut readers: ReadIndexReceiver) {
     while let Some(first) = readers.receiver.recv().await {
         let mut waiting = vec![first];
         // Lets connections read the requests that have arrived, because a round costs as much as many reads.
-        for _ in 0..GATHER_YIELDS_MAX {
-            let queued = readers.receiver.len();
-            rt::yield_now().await;
-            if readers.receiver.len() == queued {
-                break;
-            }
-        }
+        rt::yield_while_growing(|| readers.receiver.len()).await;
         while let Ok(next) = readers.receiver.try_recv() {
             waiting.push(next);
         }

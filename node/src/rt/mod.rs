@@ -104,6 +104,19 @@ pub fn elapsed_since(start: Instant) -> Duration {
     now() - start
 }
 
+/// Lets other tasks run for as long as they add to a queue, so that a batch gets all requests that have arrived. Costs
+/// a single client one poll of the network.
+pub async fn yield_while_growing(queue_len: impl Fn() -> usize) {
+    const YIELDS_MAX: usize = 8;
+    for _ in 0..YIELDS_MAX {
+        let before = queue_len();
+        yield_now().await;
+        if queue_len() == before {
+            return;
+        }
+    }
+}
+
 /// Seeded in a simulation.
 pub fn rng() -> impl rand::Rng {
     Rt::thread_rng()

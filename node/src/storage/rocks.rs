@@ -52,6 +52,8 @@ const MANIFEST_BYTES: usize = 1024 * 1024;
 /// every fourth flush rewrites this level. RocksDB's default of 256 MiB suits far larger flushes.
 const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
 
+/// Twice the default, because every write adds a row to this column, and only reads of old revisions need it.
+const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
 /// Files are compacted soon if half of this many consecutive rows are deletions.
 const DELETIONS_WINDOW: usize = 1024;
 
@@ -236,14 +238,15 @@ impl RocksEngineFactory {
             // Point reads, often of missing keys, which the bloom filters answer.
             Column::Current | Column::Idempotency => {
                 blocks.set_bloom_filter(10.0, false);
-                options.set_memtable_prefix_bloom_ratio(0.02);
-                options.set_memtable_whole_key_filtering(true);
                 blocks.set_block_size(4 * 1024);
             }
             // Values of up to megabytes, read by known revisions. Keys only increase, so files never overlap and are
             // not rewritten between levels: blob files are not needed.
             Column::History => blocks.set_block_size(16 * 1024),
-            Column::Versions => blocks.set_block_size(8 * 1024),
+            Column::Versions => {
+                blocks.set_block_size(8 * 1024);
+                options.set_level_zero_file_num_compaction_trigger(VERSIONS_FLUSHES_PER_COMPACTION);
+            }
             Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth | Column::Times => {
                 blocks.set_block_size(4 * 1024);
             }

@@ -1,52 +1,68 @@
-//! Caches the last written rows of one column.
+//! A cache of rows, because one hash lookup is much faster than a read from RocksDB. It has two uses:
 //!
-//! Applying a put first reads the key's row in `Current`. Under load, keys repeat, and one hash lookup is faster than
-//! a read from RocksDB, which has the rows as soon as their memtable is flushed.
+//! - Applying a put first reads the key's row in `Current`, so the applier caches the rows that it has written there.
+//! - Each memtable of the write buffer caches rows that were read from the engine below.
 //!
-//! Only for the applier, because it has the newest rows, not those of a view. Limited in bytes, in two generations:
-//! when the younger one is full, the older one is dropped.
+//! Limited in bytes, in two generations: when the younger one is full, the older one is dropped.
 
-use std::collections::HashMap;
+// Only for lookups, as in HashMap: no result depends on the seed.
+#![allow(clippy::disallowed_types)]
+
+use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
+use hashbrown::HashTable;
 use parking_lot::Mutex;
 
-use super::{Batch, BatchOp, Column, EngineError, Scan, ScanStep, View};
+use super::{Batch, BatchOp, Change, Column, EngineError, Scan, ScanStep, View};
 
-/// The cached column.
+/// The column that the applier caches.
 const COLUMN: Column = Column::Current;
 /// Approximate overhead per row.
-const ROW_BYTES: usize = 96;
-
-/// `None` if the row does not exist.
-type Row = Option<Bytes>;
+const ROW_BYTES: usize = 48;
 
 /// The cached rows.
 #[derive(Debug)]
 pub struct RowCache {
     generations: Mutex<Generations>,
+    hasher: RandomState,
     /// The limit for each generation.
     bytes_max: usize,
 }
 
 #[derive(Debug, Default)]
 struct Generations {
-    current: HashMap<Bytes, Row>,
-    current_bytes: usize,
-    previous: HashMap<Bytes, Row>,
+    current: Generation,
+    previous: Generation,
+}
+
+/// Each value follows its key in one buffer and is replaced in place, because misses of the processor's cache are most
+/// of the cost.
+#[derive(Debug, Default)]
+struct Generation {
+    data: Vec<u8>,
+    /// In the order of [`Column::ALL`].
+    columns: [HashTable<Row>; Column::ALL.len()],
+    row_count: usize,
+}
+
+/// Positions in the buffer of a generation.
+#[derive(Clone, Copy, Debug)]
+struct Row {
+    key_start: u32,
+    key_end: u32,
+    /// `None` if the row does not exist.
+    value_end: Option<u32>,
 }
 
 /// A batch's changes to the cached column.
 #[derive(Debug, Default)]
-pub struct CachedRows(Vec<(Bytes, Row)>);
+pub struct CachedRows(Vec<(Bytes, Change)>);
 
 impl CachedRows {
     pub fn from_batch(batch: &Batch) -> Self {
         let rows = batch.ops().iter().filter_map(|op| match op {
-            BatchOp::Put { column, key, value } if *column == COLUMN => {
-                // Copied, because the row is a slice of its event, and would keep the value in memory.
-                Some((key.clone(), Some(Bytes::copy_from_slice(value))))
-            }
+            BatchOp::Put { column, key, value } if *column == COLUMN => Some((key.clone(), Some(value.clone()))),
             BatchOp::Delete { column, key } if *column == COLUMN => Some((key.clone(), None)),
             BatchOp::Put { .. } | BatchOp::Delete { .. } => None,
         });
@@ -57,18 +73,23 @@ impl CachedRows {
 impl RowCache {
     /// Caches rows of up to about `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
-        Self { generations: Mutex::default(), bytes_max: bytes_max / 2 }
+        Self { generations: Mutex::default(), hasher: RandomState::new(), bytes_max: bytes_max / 2 }
     }
 
     /// Call it after the batch was written.
     pub fn insert(&self, written: CachedRows) {
-        let mut generations = self.generations.lock();
-        for (key, row) in written.0 {
-            generations.put(key, row, self.bytes_max);
-        }
+        written.0.into_iter().for_each(|(key, value)| self.put(COLUMN, &key, value.as_deref()));
     }
 
-    /// For when the whole state was replaced.
+    /// `value` is `None` if the row does not exist.
+    pub(super) fn put(&self, column: Column, key: &[u8], value: Option<&[u8]>) {
+        let mut generations = self.generations.lock();
+        if generations.current.bytes() >= self.bytes_max {
+            generations.previous = std::mem::take(&mut generations.current);
+        }
+        generations.current.put(&self.hasher, column, key, value);
+    }
+
     pub fn clear(&self) {
         *self.generations.lock() = Generations::default();
     }
@@ -78,26 +99,53 @@ impl RowCache {
         CachedView { cache: self, base }
     }
 
-    fn get(&self, key: &[u8]) -> Option<Row> {
-        let generations = self.generations.lock();
-        generations.current.get(key).or_else(|| generations.previous.get(key)).cloned()
+    /// `None` if the row is not cached.
+    pub(super) fn get(&self, column: Column, key: &[u8]) -> Option<Change> {
+        let (hash, generations) = (self.hasher.hash_one(key), self.generations.lock());
+        generations.current.get(column, hash, key).or_else(|| generations.previous.get(column, hash, key))
     }
 }
 
-impl Generations {
-    fn put(&mut self, key: Bytes, row: Row, bytes_max: usize) {
-        if let Some(known) = self.current.get_mut(&key) {
-            *known = row;
+impl Row {
+    fn key(self, data: &[u8]) -> &[u8] {
+        &data[self.key_start as usize..self.key_end as usize]
+    }
+
+    fn value(self) -> Option<std::ops::Range<usize>> {
+        self.value_end.map(|end| self.key_end as usize..end as usize)
+    }
+
+    fn append_to(data: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) -> Self {
+        let mut append = |bytes: &[u8]| {
+            data.extend_from_slice(bytes);
+            u32::try_from(data.len()).expect("the cache is far below 4 GiB")
+        };
+        Self { key_start: append(&[]), key_end: append(key), value_end: value.map(append) }
+    }
+}
+
+impl Generation {
+    fn bytes(&self) -> usize {
+        self.data.len() + self.row_count * ROW_BYTES
+    }
+
+    fn get(&self, column: Column, hash: u64, key: &[u8]) -> Option<Change> {
+        let row = self.columns[column as usize].find(hash, |row| row.key(&self.data) == key)?;
+        Some(row.value().map(|value| Bytes::copy_from_slice(&self.data[value])))
+    }
+
+    fn put(&mut self, hasher: &RandomState, column: Column, key: &[u8], value: Option<&[u8]>) {
+        let (data, rows, hash) = (&mut self.data, &mut self.columns[column as usize], hasher.hash_one(key));
+        let Some(known) = rows.find_mut(hash, |row| row.key(data) == key) else {
+            let row = Row::append_to(data, key, value);
+            rows.insert_unique(hash, row, |row| hasher.hash_one(row.key(data)));
+            self.row_count += 1;
             return;
+        };
+        match (known.value(), value) {
+            (Some(old), Some(new)) if old.len() == new.len() => data[old].copy_from_slice(new),
+            _ => *known = Row::append_to(data, key, value),
         }
-        let bytes = key.len() + row.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
-        if self.current_bytes + bytes > bytes_max {
-            self.previous = std::mem::take(&mut self.current);
-            self.current_bytes = 0;
-        }
-        self.current_bytes += bytes;
-        // Copied, because the key may be a slice of a whole log entry.
-        self.current.insert(Bytes::copy_from_slice(&key), row);
     }
 }
 
@@ -108,7 +156,7 @@ struct CachedView<'a> {
 
 impl View for CachedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match if column == COLUMN { self.cache.get(key) } else { None } {
+        match if column == COLUMN { self.cache.get(COLUMN, key) } else { None } {
             Some(row) => Ok(row),
             None => self.base.get(column, key),
         }
@@ -144,11 +192,11 @@ mod tests {
         let cache = RowCache::new(1024 * 1024);
         cache.insert(CachedRows::from_batch(&batch(&[("a", Some("1")), ("b", Some("1"))])));
         cache.insert(CachedRows::from_batch(&batch(&[("a", Some("2")), ("b", None)])));
-        assert_eq!(cache.get(b"a"), Some(Some(Bytes::from("2"))));
-        assert_eq!(cache.get(b"b"), Some(None), "a deleted row is known to be gone");
-        assert_eq!(cache.get(b"c"), None, "nothing is known of it");
+        assert_eq!(cache.get(COLUMN, b"a"), Some(Some(Bytes::from("2"))));
+        assert_eq!(cache.get(COLUMN, b"b"), Some(None), "a deleted row is known to be gone");
+        assert_eq!(cache.get(COLUMN, b"c"), None, "nothing is known of it");
         cache.clear();
-        assert_eq!(cache.get(b"a"), None);
+        assert_eq!(cache.get(COLUMN, b"a"), None);
     }
 
     #[test]
@@ -157,25 +205,25 @@ mod tests {
         other.put(Column::Meta, &b"a"[..], &b"1"[..]);
         let cache = RowCache::new(1024);
         cache.insert(CachedRows::from_batch(&other));
-        assert_eq!(cache.get(b"a"), None);
+        assert_eq!(cache.get(COLUMN, b"a"), None);
     }
 
     #[test]
     fn evicted_rows_never_return_stale_values() {
-        let cache = RowCache::new(2 * 10 * (ROW_BYTES + 8));
+        let cache = RowCache::new(2 * 10 * (ROW_BYTES + 4));
         cache.insert(CachedRows::from_batch(&batch(&[("first", Some("1"))])));
         for n in 0..12 {
             cache.insert(CachedRows::from_batch(&batch(&[(&format!("k{n:02}"), Some("x"))])));
         }
-        assert_eq!(cache.get(b"first"), Some(Some(Bytes::from("1"))), "in the older generation");
+        assert_eq!(cache.get(COLUMN, b"first"), Some(Some(Bytes::from("1"))), "in the older generation");
         cache.insert(CachedRows::from_batch(&batch(&[("first", Some("2"))])));
-        assert_eq!(cache.get(b"first"), Some(Some(Bytes::from("2"))), "the younger generation goes first");
+        assert_eq!(cache.get(COLUMN, b"first"), Some(Some(Bytes::from("2"))), "the younger generation goes first");
         for n in 12..60 {
             cache.insert(CachedRows::from_batch(&batch(&[(&format!("k{n:02}"), Some("x"))])));
         }
-        assert_eq!(cache.get(b"first"), None);
+        assert_eq!(cache.get(COLUMN, b"first"), None);
         let generations = cache.generations.lock();
-        let held = generations.current.len() + generations.previous.len();
+        let held = generations.current.row_count + generations.previous.row_count;
         assert!(held <= 20, "{held} rows are held");
     }
 
@@ -186,6 +234,6 @@ mod tests {
         batch.put(COLUMN, event.slice(..3), event.slice(3..43));
         cache.insert(CachedRows::from_batch(&batch));
         drop(batch);
-        assert!(cache.get(&[1; 3]).is_some() && event.is_unique());
+        assert!(cache.get(COLUMN, &[1; 3]).is_some() && event.is_unique());
     }
 }

@@ -22,6 +22,8 @@ pub(super) const SPARE_NAME: &str = "spare";
 pub const FREE_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// Zeros written per step.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// Zeros per write. The allocator would keep a buffer for a whole step.
+const WRITE_BYTES: u64 = 64 * 1024;
 
 /// Progress of the next segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +97,10 @@ impl Wal {
             return Ok(PreallocationStep::Done);
         }
         let step = left.min(STEP_BYTES);
-        spare.file.write_all_at(&vec![0; step as usize], spare.zeroed).map_err(&failed)?;
+        let (zeros, end) = (vec![0; step.min(WRITE_BYTES) as usize], spare.zeroed + step);
+        for offset in (spare.zeroed..end).step_by(zeros.len()) {
+            spare.file.write_all_at(&zeros[..(end - offset).min(WRITE_BYTES) as usize], offset).map_err(&failed)?;
+        }
         spare.file.sync().map_err(&failed)?;
         spare.zeroed += step;
         Ok(if spare.is_ready() { PreallocationStep::Done } else { PreallocationStep::More })

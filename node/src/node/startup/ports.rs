@@ -152,6 +152,7 @@ mod tests {
             ping_timeout: Duration::from_secs(20),
             windows: rt::Windows::CLIENTS,
             partial_bytes_max: None,
+            unsent_bytes_max: None,
         };
         let bound = rt::bind(([127, 0, 0, 1], 0).into(), None).await.unwrap();
         let address = bound.local_addr().unwrap();

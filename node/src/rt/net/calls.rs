@@ -24,11 +24,17 @@ pub struct ConnectionService {
     handler: Handler,
     info: ConnectionInfo,
     partial: PartialMessages,
+    unsent_bytes_max: Option<usize>,
 }
 
 impl ConnectionService {
-    pub fn new(handler: Handler, info: ConnectionInfo, partial: PartialMessages) -> Self {
-        Self { handler, info, partial }
+    pub fn new(
+        handler: Handler,
+        info: ConnectionInfo,
+        partial: PartialMessages,
+        unsent_bytes_max: Option<usize>,
+    ) -> Self {
+        Self { handler, info, partial, unsent_bytes_max }
     }
 }
 
@@ -53,7 +59,8 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
             Body::new(RequestBody { body, call: Arc::clone(&call), arriving })
         };
         let timeout = timeout_of(&head.headers).map(rt::sleep);
-        ResponseFuture { response: self.handler.handle(http::Request::from_parts(head, body)), timeout, call }
+        let response = self.handler.handle(http::Request::from_parts(head, body));
+        ResponseFuture { response, timeout, call, unsent_bytes_max: self.unsent_bytes_max }
     }
 }
 
@@ -76,6 +83,7 @@ pin_project! {
         #[pin]
         timeout: Option<rt::Sleep>,
         call: Arc<Call>,
+        unsent_bytes_max: Option<usize>,
     }
 }
 
@@ -94,7 +102,8 @@ impl Future for ResponseFuture {
             }
         };
         this.call.set_under_way();
-        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call) })))
+        let (call, unsent_bytes_max) = (Arc::clone(this.call), *this.unsent_bytes_max);
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call, unsent_bytes_max })))
     }
 }
 
@@ -141,10 +150,11 @@ impl http_body::Body for RequestBody {
     }
 }
 
-/// Marks a call as a stream when its response waits for more data.
+/// Marks a call as a stream when its response waits for more data, and counts its data until that is sent.
 pub struct ResponseBody {
     body: Body,
     call: Arc<Call>,
+    unsent_bytes_max: Option<usize>,
 }
 
 impl http_body::Body for ResponseBody {
@@ -156,7 +166,8 @@ impl http_body::Body for ResponseBody {
         if frame.is_pending() {
             self.call.set_stream();
         }
-        frame
+        let Some(bytes_max) = self.unsent_bytes_max else { return frame };
+        frame.map_ok(|frame| frame.map_data(|data| self.call.count_until_sent(data, bytes_max)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -15,6 +15,8 @@
 //!   leaves no connection to close, the new one is rejected.
 //! - A connection counts until its descriptor is closed.
 
+mod unsent;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
@@ -58,6 +60,9 @@ struct Table {
     /// Notified when a descriptor was released.
     closed: Notify,
     log: LogLimit,
+    /// The sum of all connections.
+    unsent_bytes: AtomicUsize,
+    unsent_log: LogLimit,
     created: rt::Instant,
 }
 
@@ -89,7 +94,10 @@ pub enum ConnectionCommand {
 /// The usage of one connection.
 pub struct Connection {
     id: u64,
+    remote: SocketAddr,
     table: Arc<Table>,
+    /// Responses that the HTTP library holds. `None` once the connection ends.
+    unsent: Mutex<Option<unsent::Unsent>>,
     calls_open: AtomicUsize,
     /// Active calls whose response has begun and waits for more data.
     streams_open: AtomicUsize,
@@ -112,6 +120,8 @@ impl Connections {
             open: Mutex::default(),
             closed: Notify::new(),
             log: LogLimit::new(LOG_INTERVAL),
+            unsent_bytes: AtomicUsize::new(0),
+            unsent_log: LogLimit::new(LOG_INTERVAL),
             created: rt::now(),
         };
         Self { table: Arc::new(table) }
@@ -127,7 +137,7 @@ impl Connections {
             let (idle, in_use) = {
                 let mut open = self.table.open.lock();
                 if open.by_id.len() < self.table.connections_max {
-                    return Some(self.insert(&mut open));
+                    return Some(self.insert(&mut open, from));
                 }
                 let idle = open.longest_idle(self.table.connections_max);
                 let in_use = if idle.is_none() { open.oldest_in_reserve(&self.table) } else { None };
@@ -152,12 +162,14 @@ impl Connections {
         }
     }
 
-    fn insert(&self, open: &mut OpenConnections) -> ConnectionSlot {
+    fn insert(&self, open: &mut OpenConnections, remote: SocketAddr) -> ConnectionSlot {
         let id = open.next_id;
         open.next_id += 1;
         let connection = Arc::new(Connection {
             id,
+            remote,
             table: Arc::clone(&self.table),
+            unsent: Mutex::new(Some(unsent::Unsent::default())),
             calls_open: AtomicUsize::new(0),
             streams_open: AtomicUsize::new(0),
             has_called: AtomicBool::new(false),
@@ -344,6 +356,7 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let table = &self.connection.table;
+        self.connection.stop_counting_unsent();
         table.open.lock().by_id.remove(&self.connection.id);
         table.metrics.open.dec();
         table.closed.notify_one();

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
 use super::hpack::tests::plain_string;
-use super::{Windows, bind, serve};
+use super::{ServerOptions, Windows, bind, serve};
 use crate::rt;
 
 const DATA: u8 = 0;
@@ -46,12 +46,16 @@ async fn ignore(_unread: axum::body::Body) {
 
 impl Server {
     async fn start() -> Self {
+        Self::start_with(super::tests::options(100)).await
+    }
+
+    async fn start_with(options: ServerOptions) -> Self {
         let bound = bind(SocketAddr::from(([127, 0, 0, 1], 0)), None).await.unwrap();
         let address = bound.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let router = axum::Router::new().route("/", post(echo)).route("/unread", post(ignore));
         let routes = rt::Handler::from(router);
-        rt::spawn(serve(bound, routes, super::tests::options(100), async { _ = stopped.await }));
+        rt::spawn(serve(bound, routes, options, async { _ = stopped.await }));
         Self { address, _stop: stop }
     }
 }
@@ -250,4 +254,26 @@ async fn connection_survives_empty_frames() {
     client.out.extend(frame(HEADERS, END_HEADERS, 1, &[0x83, 0x86, 0x84]));
     (0..1_000).for_each(|_| client.out.extend(frame(DATA, 0, 1, &[])));
     assert_eq!(client.is_served().await, Ok(()));
+}
+
+#[tokio::test]
+async fn client_that_reads_no_responses_is_closed_and_others_are_not() {
+    const INITIAL_WINDOW_OF_ZERO: [u8; 6] = [0, 4, 0, 0, 0, 0];
+    let options = ServerOptions { unsent_bytes_max: Some(100_000), ..super::tests::options(100) };
+    let closed = options.connections.metrics().closed_unread.clone();
+    let server = Server::start_with(options).await;
+    let (mut reading, mut greedy) = (Client::connect(&server).await, Client::connect(&server).await);
+    greedy.out.extend(frame(SETTINGS, 0, 0, &INITIAL_WINDOW_OF_ZERO));
+    (1..=400).for_each(|number| greedy.call(number, "a"));
+    greedy.send().await;
+    let end = async { while greedy.receive().await.is_some() {} };
+    rt::timeout(std::time::Duration::from_secs(30), end).await.expect("the server closes the connection");
+
+    // Responses that were sent no longer count.
+    for number in 1..=400 {
+        reading.call(number, "a");
+        reading.send().await;
+        while reading.receive().await.expect("the connection is open").0 != DATA {}
+    }
+    assert_eq!(closed.get(), 1);
 }

@@ -34,6 +34,8 @@ pub struct ServerOptions {
     pub windows: Windows,
     /// Total size of the partially received messages of all requests. `None`: no limit.
     pub partial_bytes_max: Option<usize>,
+    /// Total size of the responses that wait for their clients. `None`: no limit.
+    pub unsent_bytes_max: Option<usize>,
     /// The faults of a game day apply to its connections.
     pub is_peer_port: bool,
 }

@@ -27,6 +27,8 @@ const BACKLOG: u32 = 4096;
 const GIVEN_UP_UNSEEN_MAX: usize = 16 * 1024;
 /// Total size of a request's metadata, with 32 bytes per pair.
 const METADATA_BYTES_MAX: u32 = 256 * 1024;
+/// With the default of 16 KiB, a large append takes many reads and writes.
+const PEER_FRAME_BYTES_MAX: u32 = 256 * 1024;
 
 #[derive(Debug)]
 pub struct BoundListener {
@@ -62,7 +64,7 @@ pub async fn serve(
     let (open, mut closed) = mpsc::channel::<()>(1);
     let mut incoming = Box::pin(accept::incoming(bound.listener, bound.tls, options.connections).take_until(stop));
     while let Some(stream) = incoming.next().await {
-        let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone());
+        let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone(), options.unsent_bytes_max);
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
         let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
@@ -104,6 +106,7 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
         // Counts over the connection's whole lifetime, so long ones would reach any limit. `pace.rs` limits the cost of
         // resets.
         .max_local_error_reset_streams(None)
+        .max_frame_size(options.is_peer_port.then_some(PEER_FRAME_BYTES_MAX))
         .max_header_list_size(METADATA_BYTES_MAX)
         .initial_stream_window_size(options.windows.stream_bytes)
         .initial_connection_window_size(options.windows.connection_bytes);

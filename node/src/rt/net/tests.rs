@@ -30,6 +30,7 @@ pub(super) fn options(connections_max: usize) -> ServerOptions {
         ping_timeout: Duration::from_secs(20),
         windows: Windows::CLIENTS,
         partial_bytes_max: None,
+        unsent_bytes_max: None,
     }
 }
 

@@ -17,7 +17,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, Scan};
+use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, RowCache, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
 const ROW_BYTES: usize = 128;
@@ -29,14 +29,24 @@ const SHARED_ROW_BYTES_MAX: usize = CHUNK_BYTES / 8;
 const LOCKED_ROWS_MAX: usize = 1024;
 /// A new memtable reserves no more for a column. The last one may have had a batch of millions.
 const RESERVED_ROWS_MAX: usize = 128 * 1024;
+/// Size of the cache of rows that were read from the engine below.
+const EARLIER_ROWS_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// Rows that a cursor reads at once: few at first, because most scans are short.
 const CURSOR_ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Memtable {
     rows: RwLock<Rows>,
     /// The free part of each column's chunk. Only writers lock it, so readers do not wait for a copy.
     chunks: Mutex<[BytesMut; Column::ALL.len()]>,
+    /// Rows as they were before the first batch of this memtable. So no write makes them stale.
+    pub earlier_rows: RowCache,
+}
+
+impl Default for Memtable {
+    fn default() -> Self {
+        Self { rows: RwLock::default(), chunks: Mutex::default(), earlier_rows: RowCache::new(EARLIER_ROWS_BYTES_MAX) }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -119,7 +119,12 @@ impl WriteBuffer {
             // Otherwise rows could be missing in both.
             if memtables.flushed == flushed {
                 let frozen = memtables.frozen.as_ref().map(MemtableView::new);
-                return BufferedView { active: MemtableView::new(&memtables.active), frozen, base };
+                return BufferedView {
+                    active: MemtableView::new(&memtables.active),
+                    frozen,
+                    base,
+                    base_lookups: 0.into(),
+                };
             }
         }
     }
@@ -144,6 +149,8 @@ impl WriteBuffer {
             return false;
         }
         let next = Arc::new(active.next(RESIDENT));
+        // A long scan may keep this memtable.
+        active.earlier_rows.clear();
         let mut memtables = self.memtables.write();
         (memtables.active, memtables.frozen) = (next, Some(active));
         true
@@ -236,6 +243,8 @@ impl Engine for BufferedEngine {
     }
 
     fn verify(&self) -> Result<(), EngineError> {
+        // Without writes, a cached row would otherwise never be read from its file again.
+        self.buffer.active().earlier_rows.clear();
         self.buffer.below.verify()
     }
 }

@@ -111,7 +111,7 @@ fn view_does_not_change() {
 fn views_are_consistent_while_rows_are_replaced() {
     const BATCHES: u64 = 50_000;
     let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
-    let both = [Column::Current, Column::Lease];
+    let both = [Column::Current, Column::Versions];
     let write = |number: u64| {
         let mut batch = Batch::default();
         both.into_iter().for_each(|column| batch.put(column, "row", number.to_be_bytes().to_vec()));
@@ -120,11 +120,9 @@ fn views_are_consistent_while_rows_are_replaced() {
     write(0);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| (1..BATCHES).for_each(write));
-        let differing =
-            std::iter::repeat_with(|| buffer.view()).take_while(|_| !writer.is_finished()).find_map(|view| {
-                let [current, lease] = both.map(|column| view.get(column, b"row").unwrap());
-                (current != lease || current.is_none()).then_some((current, lease))
-            });
+        let views = (0..).take_while(|taken| *taken == 0 || !writer.is_finished()).map(|_: u64| buffer.view());
+        let mut rows = views.map(|view| both.map(|column| view.get(column, b"row").unwrap()));
+        let differing = rows.find(|[eager, lazy]| eager != lazy || eager.is_none());
         assert_eq!(differing, None);
     });
 }
@@ -182,5 +180,30 @@ fn every_version_is_found_by_either_index_and_the_newest_is_flushed() {
         let flushed = buffer.active().to_batch().into_ops();
         assert_eq!(flushed.len(), keys as usize);
         assert!(flushed.iter().all(|op| matches!(op, BatchOp::Put { value, .. } if value[0] == 4)));
+    }
+}
+
+#[test]
+fn cached_rows_belong_to_the_state_of_their_view() {
+    // Not the memory engine, whose writes wait for open views.
+    let dir = tempfile::tempdir().unwrap();
+    let below = crate::storage::RocksEngineFactory::default().open(dir.path()).unwrap();
+    let buffer = WriteBuffer::new(below, usize::MAX).unwrap();
+    let read = |view: &dyn View| view.get(Column::Current, b"key").unwrap();
+    let mut earlier = Vec::new();
+    for value in [Some("1"), None, Some("22")].map(|value| value.map(bytes::Bytes::from)) {
+        let mut batch = Batch::default();
+        match value.clone() {
+            Some(value) => batch.put(Column::Current, "key", value),
+            None => batch.delete(Column::Current, "key"),
+        }
+        buffer.write_to_active(&batch);
+        assert_eq!(read(&buffer.view()), value, "a write hides the cached row");
+        buffer.flush_all().unwrap();
+        assert!(earlier.iter().all(|(view, value)| read(view) == *value));
+        assert_eq!(read(&buffer.view()), value);
+        assert_eq!(buffer.active().earlier_rows.get(Column::Current, b"key"), Some(value.clone()));
+        assert_eq!(buffer.view().get(Column::Lease, b"key").unwrap(), None);
+        earlier.push((buffer.view(), value));
     }
 }

@@ -1,5 +1,6 @@
 //! Reads from the memtables and the engine below.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -29,6 +30,31 @@ pub(super) struct BufferedView<'a> {
     /// The older memtable, which is being flushed.
     pub frozen: Option<MemtableView>,
     pub base: Box<dyn View + 'a>,
+    /// Lookups that no memtable has answered.
+    pub base_lookups: Cell<usize>,
+}
+
+/// Enough for a key and the permissions for it. A view with more lookups reads a range, which would fill the cache.
+const CACHED_LOOKUPS_MAX: usize = 8;
+/// A larger row would displace many others.
+const CACHED_ROW_BYTES_MAX: usize = 2048;
+
+impl BufferedView<'_> {
+    /// For a row that is in no memtable of this view.
+    fn get_from_base(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if self.base_lookups.replace(self.base_lookups.get() + 1) >= CACHED_LOOKUPS_MAX {
+            return self.base.get(column, key);
+        }
+        let cache = &self.active.table.earlier_rows;
+        if let Some(cached) = cache.get(column, key) {
+            return Ok(cached);
+        }
+        let value = self.base.get(column, key)?;
+        if key.len() + value.as_ref().map_or(0, Bytes::len) <= CACHED_ROW_BYTES_MAX {
+            cache.put(column, key, value.as_deref());
+        }
+        Ok(value)
+    }
 }
 
 /// The active memtable has all rows of this column, as nearly every read needs one of them.
@@ -41,7 +67,7 @@ impl View for BufferedView<'_> {
                 return Ok(change);
             }
         }
-        if column == RESIDENT { Ok(None) } else { self.base.get(column, key) }
+        if column == RESIDENT { Ok(None) } else { self.get_from_base(column, key) }
     }
 
     fn seek_scan(
