@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tonic::{Code, Status};
 
 use crate::client_core::ClientCore;
-use crate::connect::{not_connected, request_timeout_text};
+use crate::connect::request_timeout_text;
 use crate::endpoints::{Connection, Endpoint};
 use crate::idempotency::keys_unsupported;
-use crate::{Client, Error, rt};
+use crate::{Client, Error, retry, rt};
 
 /// How long the zones, and at most a negative result, are used before the next probe.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -121,7 +121,7 @@ impl ClientCore {
             Err(_) => Status::deadline_exceeded(request_timeout_text(&slot.address)),
         };
         self.record_failure(slot, connection, &status);
-        Err(not_connected(status.message()))
+        Err(retry::after_failed_probe(&status))
     }
 
     /// Keeps the zones of the endpoints up to date. The first callers wait briefly for an endpoint in `zone`.

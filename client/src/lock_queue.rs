@@ -212,7 +212,7 @@ impl QueuedKey {
         let mut updates = match watch {
             Ok(updates) => updates,
             Err(Error::Unavailable { .. } | Error::Compacted { .. }) => return Ok(()),
-            Err(error) => return Err(error),
+            Err(error) => return unless_history_is_off(error),
         };
         loop {
             match updates.next().await {
@@ -220,7 +220,7 @@ impl QueuedKey {
                 Some(Ok(Update::Events { .. }) | Err(Error::Compacted { .. } | Error::Unavailable { .. })) | None => {
                     return Ok(());
                 }
-                Some(Err(error)) => return Err(error),
+                Some(Err(error)) => return unless_history_is_off(error),
             }
         }
     }
@@ -244,6 +244,14 @@ impl QueuedKey {
             created: *created,
             session_owner: *session_owner,
         })
+    }
+}
+
+/// A waiter needs no history: it can read the queue again, and watch from there.
+fn unless_history_is_off(error: Error) -> Result<(), Error> {
+    match error {
+        Error::WatchCanceled { reason } if reason.contains("switched off: watch-history") => Ok(()),
+        error => Err(error),
     }
 }
 

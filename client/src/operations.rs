@@ -55,8 +55,11 @@ impl Client {
     /// # Errors
     /// Rejected unless the member runs with `--allow-gameday`, or if `amount` is more than a minute.
     pub async fn inject_fault(&self, endpoint: &str, fault: Fault, amount: Duration) -> Result<(), Error> {
-        let request =
-            InjectFaultRequest { fault: fault.into(), ms: u32::try_from(amount.as_millis()).unwrap_or(u32::MAX) };
+        let request = InjectFaultRequest {
+            fault: fault.into(),
+            ms: u32::try_from(amount.as_millis()).unwrap_or(u32::MAX),
+            sync_ms: 0,
+        };
         let send = |channel, request| async move { OperationsClient::new(channel).inject_fault(request).await };
         self.unary(Route::at(RequestKind::Read, endpoint), request, send).await.map(drop)
     }

@@ -23,7 +23,7 @@ pub use holdfast_proto::metadata::{NOT_PROPOSED, RETRY_AFTER_MS};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::connect::{NO_CONNECTION, NO_LOGIN, is_not_connected};
+use crate::connect::{NO_CONNECTION, NO_LOGIN, is_not_connected, not_connected};
 use crate::{Error, rt};
 
 /// Upper limit for the server's hint.
@@ -49,7 +49,7 @@ pub enum FailureKind {
     MaybeExecuted,
 }
 
-const OVERLOADED: &str = "etcdserver: too many requests";
+pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
 
 /// Of a server that did not decode the request. This client's library has another text.
 const REQUEST_TOO_LARGE: &str = "grpc: received message larger than max";
@@ -88,9 +88,22 @@ fn was_never_sent(status: &Status) -> bool {
     status.message() == NEVER_SENT && std::error::Error::source(status).is_some()
 }
 
-/// Whether the attempt cost no server anything. A failed login did.
+/// Whether the attempt cost no server anything. A failed login or probe did.
 pub(crate) fn is_unsent(status: &Status) -> bool {
-    was_never_sent(status) || is_not_connected(status) && !status.message().contains(NO_LOGIN)
+    let has_cost = status.message().contains(NO_LOGIN) || status.metadata().contains_key(PROBE_SENT);
+    was_never_sent(status) || is_not_connected(status) && !has_cost
+}
+
+/// Marks the result of [`after_failed_probe`]. Never sent.
+const PROBE_SENT: &str = "probe-sent";
+
+/// The status of a request that was not sent, because the probe of its server failed.
+pub(crate) fn after_failed_probe(failure: &Status) -> Status {
+    let mut status = not_connected(failure.message());
+    if !is_unsent(failure) {
+        status.metadata_mut().insert(PROBE_SENT, MetadataValue::from_static("true"));
+    }
+    status
 }
 
 /// Whether a server rejected the request because of load.

@@ -25,7 +25,9 @@
 //! full cluster and a failed login may pass, so the write stays pending.
 //!
 //! The cluster keeps each key for 24 hours, and has space for about 400,000 of one user. That is 4 writes a second all
-//! day long: write directly, and enqueue only what has failed.
+//! day long. An application with more writes can send them directly while the outbox is empty, and enqueue those that
+//! fail as [`NotExecuted`](crate::ExecutionStatus::NotExecuted). A direct write would pass pending ones. And the outbox
+//! gives each write a new idempotency key, so one whose outcome is unknown could be executed twice.
 //!
 //! # Monitoring
 //!

@@ -5,6 +5,7 @@ use holdfast_proto::mvccpb::Event;
 
 use super::Update;
 use crate::Error;
+use crate::retry::OVERLOADED;
 
 /// The watch ID of progress responses that cover all watches of a stream.
 const BROADCAST_WATCH_ID: i64 = -1;
@@ -96,6 +97,10 @@ fn canceled(response: &WatchResponse) -> Step {
     let reason = &response.cancel_reason;
     if response.compact_revision > 0 {
         return Step::End(Error::Compacted { compact_revision: response.compact_revision });
+    }
+    if let Some(start) = reason.find(OVERLOADED) {
+        // Without the code in front, so that it counts as overload and not as a failure of the endpoint.
+        return Step::Reopen(reason[start..].to_owned());
     }
     let passing = ["no leader", "server stopped", "leader changed"].iter().any(|words| reason.contains(words));
     if passing || reason.is_empty() {

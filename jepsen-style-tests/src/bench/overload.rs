@@ -2,68 +2,60 @@
 //!
 //! Each request counts the keys of a range, so that capacity is small, and the generator needs little of the machine.
 
-mod scans;
+mod generator;
+mod probe;
+mod report;
 
-use std::fmt::Write as _;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{ValueEnum, value_parser};
-use futures::future::{OptionFuture, join_all, try_join_all};
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, try_join_all};
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
-use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
-use holdfast_proto::etcdserverpb::{
-    Compare, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
-};
+use holdfast_proto::etcdserverpb::{Compare, DefragmentRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use holdfast_proto::v1::InjectFaultRequest;
 use holdfast_proto::v1::inject_fault_request::Fault;
 use holdfast_proto::v1::operations_client::OperationsClient;
-use holdfast_proto::v3lockpb::lock_client::LockClient;
-use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
-use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
 
+use self::generator::{Counts, Generator, KvRequest};
+use self::probe::{Essential, essential_calls};
 use super::args::BenchSetup;
 use super::campaign::create_data_folder;
 use super::cluster::{BenchCluster, endpoint};
 use super::error::BenchError;
-use super::latency::Latencies;
 use super::process::Ports;
-use super::table::{Table, ms, number};
 use super::target::{BenchKind, BenchTarget, Ceiling};
 use super::{BenchOutput, machine, proc_stat};
 
 const DATA: (&str, &str) = ("data/", "data0");
 const PUTS_IN_A_TXN: u32 = 100;
-/// Of each request of the load, and of each call of P0.
+const SCANNED_KEYS: u32 = 1_000_000;
+/// The calls of P0 begin after this time, in which the scanners connect.
+const SCANNERS_START: Duration = Duration::from_millis(1500);
+/// Of each request of an open loop.
 const TIMEOUT: Duration = Duration::from_secs(1);
-const P0_TIMEOUT: Duration = Duration::from_secs(5);
-const P0_INTERVAL: Duration = Duration::from_millis(20);
+/// The same in a closed loop. One scan takes seconds on a small machine.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 const FAULT_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-const LEASE_TTL_S: i64 = 3;
-/// Closed-loop clients that measure the capacity. Enough to saturate a server, and with a timeout that none reaches.
+/// Closed-loop clients that measure the capacity. Enough to saturate a server.
 const CAPACITY_CLIENTS: usize = 96;
-const CAPACITY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTIONS_PER_MEMBER: usize = 4;
-const TICK: Duration = Duration::from_millis(2);
-/// The cluster is normal again from the first of this many requests in a row that take at most as long as
-/// `NORMAL_BACKLOG` requests at full capacity.
-const NORMAL_REQUESTS: usize = 20;
+/// A normal request takes at most as long as an unloaded lock, and this many requests at full capacity.
 const NORMAL_BACKLOG: f64 = 9.0;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args, Clone)]
 pub struct OverloadArgs {
     /// Kinds of load
-    #[arg(long = "load", value_delimiter = ',', default_value = "writes,reads")]
+    #[arg(long = "load", value_delimiter = ',', default_value = "writes,reads,scans")]
     loads: Vec<Load>,
     /// Multiples of the capacity
     #[arg(long, value_delimiter = ',', default_value = "1,2,5,10", value_parser = value_parser!(u32).range(1..=100))]
@@ -73,107 +65,108 @@ pub struct OverloadArgs {
     keys: u32,
     /// Each 100 keys also make a request wait this long on Holdfast. Unlike many keys, that takes no processor time
     /// from the other members. Use with `--only holdfast` and few `--keys`
-    #[arg(long, value_name = "MS", value_parser = value_parser!(u64).range(1..=1000))]
-    scan_delay_ms: Option<u64>,
-    /// Seconds of each load
-    #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=600))]
+    #[arg(long, value_name = "MS", value_parser = value_parser!(u32).range(1..=1000))]
+    scan_delay_ms: Option<u32>,
+    /// Each sync of Holdfast's log takes this much longer too
+    #[arg(long, value_name = "MS", requires = "scan_delay_ms", value_parser = value_parser!(u32).range(1..=1000))]
+    sync_delay_ms: Option<u32>,
+    /// Seconds of each phase
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Clients that then read all of a million keys, again and again. Not on etcd, which would take all memory
-    #[arg(long, default_value_t = 600)]
-    scanners: usize,
+    /// Each round measures the unloaded cluster, its capacity, and all factors
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Clients of the load `scans`
+    #[arg(long, default_value_t = 600, value_parser = value_parser!(u16).range(1..))]
+    scanners: u16,
     #[command(flatten)]
     pub setup: BenchSetup,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 enum Load {
     /// Transactions that compare all keys, and put one
     Writes,
     /// Ranges that count all keys
     Reads,
+    /// Clients that read all of a million keys, again and again. Not on etcd, which would take all memory
+    Scans,
 }
 
-#[derive(Default, Serialize)]
-struct Counts {
-    served: u64,
-    rejected: u64,
-    /// Timeouts, and all other errors.
-    failed: u64,
-}
-
-impl Counts {
-    fn add(&mut self, result: &Result<(), Status>) {
-        match result {
-            Ok(()) => self.served += 1,
-            Err(status) if status.code() == Code::ResourceExhausted => self.rejected += 1,
-            Err(_) => self.failed += 1,
+impl Load {
+    fn request(self) -> KvRequest {
+        let (key, range_end) = (DATA.0.into(), DATA.1.into());
+        if self != Self::Writes {
+            let count_only = self == Self::Reads;
+            return KvRequest::new("Range", &RangeRequest { key, range_end, count_only, ..RangeRequest::default() });
         }
+        let (result, target) = (CompareResult::Greater.into(), CompareTarget::Version.into());
+        let all_exist = Compare { result, target, key, range_end, target_union: Some(TargetUnion::Version(0)) };
+        let txn = TxnRequest { compare: vec![all_exist], success: vec![put_op("out".into())], failure: vec![] };
+        KvRequest::new("Txn", &txn)
     }
 }
 
-/// The calls of P0 during one phase.
-#[derive(Serialize)]
-struct Essential {
-    renewal_p99_us: u32,
-    lock_p99_us: u32,
-    lost_leases: usize,
+/// What the phases of a round are compared with.
+#[derive(Clone, Copy, Serialize)]
+struct Baseline {
+    unloaded: Essential,
+    /// Requests per second.
+    capacity: f64,
 }
 
 #[derive(Serialize)]
 struct Phase {
     server: String,
     load: Load,
-    capacity: f64,
-    factor: u32,
+    /// `None` for scans.
+    factor: Option<u32>,
+    baseline: Baseline,
     counts: Counts,
-    seconds: f64,
-    unloaded: Arc<Essential>,
     loaded: Essential,
     has_leader_changed: bool,
     resident_bytes_max: u64,
-    /// `None` if the cluster did not become normal.
+    /// From the end of the last request. `None` if the cluster did not become normal.
     recovery_s: Option<f64>,
     /// Of all cores.
     generator_share: f64,
+    members_share: f64,
 }
 
 /// Returns 0, because failed requests are what it measures.
 pub async fn measure(args: OverloadArgs) -> Result<u64, BenchError> {
     let (output, folder) = (BenchOutput::open(&args.setup, "overload")?, create_data_folder(&args.setup)?);
-    let (mut ports, mut phases, mut scans) = (Ports::new(), Vec::new(), None);
+    let (mut ports, mut phases) = (Ports::new(), Vec::new());
+    let sync_ms = args.sync_delay_ms.unwrap_or(0);
+    let fault = args.scan_delay_ms.map(|ms| InjectFaultRequest { fault: Fault::Scan.into(), ms, sync_ms });
     for mut target in BenchTarget::all(&args.setup, Ceiling::Omitted)? {
-        let delay = args.scan_delay_ms.filter(|_| target.kind == BenchKind::Holdfast).map(Duration::from_millis);
-        target.flags.extend(delay.map(|_| "--allow-gameday".to_owned()));
-        let mut start = async |name: String| {
-            let folder = folder.path().join(format!("{}-{name}", target.kind));
+        let is_holdfast = target.kind == BenchKind::Holdfast;
+        target.flags.extend(fault.filter(|_| is_holdfast).map(|_| "--allow-gameday".to_owned()));
+        for (number, &load) in args.loads.iter().filter(|load| is_holdfast || **load != Load::Scans).enumerate() {
+            let folder = folder.path().join(format!("{}-{number}", target.kind));
             std::fs::create_dir(&folder).map_err(|source| BenchError::File { path: folder.clone(), source })?;
-            BenchCluster::start(&target, &folder, &mut ports).await
-        };
-        for (number, load) in args.loads.iter().enumerate() {
-            let cluster = start(number.to_string()).await?;
+            let cluster = BenchCluster::start(&target, &folder, &mut ports).await?;
             let urls = cluster.urls(cluster.wait_replicated().await?.leader);
+            let injecting =
+                fault.filter(|_| is_holdfast && load != Load::Scans).map(|fault| keep_injected(&urls, fault));
+            let trial = Trial { cluster: &cluster, urls: &urls, load, args: &args };
             tokio::select! {
                 biased;
-                Some(error) = OptionFuture::from(delay.map(|delay| slow_down_scans(&urls, delay))) => return Err(error),
-                measured = measure_load(&cluster, *load, &args) => phases.extend(measured?),
+                Some(error) = OptionFuture::from(injecting) => return Err(error),
+                measured = trial.run() => phases.extend(measured?),
             }
         }
-        if target.kind == BenchKind::Holdfast && args.scanners > 0 {
-            scans = Some(scans::measure(&start("scans".to_owned()).await?, &args).await?);
-        }
     }
-    let text = render(&phases, &args) + &scans.as_ref().map(scans::Scans::render).unwrap_or_default();
-    output.write(&text, &(phases, scans))?;
+    output.write(&report::render(&phases, &args), &phases)?;
     Ok(0)
 }
 
 /// Renews the fault on all members, until that fails.
-async fn slow_down_scans(urls: &[String], delay: Duration) -> BenchError {
-    let channels = match connect(urls, urls.len()) {
+async fn keep_injected(urls: &[String], request: InjectFaultRequest) -> BenchError {
+    let channels = match connect(urls) {
         Ok(channels) => channels,
         Err(error) => return error,
     };
-    let request = InjectFaultRequest { fault: Fault::Scan.into(), ms: delay.as_millis() as u32 };
     let inject = async |channel: &Channel| OperationsClient::new(channel.clone()).inject_fault(request).await;
     loop {
         if let Err(status) = try_join_all(channels.iter().map(inject)).await {
@@ -183,61 +176,142 @@ async fn slow_down_scans(urls: &[String], delay: Duration) -> BenchError {
     }
 }
 
-async fn measure_load(cluster: &BenchCluster, load: Load, args: &OverloadArgs) -> Result<Vec<Phase>, BenchError> {
-    let urls = cluster.urls(cluster.wait_replicated().await?.leader);
-    let (channels, own_channels) = (connect(&urls, CONNECTIONS_PER_MEMBER * urls.len())?, connect(&urls, urls.len())?);
-    let failed = |what| call_failed(what, &urls);
-    // A read runs on one member only. With as many keys as a write, its capacity would be too high for the generator.
-    let keys = if matches!(load, Load::Reads) { args.keys * urls.len() as u32 } else { args.keys };
-    fill(&channels[0], keys).await.map_err(failed("fill"))?;
-    cluster.wait_replicated().await?;
-    // Moves the keys into files. Otherwise the capacity would halve at some point of the run.
-    for channel in &own_channels {
-        MaintenanceClient::new(channel.clone()).defragment(DefragmentRequest {}).await.map_err(failed("defragment"))?;
-    }
-    let duration = Duration::from_secs(args.seconds);
-    let unloaded = Arc::new(essential_calls(&urls, duration).await.map_err(failed("lease grant"))?);
-    // Beside the calls of P0, as in the phases.
-    let (capacity, _) = tokio::join!(closed_loop(&channels, load, duration / 2), essential_calls(&urls, duration / 2));
-    let (server, mut phases) = (&cluster.contender.label, Vec::new());
-    for &factor in &args.factors {
-        eprintln!("bench: {server}, {load:?}: {factor} times {capacity:.0} per second");
-        let leader = cluster.wait_replicated().await?.leader;
-        let cpu_before = proc_stat::cpu(&[std::process::id()]).duration();
-        let offered = async {
-            // The leases are granted first.
-            sleep(TIMEOUT / 5).await;
-            open_loop(&channels, load, capacity * f64::from(factor), duration).await
-        };
-        let (counts, loaded, resident_bytes_max) =
-            tokio::join!(offered, essential_calls(&urls, duration), peak_memory(cluster, duration));
-        let cpu = proc_stat::cpu(&[std::process::id()]).duration() - cpu_before;
-        let recovery_s = timeout(RECOVERY_TIMEOUT, recovery(&own_channels, load, capacity)).await.ok();
-        let is_same_leader = cluster.wait_replicated().await.is_ok_and(|state| state.leader == leader);
-        phases.push(Phase {
-            server: server.clone(),
-            load,
-            capacity,
-            factor,
-            counts,
-            seconds: duration.as_secs_f64(),
-            unloaded: Arc::clone(&unloaded),
-            loaded: loaded.map_err(failed("lease grant"))?,
-            has_leader_changed: !is_same_leader,
-            resident_bytes_max,
-            recovery_s,
-            generator_share: cpu.div_duration_f64(duration) / machine::cores() as f64,
-        });
-        if recovery_s.is_none() {
-            break;
-        }
-    }
-    Ok(phases)
+/// One kind of load on one cluster.
+struct Trial<'a> {
+    cluster: &'a BenchCluster,
+    urls: &'a [String],
+    load: Load,
+    args: &'a OverloadArgs,
 }
 
-/// `count` connections, to the members in turn.
-fn connect(urls: &[String], count: usize) -> Result<Vec<Channel>, BenchError> {
-    urls.iter().cycle().take(count).map(|url| Ok(endpoint(url)?.connect_lazy())).collect()
+impl Trial<'_> {
+    async fn run(&self) -> Result<Vec<Phase>, BenchError> {
+        self.prepare().await?;
+        let factors = match self.load {
+            Load::Scans => vec![None],
+            Load::Writes | Load::Reads => self.args.factors.iter().copied().map(Some).collect(),
+        };
+        let mut phases: Vec<Phase> = Vec::new();
+        for _ in 0..self.args.rounds {
+            let baseline = self.baseline().await?;
+            for &factor in &factors {
+                phases.push(self.phase(baseline, factor).await?);
+                if phases.iter().any(|phase| phase.recovery_s.is_none()) {
+                    return Ok(phases);
+                }
+            }
+        }
+        Ok(phases)
+    }
+
+    fn duration(&self) -> Duration {
+        Duration::from_secs(self.args.seconds)
+    }
+
+    async fn prepare(&self) -> Result<(), BenchError> {
+        let channels = connect(self.urls)?;
+        let keys = match self.load {
+            Load::Writes => self.args.keys,
+            // A read runs on one member only. With as many keys, its capacity would be too high for the generator.
+            Load::Reads => self.args.keys * self.urls.len() as u32,
+            Load::Scans => SCANNED_KEYS,
+        };
+        fill(&channels[0], keys).await.map_err(call_failed("fill", self.urls))?;
+        self.cluster.wait_replicated().await?;
+        // Moves the keys into files. Otherwise the capacity would halve at some point of the run.
+        for channel in channels {
+            let moved = MaintenanceClient::new(channel).defragment(DefragmentRequest {}).await;
+            moved.map_err(call_failed("defragment", self.urls))?;
+        }
+        Ok(())
+    }
+
+    /// Runs the generator on a thread of its own. Also returns its share of all cores.
+    async fn generate(
+        &self,
+        connections: usize,
+        send: impl AsyncFnOnce(Generator) -> Counts + Send + 'static,
+    ) -> Result<(Counts, f64), BenchError> {
+        let (urls, request) = (self.urls.to_vec(), self.load.request());
+        on_own_thread(async move || {
+            let generator = Generator::connect(&urls, connections, &request).await?;
+            Ok(with_cpu_share(proc_stat::cpu_of_this_thread, send(generator)).await)
+        })
+        .await
+    }
+
+    async fn baseline(&self) -> Result<Baseline, BenchError> {
+        let unloaded = essential_calls(self.urls, self.duration()).await?;
+        let (clients, duration) =
+            (if self.load == Load::Scans { self.urls.len() } else { CAPACITY_CLIENTS }, self.duration());
+        let send = async move |generator: Generator| {
+            generator.closed_loop(clients, duration, LONG_TIMEOUT, TIMEOUT / 10).await
+        };
+        // Beside the calls of P0, as in the phases.
+        let saturating = self.generate(CONNECTIONS_PER_MEMBER * self.urls.len(), send);
+        let ((counts, _), _) = tokio::try_join!(saturating, essential_calls(self.urls, duration))?;
+        if counts.served == 0 {
+            return Err(call_failed("capacity", self.urls)(Status::unavailable("no request was served")));
+        }
+        Ok(Baseline { unloaded, capacity: counts.served_per_s() })
+    }
+
+    async fn phase(&self, baseline: Baseline, factor: Option<u32>) -> Result<Phase, BenchError> {
+        let (&Self { cluster, urls, load, args }, duration) = (self, self.duration());
+        let (leader, scanners) = (cluster.wait_replicated().await?.leader, args.scanners.into());
+        let send = async move |generator: Generator| {
+            // The leases are granted first.
+            sleep(TIMEOUT / 5).await;
+            match factor {
+                Some(factor) => generator.open_loop(baseline.capacity * f64::from(factor), duration, TIMEOUT).await,
+                None => generator.closed_loop(scanners, duration, LONG_TIMEOUT, TIMEOUT).await,
+            }
+        };
+        let (generated, loaded, (resident_bytes_max, members_share)) = tokio::join!(
+            self.generate(factor.map_or(scanners, |_| CONNECTIONS_PER_MEMBER * urls.len()), send),
+            OptionFuture::from(factor.is_none().then(|| sleep(SCANNERS_START)))
+                .then(|_| essential_calls(urls, duration)),
+            with_cpu_share(|| proc_stat::cpu(&cluster.pids()), peak_memory(cluster, duration)),
+        );
+        let ((counts, generator_share), loaded, server) = (generated?, loaded?, cluster.contender.label.clone());
+        let Counts { served, rejected, failed, .. } = counts;
+        eprintln!("bench: {server}, {load:?}: {served} served, {rejected} rejected, {failed} failed");
+        Ok(Phase {
+            server,
+            load,
+            factor,
+            baseline,
+            counts,
+            loaded,
+            resident_bytes_max,
+            recovery_s: self.recovery(baseline).await?.map(|time| time.as_secs_f64()),
+            has_leader_changed: !cluster.wait_replicated().await.is_ok_and(|state| state.leader == leader),
+            generator_share,
+            members_share,
+        })
+    }
+
+    /// `None` if the cluster does not become normal. After scans, a read of one key shows whether it is.
+    async fn recovery(&self, baseline: Baseline) -> Result<Option<Duration>, BenchError> {
+        let (request, backlog_s) = match self.load {
+            Load::Scans => (KvRequest::new("Range", &RangeRequest { key: DATA.0.into(), ..Default::default() }), 0.0),
+            load => (load.request(), NORMAL_BACKLOG / baseline.capacity),
+        };
+        let normal = Duration::from_micros(baseline.unloaded.locks.p50_us.into()) + Duration::from_secs_f64(backlog_s);
+        let generator = Generator::connect(self.urls, self.urls.len(), &request).await?;
+        Ok(timeout(RECOVERY_TIMEOUT, generator.recovery(normal, TIMEOUT)).await.ok())
+    }
+}
+
+/// Also returns the share of all cores by which `cpu` has grown meanwhile.
+async fn with_cpu_share<T>(cpu: impl Fn() -> proc_stat::Cpu, work: impl Future<Output = T>) -> (T, f64) {
+    let (begun, before) = (Instant::now(), cpu());
+    let result = work.await;
+    (result, (cpu() - before).duration().div_duration_f64(begun.elapsed()) / machine::cores() as f64)
+}
+
+fn connect(urls: &[String]) -> Result<Vec<Channel>, BenchError> {
+    urls.iter().map(|url| Ok(endpoint(url)?.connect_lazy())).collect()
 }
 
 fn call_failed(what: &'static str, urls: &[String]) -> impl FnOnce(Status) -> BenchError + use<> {
@@ -257,83 +331,6 @@ async fn fill(channel: &Channel, keys: u32) -> Result<(), Status> {
     Ok(())
 }
 
-async fn send(channel: Channel, load: Load, limit: Duration) -> Result<(), Status> {
-    fn with_timeout<T>(message: T, limit: Duration) -> Request<T> {
-        let mut request = Request::new(message);
-        request.set_timeout(limit);
-        request
-    }
-    let (mut kv, key, range_end) = (KvClient::new(channel), DATA.0.into(), DATA.1.into());
-    let call = async {
-        match load {
-            Load::Reads => {
-                let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-                kv.range(with_timeout(count, limit)).await.map(drop)
-            }
-            Load::Writes => {
-                let (result, target) = (CompareResult::Greater.into(), CompareTarget::Version.into());
-                let all_exist = Compare { result, target, key, range_end, target_union: Some(TargetUnion::Version(0)) };
-                let txn = TxnRequest { compare: vec![all_exist], success: vec![put_op("out".into())], failure: vec![] };
-                kv.txn(with_timeout(txn, limit)).await.map(drop)
-            }
-        }
-    };
-    timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
-}
-
-/// Requests per second.
-async fn closed_loop(channels: &[Channel], load: Load, duration: Duration) -> f64 {
-    let begun = Instant::now();
-    let client = async |channel: &Channel| {
-        let mut served = 0_u32;
-        while begun.elapsed() < duration {
-            match send(channel.clone(), load, CAPACITY_TIMEOUT).await {
-                Ok(()) => served += 1,
-                Err(_) => sleep(TIMEOUT / 4).await,
-            }
-        }
-        served
-    };
-    let served: u32 = join_all(channels.iter().cycle().take(CAPACITY_CLIENTS).map(client)).await.into_iter().sum();
-    f64::from(served) / begun.elapsed().as_secs_f64()
-}
-
-/// Sends at the rate, whether or not earlier requests were answered. Returns when the last has ended.
-async fn open_loop(channels: &[Channel], load: Load, rate: f64, duration: Duration) -> Counts {
-    let (begun, counts, mut tasks) = (Instant::now(), Arc::new(Mutex::new(Counts::default())), Vec::new());
-    while begun.elapsed() < duration {
-        while (tasks.len() as f64) < rate * begun.elapsed().min(duration).as_secs_f64() {
-            let (channel, counts) = (channels[tasks.len() % channels.len()].clone(), Arc::clone(&counts));
-            tasks.push(tokio::spawn(async move {
-                let result = send(channel, load, TIMEOUT).await;
-                counts.lock().add(&result);
-            }));
-        }
-        sleep(TICK).await;
-    }
-    join_all(tasks).await;
-    std::mem::take(&mut counts.lock())
-}
-
-/// Seconds until the cluster answers normally.
-async fn recovery(channels: &[Channel], load: Load, capacity: f64) -> f64 {
-    let normal_s = NORMAL_BACKLOG / capacity;
-    let (begun, mut normal_from, mut in_a_row) = (Instant::now(), Duration::ZERO, 0);
-    for channel in channels.iter().cycle() {
-        let sent = Instant::now();
-        if send(channel.clone(), load, TIMEOUT).await.is_ok() && sent.elapsed().as_secs_f64() <= normal_s {
-            in_a_row += 1;
-        } else {
-            sleep(TICK).await;
-            (normal_from, in_a_row) = (begun.elapsed(), 0);
-        }
-        if in_a_row == NORMAL_REQUESTS {
-            break;
-        }
-    }
-    normal_from.as_secs_f64()
-}
-
 async fn peak_memory(cluster: &BenchCluster, duration: Duration) -> u64 {
     let (begun, mut peak) = (Instant::now(), 0);
     while begun.elapsed() < duration {
@@ -343,106 +340,8 @@ async fn peak_memory(cluster: &BenchCluster, duration: Duration) -> u64 {
     peak
 }
 
-/// On a thread of its own, because the requests of the load would delay these calls inside this process.
-async fn essential_calls(urls: &[String], duration: Duration) -> Result<Essential, Status> {
-    let urls = urls.to_vec();
-    let calls = async move || {
-        let channels = connect(&urls, urls.len()).map_err(|error| Status::internal(error.to_string()))?;
-        renew_and_lock(&channels, duration).await
-    };
-    on_own_thread(calls).await
-}
-
 async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> T {
     let run =
         || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(work());
     tokio::task::spawn_blocking(run).await.expect("the work does not panic")
-}
-
-/// Through each member: renews a short lease, and takes and releases a lock. A failed call counts with its timeout.
-async fn renew_and_lock(channels: &[Channel], duration: Duration) -> Result<Essential, Status> {
-    let grant = async |channel: &Channel, ttl| {
-        let granted = LeaseClient::new(channel.clone()).lease_grant(LeaseGrantRequest { ttl, id: 0 }).await;
-        granted.map(|response| response.into_inner().id)
-    };
-    let of_member = async |channel: &Channel| {
-        let (short, long) = (grant(channel, LEASE_TTL_S).await?, grant(channel, 3600).await?);
-        let is_lost = std::sync::atomic::AtomicBool::new(false);
-        let renew = async || {
-            let renewal = futures::stream::iter([LeaseKeepAliveRequest { id: short }]);
-            let mut answers = LeaseClient::new(channel.clone()).lease_keep_alive(renewal).await?.into_inner();
-            let ttl = answers.message().await?.ok_or_else(|| Status::unavailable("no response"))?.ttl;
-            is_lost.fetch_or(ttl <= 0, std::sync::atomic::Ordering::Relaxed);
-            Ok(())
-        };
-        let lock = async || {
-            let mut locks = LockClient::new(channel.clone());
-            let key = locks.lock(LockRequest { name: format!("lock/{long}").into(), lease: long }).await?;
-            locks.unlock(UnlockRequest { key: key.into_inner().key }).await.map(drop)
-        };
-        let (renewals, locks) = tokio::join!(repeat(duration, renew), repeat(duration, lock));
-        Ok::<_, Status>((renewals, locks, is_lost.into_inner()))
-    };
-    let (mut renewals, mut locks, mut lost_leases) = (Latencies::default(), Latencies::default(), 0);
-    for (of_renewals, of_locks, is_lost) in try_join_all(channels.iter().map(of_member)).await? {
-        renewals.append(of_renewals);
-        locks.append(of_locks);
-        lost_leases += usize::from(is_lost);
-    }
-    Ok(Essential {
-        renewal_p99_us: renewals.percentiles().p99_us,
-        lock_p99_us: locks.percentiles().p99_us,
-        lost_leases,
-    })
-}
-
-async fn repeat(duration: Duration, call: impl AsyncFn() -> Result<(), Status>) -> Latencies {
-    let (begun, mut latencies) = (Instant::now(), Latencies::default());
-    while begun.elapsed() < duration {
-        let sent = Instant::now();
-        let is_served = matches!(timeout(P0_TIMEOUT, call()).await, Ok(Ok(())));
-        latencies.push(if is_served { sent.elapsed() } else { P0_TIMEOUT });
-        sleep(P0_INTERVAL).await;
-    }
-    latencies
-}
-
-fn p99_text(loaded_us: u32, unloaded_us: u32) -> String {
-    format!("{} ms ({:.1}x)", number(ms(loaded_us), 1), ms(loaded_us) / ms(unloaded_us))
-}
-
-fn render(phases: &[Phase], args: &OverloadArgs) -> String {
-    let columns = "server;load;capacity/s;offered;goodput;rejected;failed;renewal p99;lock p99;new leader;lost leases;\
-                   MiB;normal after;generator";
-    let mut table = Table::new(columns.split(';').map(str::to_owned).collect());
-    let percent = |share: f64| format!("{:.0} %", share * 100.0);
-    for phase in phases {
-        let Counts { served, rejected, failed } = phase.counts;
-        let of_offered = |count: u64| percent(count as f64 / (served + rejected + failed) as f64);
-        let p99 = |of: fn(&Essential) -> u32| p99_text(of(&phase.loaded), of(&phase.unloaded));
-        table.rows.push(vec![
-            phase.server.clone(),
-            format!("{:?}", phase.load).to_lowercase(),
-            number(phase.capacity, 0),
-            format!("{}x", phase.factor),
-            percent(served as f64 / phase.seconds / phase.capacity),
-            of_offered(rejected),
-            of_offered(failed),
-            p99(|calls| calls.renewal_p99_us),
-            p99(|calls| calls.lock_p99_us),
-            if phase.has_leader_changed { "yes" } else { "no" }.to_owned(),
-            phase.loaded.lost_leases.to_string(),
-            (phase.resident_bytes_max >> 20).to_string(),
-            phase.recovery_s.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds:.1} s")),
-            percent(phase.generator_share),
-        ]);
-    }
-    let mut text = table.render();
-    let _always_ok = write!(
-        text,
-        "\nA write passes over {} keys, a read over three times as many; {} s for each row.\n",
-        args.keys, args.seconds
-    );
-    text.extend(args.scan_delay_ms.map(|ms| format!("On Holdfast, every 100 keys take {ms} ms longer.\n")));
-    text
 }

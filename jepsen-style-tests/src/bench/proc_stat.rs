@@ -45,6 +45,10 @@ pub fn cpu(pids: &[u32]) -> Cpu {
     pids.iter().filter_map(|pid| parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum()
 }
 
+pub fn cpu_of_this_thread() -> Cpu {
+    fs::read_to_string("/proc/thread-self/stat").ok().as_deref().and_then(parse_stat).unwrap_or_default()
+}
+
 pub fn resident_bytes(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|pid| parse_resident(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)).sum()
 }

@@ -216,7 +216,9 @@ impl Names {
         self.header(&mut status.header);
         self.id(&mut status.leader);
         let own = self.own.to_string();
-        status.errors.iter_mut().for_each(|error| *error = error.replace(&own, "<own id>"));
+        // The spacing of protobuf's text format differs between versions of etcd.
+        let single_spaced = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        status.errors.iter_mut().for_each(|error| *error = single_spaced(error).replace(&own, "<own id>"));
         status.errors.sort();
         status.version.clear();
         (status.db_size, status.db_size_in_use) = (0, 0);

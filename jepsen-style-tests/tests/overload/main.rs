@@ -86,6 +86,11 @@ async fn switches_turn_features_off_and_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn waiters_and_watches_reconnect_despite_a_limit_and_without_history() {
+    policy::waiters_and_watches().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn background_work_waits_while_it_is_switched_off() {
     policy::background_switches().await;
 }

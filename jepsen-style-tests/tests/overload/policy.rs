@@ -2,12 +2,17 @@
 
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
+use futures::future::{join_all, try_join_all};
 use holdfast_client::proto::etcdserverpb::RangeRequest;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
-use holdfast_client::{Access, Client, Compare, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn};
+use holdfast_client::{
+    Access, Client, Compare, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn, Watch,
+};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic_types::StatusExt as _;
 
@@ -119,10 +124,41 @@ pub async fn switches() {
 
     let locks = LockClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
     let lock = locks.clone().lock(LockRequest { name: "key/lock".into(), lease: 0 }).await.expect("a lock");
+    let session = client.session(60).await.expect("a session");
+    let clients_lock = session.lock("key/other").await.expect("a lock");
     client.switch_off(Switch::Tenant(prefix("key/")), "eve", "incident 8").await.expect("a switch");
     let unlock = async |key| locks.clone().unlock(UnlockRequest { key }).await;
     unlock(lock.into_inner().key).await.expect("a tenant can release its locks");
+    clients_lock.unlock().await.expect("also those that it has built from transactions");
     assert!(unlock("key/00007".into()).await.expect_err("no key of a lock").message().contains("switched off"));
+    unlock("key/lock/1".into()).await.expect("a release may be repeated");
+    let flood = try_join_all((0..500).map(|_| unlock("key/lock/1".into()))).await;
+    assert!(flood.expect_err("but not without a limit").message().contains("switched off"));
+}
+
+pub async fn waiters_and_watches() {
+    let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let client = cluster.client();
+    let holder = client.lock("lock", 60).await.expect("a lock");
+    let waiting = client.clone();
+    let waiter = tokio::spawn(async move { waiting.lock("lock", 60).await });
+    let mut watches = try_join_all((0..12).map(async |_| client.watch("app/key").await)).await.expect("watches");
+    for _ in 0..24 {
+        try_join_all((0..50).map(async |_| client.put("other", "").await)).await.expect("writes");
+    }
+    let expect_events = async |watches: &mut Vec<Watch>| {
+        client.put("app/key", "").await.expect("a write");
+        let updates = timeout(WAIT_TIMEOUT, join_all(watches.iter_mut().map(StreamExt::next))).await.expect("updates");
+        assert!(updates.iter().all(|update| matches!(update, Some(Ok(_)))), "{updates:?}");
+    };
+    expect_events(&mut watches).await;
+    client.switch_off(Switch::WatchHistory, "eve", "incident 9").await.expect("a switch");
+    client.set_limit(prefix("app/"), Limit { requests_per_s: 5, ..Limit::default() }).await.expect("a limit");
+    cluster.kill9(0);
+    cluster.restart(0).await;
+    expect_events(&mut watches).await;
+    holder.unlock().await.expect("a release");
+    drop(timeout(WAIT_TIMEOUT, waiter).await.expect("in time").expect("no panic").expect("it has kept its place"));
 }
 
 pub async fn background_switches() {

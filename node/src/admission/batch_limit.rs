@@ -1,7 +1,7 @@
-//! Sizes log entries so that applying one takes about as long as committing one.
+//! Sizes log entries so that applying one takes about half as long as committing one.
 //!
-//! Two entries are in flight, so the next is committed when apply needs it: smaller entries would leave apply idle.
-//! Larger ones would only lengthen the backlog in the log, which a write of P0 cannot pass. This is the
+//! Entries for two commit times may be in flight, so the next is committed when apply needs it. A write of P0 waits
+//! for the entry that is being applied, and more entries would only lengthen the backlog in the log. This is the
 //! bandwidth-delay product of BBR (Cardwell et al., 2016), with apply as the bottleneck. A slow disk or a far zone
 //! raises the limit, because all writes of an entry share its sync and its round trip.
 
@@ -34,6 +34,8 @@ struct Averages {
     /// Decaying sums over the last steps of apply.
     commands: f64,
     apply_s: f64,
+    /// Including the time beyond the budget.
+    whole_apply_s: f64,
     last_step: Option<Instant>,
     commit_time: Duration,
     /// To the leader.
@@ -44,6 +46,12 @@ impl BatchLimit {
     /// Commands for one entry, at least one.
     pub fn get(&self) -> usize {
         self.0.lock().limit(rt::now())
+    }
+
+    /// The expected time in apply.
+    pub fn cost(&self, commands: usize) -> Duration {
+        let averages = self.0.lock();
+        Duration::from_secs_f64(averages.whole_apply_s * commands as f64 / averages.commands.max(1.0))
     }
 
     /// After a step of apply.
@@ -85,12 +93,13 @@ fn average(past: Duration, sample: Duration) -> Duration {
 
 impl Averages {
     fn budget_s(&self) -> f64 {
-        self.commit_time.max(APPLY_TIME_MIN).as_secs_f64()
+        (self.commit_time / 2).max(APPLY_TIME_MIN).as_secs_f64()
     }
 
     fn batches_in_flight(&self) -> usize {
         let on_the_way = (self.round_trip.as_secs_f64() / self.budget_s()) as usize;
-        (BATCHES_IN_FLIGHT_MIN + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
+        let on_the_leader = (2.0 * self.commit_time.as_secs_f64() / self.budget_s()).round() as usize;
+        (on_the_leader.max(BATCHES_IN_FLIGHT_MIN) + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
     }
 
     fn limit(&self, now: Instant) -> usize {
@@ -109,6 +118,7 @@ impl Averages {
         let time_s = time.as_secs_f64().min(commands as f64 * self.budget_s());
         self.commands = self.commands * DECAY + commands as f64;
         self.apply_s = self.apply_s * DECAY + time_s;
+        self.whole_apply_s = self.whole_apply_s * DECAY + time.as_secs_f64();
         self.last_step = Some(now);
     }
 
@@ -135,10 +145,10 @@ mod tests {
     }
 
     #[test]
-    fn entry_takes_as_long_in_apply_as_its_commit() {
+    fn entry_takes_half_as_long_in_apply_as_its_commit() {
         let limit = |commit_time, cost| run(&mut Averages::default(), 100, commit_time, cost);
-        assert_eq!([MS / 100, MS, 100 * MS].map(|cost| limit(5 * MS, cost)), [500, 5, 1]);
-        assert_eq!([MS / 10, 200 * MS].map(|commit_time| limit(commit_time, MS)), [2, 200]);
+        assert_eq!([MS / 100, MS, 100 * MS].map(|cost| limit(10 * MS, cost)), [500, 5, 1]);
+        assert_eq!([MS / 10, 200 * MS].map(|commit_time| limit(commit_time, MS)), [2, 100]);
     }
 
     #[test]
@@ -160,7 +170,7 @@ mod tests {
     #[test]
     fn one_slow_commit_does_not_inflate_later_entries() {
         let mut averages = Averages::default();
-        run(&mut averages, 100, 2 * MS, MS);
+        run(&mut averages, 100, 4 * MS, MS);
         assert_eq!(run(&mut averages, 1, 2000 * MS, MS), 3);
     }
 
@@ -171,6 +181,8 @@ mod tests {
         assert_eq!(limit.batches_in_flight(), 42);
         limit.record_commit(2 * MS);
         assert_eq!(limit.batches_in_flight(), 2, "as the leader");
+        (0..100).for_each(|_| limit.record_commit(10 * MS));
+        assert_eq!(limit.batches_in_flight(), 4, "with a slow disk");
     }
 
     #[test]

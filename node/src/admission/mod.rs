@@ -11,9 +11,11 @@
 //! the surplus waits before the log. Reads of many rows have queues of their own (`rt/client_pool/`).
 
 mod batch_limit;
+mod pacer;
 mod token_bucket;
 mod write_gate;
 
 pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
+pub use pacer::Pacer;
 pub use token_bucket::TokenBucket;
 pub use write_gate::{NotAdmitted, WriteGate, WriteSize};

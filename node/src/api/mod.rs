@@ -44,6 +44,7 @@ mod proxy;
 mod range_stream;
 mod recipes;
 mod reflection;
+mod release;
 mod response_memory;
 mod rpc;
 mod shutdown;

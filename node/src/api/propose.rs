@@ -11,13 +11,13 @@ use tonic::Status;
 
 use super::grpc_status;
 use super::large_ranges::require_small_reads;
+use super::release::is_exempt_release;
 use super::rpc::{CallContext, RpcContext};
-use crate::auth::{self, RequiredAccess};
-use crate::lock::key;
+use crate::auth;
 use crate::metrics::RejectionReason;
 use crate::ops::Tenants;
+use crate::rt;
 use crate::types::{FeatureLevel, RequestClass, Revision};
-use crate::{mvcc, rt};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
@@ -42,18 +42,14 @@ impl RpcContext {
         }
         command.caller = call.caller.to_wire();
         let tenants = match &command.request {
-            // Releasing a lock frees it for other tenants.
-            Some(request @ (Request::DeleteRange(_) | Request::Txn(_)))
-                if call.class == RequestClass::Essential
-                    && command.value_checksums.is_empty()
-                    && self.is_of_lock(request) =>
-            {
-                Some(Tenants::default())
-            }
-            Some(request @ (Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) | Request::LeaseGrant(_))) => {
-                Some(self.ops().admit_tenants(call.requester(), || auth::required_access_of_command(request, None))?)
-            }
-            Some(Request::LeaseRevoke(_)) => Some(Tenants::default()),
+            _ if is_exempt_release(self.ops(), &command, &call.caller) => Some(Tenants::default()),
+            Some(
+                request @ (Request::Put(_)
+                | Request::DeleteRange(_)
+                | Request::Txn(_)
+                | Request::LeaseGrant(_)
+                | Request::LeaseRevoke(_)),
+            ) => Some(self.ops().admit_tenants(call.requester(), || auth::required_access_of_command(request, None))?),
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
@@ -132,23 +128,6 @@ impl RpcContext {
     pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
         let _place = self.ops().admit_read(kind, call.class, call.deadline).await?;
         self.read_barrier(call).await
-    }
-
-    /// Whether the request names only keys of locks, or keys that do not exist. Unlock and Resign take any key.
-    fn is_of_lock(&self, request: &Request) -> bool {
-        // Without limits and switches, the answer makes no difference.
-        if self.ops().policy().is_none() {
-            return true;
-        }
-        let engine = self.ops().store().engine();
-        let is_of_lock = |name: &[u8]| match mvcc::key_meta(&*engine.view(), name) {
-            Ok(Some(meta)) => key::prefix_of_key(name)
-                .zip(meta.lease)
-                .is_some_and(|(queue, lease)| key::waiter_key(queue, lease.0) == name),
-            Ok(None) | Err(_) => true,
-        };
-        let needs = auth::required_access_of_command(request, None);
-        needs.iter().filter_map(RequiredAccess::keys).all(|keys| is_of_lock(&keys.start))
     }
 }
 

@@ -12,6 +12,7 @@ pub mod entry;
 mod markers;
 mod metrics;
 mod pending_parts;
+mod queue_wait;
 mod recent_outcomes;
 mod replay;
 mod steps;

@@ -15,7 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::markers::AwaitedMarker;
+use super::queue_wait::QueueWait;
 use super::{Applier, entry};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::sometimes;
@@ -41,6 +44,7 @@ const SPACE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct CommitIndex {
     /// The index after the last committed entry.
     end: Arc<rt::watch::Sender<u64>>,
+    wait: Arc<Mutex<QueueWait>>,
 }
 
 impl CommitIndex {
@@ -48,9 +52,17 @@ impl CommitIndex {
     pub fn advance_to(&self, end: u64) {
         self.end.send_if_modified(|known| {
             let is_newer = end > *known;
-            *known = end.max(*known);
+            if is_newer {
+                *known = end;
+                self.wait.lock().record_commit(end, rt::now());
+            }
             is_newer
         });
+    }
+
+    /// How long committed entries wait at present until their apply begins.
+    pub fn apply_wait(&self) -> Duration {
+        self.wait.lock().get(rt::now())
     }
 
     /// Committed entries that are not applied yet.
@@ -81,12 +93,14 @@ pub struct ApplyWorker {
     log: Arc<Wal>,
     metrics: DiskMetrics,
     committed_end: rt::watch::Receiver<u64>,
+    wait: Arc<Mutex<QueueWait>>,
 }
 
 impl ApplyWorker {
     pub fn new(applier: Arc<Applier>, log: Arc<Wal>, metrics: DiskMetrics) -> (Self, CommitIndex) {
         let (end, committed_end) = rt::watch::channel(0);
-        (Self { applier, log, metrics, committed_end }, CommitIndex { end: Arc::new(end) })
+        let committed = CommitIndex { end: Arc::new(end), wait: Arc::default() };
+        (Self { applier, log, metrics, committed_end, wait: Arc::clone(&committed.wait) }, committed)
     }
 
     /// Runs on its own thread. An error halts the node: a replica must not skip entries.
@@ -147,6 +161,7 @@ impl ApplyWorker {
         let next = self.applier.next_index()?;
         let end = self.applier.first_corrupt_entry().map_or(end, |corrupt| end.min(corrupt.index));
         if next >= end {
+            self.wait.lock().record_stop(next);
             return Ok(Step::UpToDate);
         }
         let read = self.log.read(next..end.min(next + ENTRIES_MAX), BYTES_MAX);
@@ -180,6 +195,7 @@ impl ApplyWorker {
     /// In one engine write.
     fn apply_group(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
         let started = rt::now();
+        self.wait.lock().record_start(entries.last().map_or(0, |last| last.log_id.index + 1), rt::now());
         self.applier.apply(entries)?;
         let seconds = rt::elapsed_since(started).as_secs_f64();
         self.metrics.backend_commit.observe(seconds);

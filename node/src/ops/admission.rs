@@ -23,6 +23,9 @@ use crate::types::{KeyRange, Limits, Priority, RangeEnd, RequestClass};
 const OVERLOAD_REJECTIONS_MIN: u64 = 50;
 const OVERLOAD_GAP: Duration = Duration::from_secs(3);
 
+/// For all tenants together, see `api/release.rs`.
+const DOUBTFUL_RELEASES_PER_S: u64 = 20;
+
 /// Rejections for overload without a gap between them.
 #[derive(Clone, Copy)]
 struct Rejections {
@@ -38,6 +41,7 @@ pub(super) struct Admission {
     /// The policy, and one entry for each of its limits.
     rates: Mutex<(Arc<Policy>, Vec<SharedRates>)>,
     rejections: Mutex<Option<Rejections>>,
+    doubtful_releases: Mutex<TokenBucket>,
 }
 
 type SharedRates = Arc<Mutex<Rates>>;
@@ -81,7 +85,8 @@ impl Tenants {
 impl Admission {
     pub fn new(limits: &Limits, policy: Arc<PolicyCache>, batch_limit: BatchLimit, metrics: &StateMetrics) -> Self {
         let gate = WriteGate::new(limits, batch_limit.clone(), metrics.admission.clone());
-        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default() }
+        let doubtful_releases = Mutex::new(TokenBucket::new(DOUBTFUL_RELEASES_PER_S, rt::now()));
+        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default(), doubtful_releases }
     }
 
     /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.
@@ -181,7 +186,16 @@ impl Ops {
         Ok(Tenants(owners.map(|(rates, _)| rates).collect()))
     }
 
-    fn is_permitted(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, OpsError> {
+    /// Whether a release that may have no effect passes limits and switches.
+    pub fn admit_doubtful_release(&self) -> bool {
+        let mut bucket = self.inner.admission.doubtful_releases.lock();
+        let has_token = bucket.time_to_token(rt::now()).is_none();
+        bucket.take(has_token.into());
+        has_token
+    }
+
+    /// As of this member's state.
+    pub fn is_permitted(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, OpsError> {
         if !self.auth_cache().is_enabled() {
             return Ok(true);
         }

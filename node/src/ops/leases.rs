@@ -140,6 +140,11 @@ impl Ops {
         OpsError::NotLeader { leader: None }
     }
 
+    /// As of this member's state.
+    pub fn has_lease(&self, id: LeaseId) -> bool {
+        self.inner.leases.lock().granted_ttl(id).is_some()
+    }
+
     pub fn lease_count(&self) -> usize {
         self.inner.leases.lock().count()
     }

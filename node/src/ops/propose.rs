@@ -1,7 +1,7 @@
 //! Proposal pipeline: queue, batch, leader.
 //!
 //! ```text
-//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (BATCHES_IN_FLIGHT_MIN)
+//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (`admission/pacer.rs`)
 //!                                                               otherwise  forward to it (IN_FLIGHT_FORWARDS_MAX)
 //!   callers <------------------------- outcomes <-- this member's own apply
 //! ```
@@ -22,6 +22,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use holdfast_proto::log::Batch;
@@ -37,7 +38,7 @@ use super::proposal_queue::{
     command_count,
 };
 use super::{Deadline, Ops, OpsError};
-use crate::admission::BATCHES_IN_FLIGHT_MIN;
+use crate::admission::{BATCHES_IN_FLIGHT_MIN, Pacer};
 use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
@@ -46,6 +47,8 @@ use crate::types::MemberId;
 
 /// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
 const IN_FLIGHT_FORWARDS_MAX: usize = 1;
+/// Entries of P0 in flight on the leader, so that a lock does not wait for the commits of other members' locks.
+const IN_FLIGHT_URGENT_MAX: usize = 4;
 /// See [`linger_after`]. Below 4,000 writes a second, it rarely delays a batch.
 const LINGER_PER_COMMAND: Duration = Duration::from_micros(250);
 const LINGER_MAX: Duration = Duration::from_millis(8);
@@ -61,19 +64,27 @@ pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
         Lane::Urgent => limits.batch_commands_max,
     };
     let mut linger_until: Option<Deadline> = None;
+    let mut pacer = Pacer::default();
     loop {
         // Commands that arrive while all slots are taken join the next batch.
         let slots_taken = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot());
-        let has_space = slots_taken < slots(&ops, lane, queued.has_overflow());
+        let has_slot = slots_taken < slots(&ops, lane, queued.has_overflow());
+        let pause = pacer.pause(slots_taken, rt::now()).filter(|_| has_slot);
+        let has_space = has_slot && pause.is_none();
         linger_until = linger_until.filter(|_| slots_taken > 0);
         tokio::select! {
             biased;
             Some(()) = in_flight.next() => {}
+            Some(()) = OptionFuture::from(pause.map(rt::sleep)) => {}
             () = ops.queue(lane).wait_slot_released(), if !has_space => {}
             batch = queued.next_batch(limits.batch_bytes_max, commands_max, linger_until), if has_space => {
                 let Some(units) = batch else { return };
                 let may_linger = lane == Lane::Normal && !queued.has_overflow();
                 linger_until = linger_after(command_count(&units)).filter(|_| may_linger).map(Deadline::after);
+                if lane == Lane::Normal && ops.replica().is_leader() {
+                    let cost = ops.inner.admission.batch_limit.cost(command_count(&units));
+                    pacer.record(cost, ops.replica().longest_apply_wait(), rt::now());
+                }
                 in_flight.push(propose_batch(&ops, lane, units));
             }
         }
@@ -90,10 +101,9 @@ fn linger_after(commands: usize) -> Option<Duration> {
 /// How many batches may be in flight. `is_full`: the last one was.
 fn slots(ops: &Ops, lane: Lane, is_full: bool) -> usize {
     match (ops.replica().is_leader(), is_full) {
-        // Apply is then idle during each commit, so followers catch up.
-        (true, true) if lane == Lane::Normal && ops.peers().follower_backlog().exists() => 1,
-        (true, _) => BATCHES_IN_FLIGHT_MIN,
-        (false, true) => ops.inner.admission.batch_limit.batches_in_flight(),
+        (true, _) if lane == Lane::Urgent => IN_FLIGHT_URGENT_MAX,
+        (_, true) => ops.inner.admission.batch_limit.batches_in_flight(),
+        (true, false) => BATCHES_IN_FLIGHT_MIN,
         (false, false) => IN_FLIGHT_FORWARDS_MAX,
     }
 }

@@ -35,6 +35,9 @@ impl Ops {
         class: RequestClass,
         start_by: Deadline,
     ) -> Result<Option<ReadPlace>, OpsError> {
+        if class == RequestClass::Essential {
+            return Ok(None);
+        }
         let place = rt::reads().reserve(self.read_info(kind, class, start_by)).map_err(|error| self.not_run(error))?;
         if place.is_some() && start_by.remaining() > 10 * SHARED_ROUND_INTERVAL {
             let past_us = self.lease_now().as_micros() % SHARED_ROUND_INTERVAL.as_micros();

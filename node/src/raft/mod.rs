@@ -302,6 +302,11 @@ impl Replica {
         *self.applied.borrow_watched()
     }
 
+    /// On the leader: how long committed entries wait for their apply, on the slowest member that keeps up.
+    pub fn longest_apply_wait(&self) -> Duration {
+        self.committed.apply_wait().max(self.peers.follower_backlog().longest_wait())
+    }
+
     /// Entries after the applied one may be uncommitted. So may earlier ones, unless the log has the applied entry.
     pub fn log(&self) -> &Arc<Wal> {
         &self.log

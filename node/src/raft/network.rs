@@ -286,7 +286,7 @@ impl PeerConnection {
         let answers = answers.map(move |answer| {
             let answer = answer.inspect_err(|status| *failed.lock() = Some(status.clone()))?;
             peers.acknowledged().record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
-            peers.follower_backlog().record(target, answer.unapplied_entries);
+            peers.follower_backlog().record(target, Duration::from_micros(answer.apply_wait_us));
             Ok::<_, Status>(answer)
         });
         let answers = with_answer_timeouts(answers, flow, self.target);

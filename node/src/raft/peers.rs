@@ -130,7 +130,7 @@ impl PeerPool {
         &self.inner.acknowledged
     }
 
-    pub fn follower_backlog(&self) -> &FollowerBacklog {
+    pub(super) fn follower_backlog(&self) -> &FollowerBacklog {
         &self.inner.follower_backlog
     }
 

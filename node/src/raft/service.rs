@@ -23,7 +23,7 @@ use super::peers::PeerPool;
 use super::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use super::types::{OpenraftVote, TypeConfig};
 use super::{Raft, Replica, convert, entry_inquiry, entry_repair, heartbeat, state_merge};
-use crate::apply::CorruptEntries;
+use crate::apply::{CommitIndex, CorruptEntries};
 use crate::env::{mutant_active, sometimes};
 use crate::metrics::PeerMetrics;
 use crate::rt;
@@ -47,6 +47,7 @@ pub struct RaftService {
     entry_reads: Arc<tokio::sync::Semaphore>,
     fsync_monitor: FsyncMonitor,
     applied: rt::watch::Receiver<LogId>,
+    committed: CommitIndex,
     corrupt_entries: CorruptEntries,
     admission: EntryAdmission,
     metrics: PeerMetrics,
@@ -64,6 +65,7 @@ impl RaftService {
             entry_reads: Arc::new(tokio::sync::Semaphore::new(ENTRY_READS_MAX)),
             fsync_monitor: replica.fsync_monitor.clone(),
             applied: replica.applied.clone(),
+            committed: replica.committed.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
             admission: replica.admission.clone(),
             metrics: replica.peer_metrics.clone(),
@@ -175,17 +177,15 @@ impl RaftApi for RaftService {
             };
             futures::future::ready(request)
         });
-        let (corrupt_entries, applied) = (self.corrupt_entries.clone(), self.applied.clone());
+        let (corrupt_entries, committed) = (self.corrupt_entries.clone(), self.committed.clone());
         let answers = self.raft.stream_append(Box::pin(requests)).then(move |result| {
-            let (corrupt_entries, applied) = (corrupt_entries.clone(), applied.borrow_watched().index);
+            let (corrupt_entries, apply_wait_us) = (corrupt_entries.clone(), committed.apply_wait().as_micros() as u64);
             async move {
                 let result = result.map_err(stopped)?;
-                let mut unapplied_entries = 0;
                 if let Ok(Some(matched)) = &result {
                     corrupt_entries.wait_whole_through(matched.index).await;
-                    unapplied_entries = matched.index.saturating_sub(applied);
                 }
-                Ok(peer::AppendResponse { data_dir_id, unapplied_entries, ..convert::stream_result_to_wire(&result) })
+                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, ..convert::stream_result_to_wire(&result) })
             }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));

@@ -18,6 +18,8 @@ pub enum InjectedFault {
     SlowDisk(Duration),
     /// Added for every 100 keys of a scan, as if their blocks were not cached.
     SlowScans(Duration),
+    /// Both of these.
+    SlowDiskAndScans { sync: Duration, scan: Duration },
     /// Never ahead, because the time in the log cannot go back afterwards.
     ClockBehind(Duration),
 }
@@ -57,6 +59,7 @@ impl fmt::Display for InjectedFault {
             Self::Latency(delay) => write!(f, "network {} ms slower", delay.as_millis()),
             Self::SlowDisk(delay) => write!(f, "disk {} ms slower", delay.as_millis()),
             Self::SlowScans(delay) => write!(f, "scans {} ms slower for every 100 keys", delay.as_millis()),
+            Self::SlowDiskAndScans { sync, scan } => write!(f, "{}, {}", Self::SlowDisk(*sync), Self::SlowScans(*scan)),
             Self::ClockBehind(offset) => write!(f, "clock {} ms behind", offset.as_millis()),
         }
     }
@@ -64,7 +67,8 @@ impl fmt::Display for InjectedFault {
 
 /// Blocks for the delay of a slow disk, if that is the fault.
 pub fn wait_for_injected_disk() {
-    if let Some(InjectedFault::SlowDisk(delay)) = injected_fault() {
+    if let Some(InjectedFault::SlowDisk(delay) | InjectedFault::SlowDiskAndScans { sync: delay, .. }) = injected_fault()
+    {
         block_for(delay);
     }
 }
@@ -72,7 +76,8 @@ pub fn wait_for_injected_disk() {
 /// The same for slow scans, at a scan's key with this number, from 1.
 pub fn wait_for_injected_scan(key_number: u64) {
     if key_number.is_multiple_of(100)
-        && let Some(InjectedFault::SlowScans(delay)) = injected_fault()
+        && let Some(InjectedFault::SlowScans(delay) | InjectedFault::SlowDiskAndScans { scan: delay, .. }) =
+            injected_fault()
     {
         block_for(delay);
     }

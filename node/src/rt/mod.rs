@@ -90,6 +90,8 @@ pub mod watch {
 pub enum ThreadPriority {
     /// A third of the processor time of a normal thread, if both compete.
     Low,
+    /// A tenth of the processor time of a normal thread, which also preempts it, and never on the first core.
+    Background,
     /// Only the processor and disk time that nothing else needs.
     Idle,
 }

@@ -2,6 +2,7 @@
 //!
 //! A queue that drains again is a burst, and nothing is rejected. A queue in which every request has waited too long
 //! for a whole interval is overload. Then a request that would wait too long is rejected on arrival, when it is cheap.
+//! A flood is overload sooner: as soon as the queue is so long that a new request would miss its deadline.
 
 use std::time::Duration;
 
@@ -13,6 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CALM_TIME: Duration = Duration::from_secs(1);
 /// The rate is measured over at least this time.
 const RATE_WINDOW: Duration = Duration::from_millis(250);
+/// The time and the starts from which the rate of a late queue is known.
+const FLOOD_TIME_MIN: Duration = Duration::from_millis(100);
+const FLOOD_STARTS_MIN: u32 = 16;
 /// This many requests may always wait, so that the server does not run idle.
 const WAITING_MIN: usize = 2;
 
@@ -23,10 +27,24 @@ pub struct Wait {
     pub deadline: Instant,
 }
 
+impl Wait {
+    fn timeout(self) -> Duration {
+        if self.deadline > self.since { self.deadline - self.since } else { Duration::ZERO }
+    }
+}
+
+/// Consecutive requests that have waited too long.
+#[derive(Clone, Copy, Debug)]
+struct LateRun {
+    first: Instant,
+    last: Instant,
+    count: u32,
+}
+
 #[derive(Debug)]
 pub struct QueueDelay {
     target: Duration,
-    late_since: Option<Instant>,
+    late: Option<LateRun>,
     overloaded_until: Option<Instant>,
     /// The start of the current window, and the requests started in it.
     window: Option<(Instant, u32)>,
@@ -36,7 +54,7 @@ pub struct QueueDelay {
 
 impl QueueDelay {
     pub fn new(target: Duration) -> Self {
-        Self { target, late_since: None, overloaded_until: None, window: None, start_interval: Duration::ZERO }
+        Self { target, late: None, overloaded_until: None, window: None, start_interval: Duration::ZERO }
     }
 
     pub fn is_overloaded(&self, now: Instant) -> bool {
@@ -45,7 +63,7 @@ impl QueueDelay {
 
     /// Whether a new request may wait behind `waiting` others.
     pub fn admits(&mut self, wait: Wait, waiting: usize) -> bool {
-        if !self.is_overloaded(wait.since) || waiting < WAITING_MIN {
+        if !(self.is_overloaded(wait.since) || self.is_flooded(wait, waiting)) || waiting < WAITING_MIN {
             return true;
         }
         let expected = self.start_interval.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
@@ -61,7 +79,7 @@ impl QueueDelay {
     pub fn starts(&mut self, wait: Wait, now: Instant) -> bool {
         let (waited, tolerance) = (now - wait.since, self.tolerance(wait));
         if waited <= tolerance {
-            self.late_since = None;
+            self.late = None;
         } else {
             self.record_late(now);
             if self.is_overloaded(now) && waited > 2 * tolerance {
@@ -79,15 +97,24 @@ impl QueueDelay {
 
     /// For a request whose deadline passed in the queue.
     pub fn record_late(&mut self, now: Instant) {
-        if now - *self.late_since.get_or_insert(now) >= INTERVAL {
+        let late = self.late.get_or_insert(LateRun { first: now, last: now, count: 0 });
+        (late.last, late.count) = (now, late.count.saturating_add(1));
+        if now - late.first >= INTERVAL {
             self.overloaded_until = Some(now + CALM_TIME);
         }
     }
 
+    /// Whether the queue will be late for a whole interval, and beyond this request's deadline.
+    fn is_flooded(&self, wait: Wait, waiting: usize) -> bool {
+        self.late.is_some_and(|LateRun { first, last, count }| {
+            let is_measured = last - first >= FLOOD_TIME_MIN && count >= FLOOD_STARTS_MIN;
+            is_measured && (last - first).mul_f64(waiting as f64 / f64::from(count)) > wait.timeout().max(INTERVAL)
+        })
+    }
+
     /// Leaves most of a short timeout for the work itself.
     fn tolerance(&self, wait: Wait) -> Duration {
-        let timeout = if wait.deadline > wait.since { wait.deadline - wait.since } else { Duration::ZERO };
-        self.target.min(timeout / 3)
+        self.target.min(wait.timeout() / 3)
     }
 }
 
@@ -102,7 +129,9 @@ mod tests {
     #[derive(Default)]
     struct Served {
         in_time: usize,
+        /// Including those that timed out.
         rejected: usize,
+        timed_out: usize,
         longest_wait: Duration,
     }
 
@@ -121,6 +150,7 @@ mod tests {
             while let Some(wait) = queue.pop_front() {
                 if wait.deadline <= now {
                     delay.record_late(now);
+                    served.timed_out += 1;
                 } else if delay.starts(wait, now) {
                     served.in_time += usize::from(now + timeout / 4 < wait.deadline);
                     served.longest_wait = served.longest_wait.max(now - wait.since);
@@ -144,6 +174,14 @@ mod tests {
             let served = serve(|_| load, Duration::from_millis(timeout_ms), 3000, 8000);
             assert_eq!(served.in_time, 5000, "load {load}, timeout {timeout_ms} ms");
             assert!(served.longest_wait <= TARGET * 11 / 10, "{:?}", served.longest_wait);
+        }
+    }
+
+    #[test]
+    fn flood_is_rejected_before_its_first_requests_time_out() {
+        for load in [5, 10, 100] {
+            let served = serve(|_| load, Duration::from_secs(1), 0, 3000);
+            assert_eq!((served.in_time, served.timed_out), (3000, 0), "load {load}");
         }
     }
 

@@ -74,6 +74,7 @@ pub fn lower_thread_priority(priority: ThreadPriority) {
         const CLASS_IDLE: libc::c_int = 3 << 13;
         let nice = match priority {
             ThreadPriority::Low => 5,
+            ThreadPriority::Background => 10,
             ThreadPriority::Idle => 19,
         };
         // SAFETY: both calls take numbers only, and 0 means the calling thread. A failure changes nothing.
@@ -82,6 +83,42 @@ pub fn lower_thread_priority(priority: ThreadPriority) {
             if priority == ThreadPriority::Idle {
                 let _disk = libc::syscall(libc::SYS_ioprio_set, WHO_THREAD, 0, CLASS_IDLE);
             }
+        }
+        if priority == ThreadPriority::Background {
+            become_preemptible();
+            leave_first_core();
+        }
+    }
+}
+
+/// A nice value alone lets this thread finish its time slice. Since Linux 6.12, threads with a shorter one preempt it.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library has no call for it")]
+fn become_preemptible() {
+    const SLICE_NS: u64 = 20_000_000;
+    // SAFETY: `sched_attr` has only numbers, and outlives the call. A failure changes nothing.
+    unsafe {
+        let mut attributes: libc::sched_attr = std::mem::zeroed();
+        attributes.size = size_of_val(&attributes) as u32;
+        attributes.sched_policy = libc::SCHED_BATCH as u32;
+        attributes.sched_nice = libc::getpriority(libc::PRIO_PROCESS, 0);
+        attributes.sched_runtime = SLICE_NS;
+        let _failed = libc::syscall(libc::SYS_sched_setattr, 0, &raw mut attributes, 0);
+    }
+}
+
+/// Keeps this thread off one of its cores. All members on a machine choose the same, so that it stays free.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library has no call for it")]
+fn leave_first_core() {
+    const BYTES: usize = size_of::<libc::cpu_set_t>();
+    // SAFETY: zeros are the empty set, which outlives the calls, and all numbers of cores are within its size.
+    unsafe {
+        let mut cores: libc::cpu_set_t = std::mem::zeroed();
+        let _stays_empty = libc::sched_getaffinity(0, BYTES, &raw mut cores);
+        if let Some(first) = (0..BYTES * 8).find(|core| libc::CPU_ISSET(*core, &cores)) {
+            libc::CPU_CLR(first, &mut cores);
+            let _fails_without_a_core = libc::sched_setaffinity(0, BYTES, &raw const cores);
         }
     }
 }

@@ -49,10 +49,10 @@ const RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 const MANIFEST_BYTES: usize = 1024 * 1024;
 
 /// Size of the first level of the columns without values. A flush adds about a megabyte from all over their keys, and
-/// every fourth flush rewrites this level. RocksDB's default of 256 MiB suits far larger flushes.
+/// every few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.
 const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Twice the default, because every write adds a row to this column, and only reads of old revisions need it.
+/// Twice the default, because every write adds a row to this column, and reads of current keys do not need it.
 const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
 /// Files are compacted soon if half of this many consecutive rows are deletions.
 const DELETIONS_WINDOW: usize = 1024;

@@ -62,8 +62,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes and syncs all appended entries, with one fdatasync plus a few per new segment. Returns the last durable
-    /// entry.
+    /// Writes and syncs all entries appended before the call, with one fdatasync plus a few per new segment. Returns
+    /// the last durable entry.
     pub fn sync(&self) -> Result<Option<LogId>, WalError> {
         let mut writer = self.writer.lock();
         self.run_write(|| {
@@ -72,10 +72,13 @@ impl Wal {
         })
     }
 
+    /// Leaves entries that arrive during its last sync to the next call. Otherwise a steady stream of them would delay
+    /// the acknowledgement of those that are durable.
     fn flush(&self, writer: &mut WalWriter) -> Result<(), WalError> {
+        let Some(last) = self.shared.read().pending.back().map(|entry| entry.log_id.index) else { return Ok(()) };
         loop {
             let (batch, free_bytes) = self.next_batch();
-            match (batch.first(), free_bytes) {
+            match (batch.first().filter(|first| first.log_id.index <= last), free_bytes) {
                 (None, _) => return Ok(()),
                 (Some(_), Some(segment)) => self.write_batch(writer, &segment, &batch)?,
                 (Some(first), None) => self.rotate(writer, first)?,

@@ -12,6 +12,7 @@
 
 pub(super) mod election;
 pub(super) mod lock;
+mod waiters;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,10 +27,11 @@ use holdfast_proto::etcdserverpb::{
     RequestOp, ResponseHeader, TxnRequest, TxnResponse,
 };
 use holdfast_proto::mvccpb::KeyValue;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
+use self::waiters::{WaiterPermit, Waiters};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::rpc::{CallContext, RpcContext};
@@ -41,8 +43,6 @@ use crate::ops::{Deadline, LockWait, LockWaiter};
 use crate::rt;
 use crate::types::Revision;
 
-/// Concurrent waiting calls on this member.
-const WAITERS_MAX: usize = 10_000;
 /// TTL of new leases in seconds. As in etcd.
 const LEASE_TTL_S: i64 = 60;
 /// Retry interval while there is no leader.
@@ -54,7 +54,7 @@ pub struct LockRecipe {
     context: RpcContext,
     kv: Arc<KvService>,
     leases: Arc<LeaseService>,
-    waiter_permits: Arc<Semaphore>,
+    waiters: Waiters,
     stopping: TerminationSignal,
 }
 
@@ -112,7 +112,7 @@ impl LockRecipe {
             context: context.clone(),
             kv: Arc::clone(kv),
             leases: Arc::clone(leases),
-            waiter_permits: Arc::new(Semaphore::new(WAITERS_MAX)),
+            waiters: Waiters::default(),
             stopping: TerminationSignal::new(context, options),
         })
     }
@@ -123,8 +123,8 @@ impl LockRecipe {
         candidate: AcquireRequest,
         call: CallContext,
     ) -> Result<AcquiredKey, Status> {
-        let Ok(permit) = Arc::clone(&self.waiter_permits).try_acquire_owned() else {
-            return Err(grpc_status::overloaded());
+        let Some(permit) = self.waiters.admit(call.caller.name()) else {
+            return Err(self.context.ops().reject_by_overload(call.class.priority()).into());
         };
         let (answer, answered) = oneshot::channel();
         rt::spawn(Arc::clone(self).run(candidate, call, permit, answer));
@@ -135,7 +135,7 @@ impl LockRecipe {
         self: Arc<Self>,
         candidate: AcquireRequest,
         call: CallContext,
-        _waits: OwnedSemaphorePermit,
+        _waits: WaiterPermit,
         mut answer: oneshot::Sender<Result<AcquiredKey, Status>>,
     ) {
         let enqueued = match self.enqueue(&candidate, &answer, call.clone()).await {

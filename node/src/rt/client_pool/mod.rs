@@ -1,7 +1,8 @@
 //! Threads for work that clients cause: reads of many rows, password hashes, conversions of large messages.
 //!
 //! The node's own blocking work (log, apply, snapshots) runs on other threads, see [`super::spawn_blocking`]. So
-//! clients cannot delay it, however much they request. Reads have one thread less than the machine has cores.
+//! clients cannot delay it, however much they request. Steps and short reads have one thread less than the machine has
+//! cores. Longer reads have as many again, with a low priority, so that Raft and P0 do not wait for a processor.
 //!
 //! ```text
 //!   queue    rows a read may touch
@@ -14,8 +15,8 @@
 //!
 //! - The number of rows is known only afterwards. So a read starts as a short one. At the limit it is stopped, and
 //!   starts again in the next queue. The pool remembers the queue of each kind of read, so that few are repeated.
-//! - A read pauses every few hundred rows. If work waits in queues before its own, its thread runs that first. So a
-//!   short read does not wait for long ones. Each queue gets at least half the share of the one before.
+//! - A read pauses every few hundred rows. If work for its thread waits in queues before its own, that runs first.
+//!   Of these queues, each gets at least half the share of the one before.
 //! - A read whose caller is gone is stopped. One that has not started by its deadline is rejected.
 //! - Under overload, a read that would wait too long is rejected at once (`rt/queue_delay.rs`). Reads beyond the short
 //!   queue are P2: while shorter reads or writes are rejected, one of them waits in each queue.

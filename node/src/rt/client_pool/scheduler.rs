@@ -1,6 +1,7 @@
 //! Decides which waiting work runs next.
 
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,6 +36,26 @@ const LONG_WAIT_TARGET: Duration = Duration::from_secs(2);
 const URGENT_WAITING_MAX: usize = 64;
 /// After this many of them, one of the others runs.
 const URGENT_IN_A_ROW_MAX: usize = 4;
+
+/// Queues that share threads. A thread cannot raise its priority again, so long reads have threads of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Group {
+    Foreground,
+    Background,
+}
+
+impl Group {
+    pub fn of(queue: usize) -> Self {
+        if queue <= SHORT { Self::Foreground } else { Self::Background }
+    }
+
+    pub fn queues(self) -> Range<usize> {
+        match self {
+            Self::Foreground => STEPS..SHORT + 1,
+            Self::Background => SHORT + 1..QUEUES,
+        }
+    }
+}
 
 pub struct Job {
     pub queue: usize,
@@ -139,8 +160,8 @@ impl Queue {
 }
 
 impl Scheduler {
-    pub fn waiting(&self) -> usize {
-        self.queues.iter().map(|queue| queue.waiting.len()).sum()
+    pub fn waiting(&self, group: Group) -> usize {
+        self.queues[group.queues()].iter().map(|queue| queue.waiting.len()).sum()
     }
 
     /// As after seconds in which a late read started every `interval`.
@@ -197,7 +218,7 @@ impl Scheduler {
         job.caller.is_long.store(job.queue > SHORT, Ordering::Relaxed);
         let must_yield = self.queues[SHORT].delay.is_overloaded(job.queued_at)
             || job.read.is_some_and(|read| read.is_member_overloaded);
-        let most_used = self.queues.iter().map(|queue| queue.used).max().unwrap_or(0);
+        let most_used = self.queues[Group::of(job.queue).queues()].iter().map(|queue| queue.used).max().unwrap_or(0);
         let queue = &mut self.queues[job.queue];
         if queue.waiting.is_empty() {
             // An idle queue saves up no share.
@@ -217,10 +238,10 @@ impl Scheduler {
         is_admitted
     }
 
-    /// For an idle thread, or for one that pauses a read of the queue `paused`.
-    pub fn take(&mut self, paused: Option<usize>, is_memory_full: bool) -> Option<Job> {
+    /// For an idle thread of the group, or for one that pauses a read of the queue `paused`.
+    pub fn take(&mut self, group: Group, paused: Option<usize>, is_memory_full: bool) -> Option<Job> {
         loop {
-            let queue = self.next_queue(paused, is_memory_full)?;
+            let queue = self.next_queue(group, paused, is_memory_full)?;
             let (job, may_start) = self.queues[queue].pop()?;
             if may_start && self.queue_of(job.read, job.queue) > queue {
                 // Another read of its kind was too long while it waited.
@@ -233,14 +254,14 @@ impl Scheduler {
         }
     }
 
-    fn next_queue(&self, paused: Option<usize>, is_memory_full: bool) -> Option<usize> {
+    fn next_queue(&self, group: Group, paused: Option<usize>, is_memory_full: bool) -> Option<usize> {
         let can_run = |&queue: &usize| {
             !self.queues[queue].waiting.is_empty()
                 && (queue <= SHORT || !is_memory_full)
                 && (queue != WHOLE || self.whole_running < WHOLE_RUNNING_MAX)
-                && paused.is_none_or(|paused| self.queues[queue].used <= self.queues[paused].used)
+                && paused.is_none_or(|paused| queue < paused && self.queues[queue].used <= self.queues[paused].used)
         };
-        (0..paused.unwrap_or(QUEUES)).filter(can_run).min_by_key(|&queue| self.queues[queue].used)
+        group.queues().filter(can_run).min_by_key(|&queue| self.queues[queue].used)
     }
 
     /// Each queue gets half the share of the one before.

@@ -4,13 +4,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::scheduler::{Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
+use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
 use crate::types::{Priority, RequestClass};
 
 const KIND: Option<u64> = Some(7);
+
+fn pool() -> ClientPool {
+    ClientPool::new("test", 1, None)
+}
+
+/// Returns when both threads have finished their earlier work.
+async fn drain(pool: &ClientPool) {
+    within_10_s(pool.run_step(|| ())).await.unwrap();
+    let long = ReadInfo { class: RequestClass::Data(Priority::P2), ..info(None, Duration::from_secs(10)) };
+    pool.read(long, |_attempt| ()).await.unwrap();
+}
+
+fn take(queues: &mut Scheduler) -> Option<Job> {
+    [Group::Foreground, Group::Background].into_iter().find_map(|group| queues.take(group, None, false))
+}
 
 fn info(kind: Option<u64>, start_by: Duration) -> ReadInfo {
     ReadInfo { class: RequestClass::Data(Priority::P1), ..ReadInfo::essential(kind, rt::now() + start_by) }
@@ -59,7 +74,7 @@ impl EndlessRead {
 
 #[tokio::test]
 async fn short_read_does_not_wait_for_long_ones() {
-    let (pool, endless) = (Arc::new(ClientPool::new("test", 1)), EndlessRead::default());
+    let (pool, endless) = (Arc::new(pool()), EndlessRead::default());
     let long: Vec<_> = (0..600).map(|_| endless.start(&pool)).collect();
     EndlessRead::until(&endless.is_whole).await;
     let short = pool.read(info(None, Duration::from_secs(5)), |attempt| attempt.count_rows(1000).is_ok());
@@ -72,9 +87,44 @@ async fn short_read_does_not_wait_for_long_ones() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[expect(clippy::disallowed_methods, reason = "no file of the node")]
+#[tokio::test]
+async fn only_long_reads_of_clients_have_a_low_priority() {
+    // Field 41 in proc_pid_stat(5).
+    let policy = || {
+        let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+        stat.rsplit_once(") ").unwrap().1.split(' ').nth(38).unwrap().parse::<i32>().unwrap()
+    };
+    let normal = policy();
+    let cases =
+        [(rt::reads(), 5000, libc::SCHED_BATCH), (rt::reads(), 10, normal), (rt::essential_reads(), 5000, normal)];
+    for (pool, rows, expected) in cases {
+        let read =
+            pool.read(info(None, Duration::from_secs(60)), move |attempt| attempt.count_rows(rows).map(|()| policy()));
+        assert_eq!(read.await.unwrap().unwrap(), expected, "{rows} rows");
+    }
+    let cores = || {
+        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        let mask = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed:")).unwrap();
+        mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones).sum::<u32>()
+    };
+    let long = move |attempt: &ReadAttempt<'_>| attempt.count_rows(5000).map(|()| cores());
+    let its_cores = rt::reads().read(info(None, Duration::from_secs(60)), long).await.unwrap().unwrap();
+    assert_eq!(its_cores, (cores() - 1).max(1));
+}
+
+#[test]
+fn short_reads_do_not_count_against_the_share_of_medium_ones() {
+    let mut queues = Scheduler::default();
+    queues.charge(SHORT, 1 << 30);
+    assert!(queues.push(job(SHORT + 1)));
+    assert!(queues.take(Group::Background, Some(WHOLE), false).is_some());
+}
+
 #[tokio::test]
 async fn waiting_read_is_rejected_at_its_deadline() {
-    let (pool, endless) = (Arc::new(ClientPool::new("test", 1)), EndlessRead::default());
+    let (pool, endless) = (Arc::new(pool()), EndlessRead::default());
     let running = endless.start(&pool);
     EndlessRead::until(&endless.is_whole).await;
     let has_run = Arc::new(AtomicBool::new(false));
@@ -84,13 +134,13 @@ async fn waiting_read_is_rejected_at_its_deadline() {
     endless.is_ended.store(true, Ordering::Relaxed);
     // A running read has no deadline.
     within_10_s(running).await.unwrap().unwrap();
-    within_10_s(pool.run_step(|| ())).await.unwrap();
+    drain(&pool).await;
     assert!(!has_run.load(Ordering::Relaxed));
 }
 
 #[tokio::test]
 async fn read_stops_when_its_caller_is_gone() {
-    let (pool, endless) = (Arc::new(ClientPool::new("test", 1)), EndlessRead::default());
+    let (pool, endless) = (Arc::new(pool()), EndlessRead::default());
     let caller = endless.start(&pool);
     EndlessRead::until(&endless.is_whole).await;
     caller.abort();
@@ -99,7 +149,7 @@ async fn read_stops_when_its_caller_is_gone() {
 
 #[tokio::test]
 async fn repeated_reads_start_in_the_queue_of_their_kind() {
-    let pool = ClientPool::new("test", 1);
+    let pool = pool();
     let attempts_for = async |rows: u64| {
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&attempts);
@@ -109,7 +159,7 @@ async fn repeated_reads_start_in_the_queue_of_their_kind() {
         };
         assert!(within_10_s(pool.read(info(KIND, Duration::from_secs(5)), read)).await.unwrap());
         // The thread remembers the kind after it has answered.
-        within_10_s(pool.run_step(|| ())).await.unwrap();
+        drain(&pool).await;
         attempts.load(Ordering::Relaxed)
     };
     assert_eq!(attempts_for(20_000).await, 3, "short, medium, large");
@@ -120,7 +170,7 @@ async fn repeated_reads_start_in_the_queue_of_their_kind() {
 
 #[tokio::test]
 async fn only_short_reads_start_while_responses_fill_the_memory() {
-    let pool = ClientPool::new("test", 1);
+    let pool = pool();
     let held = pool.hold(HELD_BYTES_MAX);
     let read = |rows: u64| {
         pool.read(info(None, Duration::from_secs(5)), move |attempt| (0..rows).all(|_| attempt.count_rows(1).is_ok()))
@@ -134,7 +184,7 @@ async fn only_short_reads_start_while_responses_fill_the_memory() {
 
 #[tokio::test]
 async fn panic_ends_only_its_own_read() {
-    let pool = ClientPool::new("test", 1);
+    let pool = pool();
     let broken = pool.read(info(None, Duration::from_secs(5)), |_attempt| assert_eq!(1, 2, "a row is broken"));
     let Err(NotRun::Failed(error)) = within_10_s(broken).await else { panic!("it panicked") };
     assert!(error.to_string().contains("a row is broken"), "{error}");
@@ -155,7 +205,7 @@ fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {
 fn p0_does_not_starve_p1() {
     let mut queues = Scheduler::default();
     assert!(queues.push(read_job(Priority::P1, false)));
-    let mut take_after_p0 = || queues.push(read_job(Priority::P0, false)).then(|| queues.take(None, false)).flatten();
+    let mut take_after_p0 = || queues.push(read_job(Priority::P0, false)).then(|| take(&mut queues)).flatten();
     assert!((0..5).filter_map(|_| take_after_p0()).any(|job| job.caller.priority(job.read) == Priority::P1));
 }
 
@@ -165,7 +215,7 @@ fn p0_passes_waiting_reads_and_p2_yields_under_overload() {
     let priorities = [Priority::P1, Priority::P2, Priority::P2, Priority::P1, Priority::P0];
     assert_eq!(priorities.map(|priority| queues.push(read_job(priority, true))), [true, true, false, true, true]);
     assert!(queues.push(read_job(Priority::P2, false)));
-    let taken = std::iter::from_fn(|| queues.take(None, false)).map(|job| job.caller.priority(job.read));
+    let taken = std::iter::from_fn(|| take(&mut queues)).map(|job| job.caller.priority(job.read));
     assert_eq!(taken.collect::<Vec<_>>(), [Priority::P0, Priority::P1, Priority::P1, Priority::P2, Priority::P2]);
 }
 
@@ -189,15 +239,15 @@ fn overloaded_queue_rejects_a_read_before_it_is_prepared() {
 #[test]
 fn each_queue_gets_half_the_share_of_the_one_before() {
     let mut queues = Scheduler::default();
-    let mut taken = [0; 4];
-    (0..1000).for_each(|number| assert!(queues.push(job(SHORT + number % 3))));
+    let mut taken = [0; 5];
+    (0..1000).for_each(|number| assert!(queues.push(job(SHORT + 1 + number % 3))));
     for _ in 0..350 {
-        let job = queues.take(None, false).unwrap();
+        let job = take(&mut queues).unwrap();
         taken[job.queue] += 1;
         queues.charge(job.queue, 100);
         queues.finish(job, 100, true);
     }
-    assert_eq!(taken, [0, 200, 100, 50]);
+    assert_eq!(taken, [0, 0, 200, 100, 50]);
 }
 
 #[test]
@@ -211,8 +261,8 @@ fn waiting_reads_do_not_keep_out_steps() {
 fn four_reads_of_any_length_run_at_once() {
     let mut queues = Scheduler::default();
     (0..5).for_each(|_| assert!(queues.push(job(WHOLE))));
-    let running: Vec<Job> = std::iter::from_fn(|| queues.take(None, false)).collect();
+    let running: Vec<Job> = std::iter::from_fn(|| take(&mut queues)).collect();
     assert_eq!(running.len(), 4);
     running.into_iter().for_each(|job| queues.finish(job, 1, true));
-    assert!(queues.take(None, false).is_some());
+    assert!(take(&mut queues).is_some());
 }

@@ -11,9 +11,9 @@ use openraft_rt::Instant as _;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-use super::scheduler::{Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
+use super::scheduler::{Group, Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
 use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::rt::{self, Panicked, catch_unwind};
+use crate::rt::{self, Panicked, ThreadPriority, catch_unwind};
 use crate::types::Priority;
 
 /// Size of finished responses that are not sent yet. Beyond it, only short reads start.
@@ -21,10 +21,11 @@ pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const PASSWORD_THREADS: usize = 2;
 
-static READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads", threads_max()));
-static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1));
-static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS));
-static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max()));
+static READS: LazyLock<ClientPool> =
+    LazyLock::new(|| ClientPool::new("reads", threads_max(), Some(ThreadPriority::Background)));
+static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1, None));
+static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS, None));
+static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max(), None));
 
 fn threads_max() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1))
@@ -56,19 +57,28 @@ pub struct ClientPool {
 
 struct Shared {
     name: &'static str,
+    /// For each [`Group`].
     threads_max: usize,
+    /// `None`: the normal one.
+    background_priority: Option<ThreadPriority>,
     state: Mutex<State>,
-    /// Notified when a thread may find work.
-    changed: Condvar,
+    /// By [`Group`]. Notified when a thread may find work.
+    changed: [Condvar; 2],
     held_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
 struct State {
     queues: Scheduler,
-    threads: usize,
-    busy_threads: usize,
+    /// By [`Group`].
+    threads: [Threads; 2],
     is_closed: bool,
+}
+
+#[derive(Default)]
+struct Threads {
+    started: usize,
+    busy: usize,
 }
 
 /// Counts as memory of responses until it is dropped.
@@ -79,9 +89,9 @@ pub struct HeldBytes {
 
 impl ClientPool {
     /// Starts threads when they are needed.
-    pub(super) fn new(name: &'static str, threads_max: usize) -> Self {
-        let (state, changed, held_bytes) = (Mutex::default(), Condvar::new(), AtomicUsize::new(0));
-        Self { shared: Arc::new(Shared { name, threads_max, state, changed, held_bytes }) }
+    pub(super) fn new(name: &'static str, threads_max: usize, background_priority: Option<ThreadPriority>) -> Self {
+        let (state, changed, held_bytes) = (Mutex::default(), Default::default(), AtomicUsize::new(0));
+        Self { shared: Arc::new(Shared { name, threads_max, background_priority, state, changed, held_bytes }) }
     }
 
     /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
@@ -177,7 +187,7 @@ impl Drop for HeldBytes {
         if before >= HELD_BYTES_MAX && before - self.bytes < HELD_BYTES_MAX {
             // Locked, so that no thread misses it between its check and its wait.
             let _state = self.shared.state.lock();
-            self.shared.changed.notify_all();
+            self.shared.changed[Group::Background as usize].notify_all();
         }
     }
 }
@@ -185,7 +195,9 @@ impl Drop for HeldBytes {
 impl Drop for ClientPool {
     fn drop(&mut self) {
         self.shared.state.lock().is_closed = true;
-        self.shared.changed.notify_all();
+        for changed in &self.shared.changed {
+            changed.notify_all();
+        }
     }
 }
 
@@ -200,30 +212,55 @@ impl Shared {
         if !state.queues.push(job) {
             return Ok(false);
         }
-        if state.threads < self.threads_max && state.threads < state.busy_threads + state.queues.waiting() {
-            let shared = Arc::clone(self);
-            match std::thread::Builder::new().name(self.name.to_owned()).spawn(move || shared.run_thread()) {
-                Ok(_detached) => state.threads += 1,
-                Err(error) if state.threads == 0 => return Err(NotRun::Failed(error)),
+        self.wake(&mut state, Group::Foreground).map_err(NotRun::Failed)?;
+        self.wake_background(&mut state);
+        Ok(true)
+    }
+
+    /// Wakes or starts a thread if the group has work. Fails only if it has no thread at all.
+    fn wake(self: &Arc<Self>, state: &mut State, group: Group) -> io::Result<()> {
+        let (waiting, threads) = (state.queues.waiting(group), &mut state.threads[group as usize]);
+        if waiting == 0 {
+            return Ok(());
+        }
+        if threads.started < self.threads_max.min(threads.busy + waiting) {
+            let (shared, suffix) = (Arc::clone(self), if group == Group::Background { "-long" } else { "" });
+            match std::thread::Builder::new().name([self.name, suffix].concat()).spawn(move || shared.run_thread(group))
+            {
+                Ok(_detached) => threads.started += 1,
+                Err(error) if threads.started == 0 => return Err(error),
                 // The other threads do the work.
                 Err(_) => {}
             }
         }
-        self.changed.notify_one();
-        Ok(true)
+        self.changed[group as usize].notify_one();
+        Ok(())
     }
 
-    fn run_thread(&self) {
+    /// Without a thread, long reads are rejected at their deadline, and the next read tries again to start one.
+    fn wake_background(self: &Arc<Self>, state: &mut State) {
+        let _no_thread = self.wake(state, Group::Background);
+    }
+
+    fn run_thread(self: Arc<Self>, group: Group) {
+        if let (Group::Background, Some(priority)) = (group, self.background_priority) {
+            rt::lower_thread_priority(priority);
+        }
         let mut state = self.state.lock();
         loop {
-            match state.queues.take(None, self.is_memory_full()) {
+            let next = state.queues.take(group, None, self.is_memory_full());
+            if group == Group::Foreground {
+                // The last read, or one that waited, may have moved to a longer queue.
+                self.wake_background(&mut state);
+            }
+            match next {
                 Some(job) => {
-                    state.busy_threads += 1;
+                    state.threads[group as usize].busy += 1;
                     MutexGuard::unlocked(&mut state, || self.run(job));
-                    state.busy_threads -= 1;
+                    state.threads[group as usize].busy -= 1;
                 }
                 None if state.is_closed => return,
-                None => self.changed.wait(&mut state),
+                None => self.changed[group as usize].wait(&mut state),
             }
         }
     }
@@ -249,6 +286,6 @@ impl Shared {
     }
 
     fn take_shorter(&self, queue: usize) -> Option<Job> {
-        self.state.lock().queues.take(Some(queue), self.is_memory_full())
+        self.state.lock().queues.take(Group::of(queue), Some(queue), self.is_memory_full())
     }
 }

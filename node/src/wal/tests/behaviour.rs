@@ -333,3 +333,23 @@ fn no_pattern_of_lost_chunks_takes_both_votes() {
         }
     }
 }
+
+#[cfg(debug_assertions)]
+#[test]
+fn sync_does_not_wait_for_entries_that_arrive_meanwhile() {
+    use crate::env::safety_events::{SafetyEvent, set_listener};
+
+    let mut fixture = super::fixture::WalFixture::new();
+    fixture.open().unwrap();
+    let log = std::rc::Rc::new(fixture.log.take().unwrap());
+    log.append(&[entry(1, 0, "first")]).unwrap();
+    let appender = std::rc::Rc::clone(&log);
+    set_listener(Some(Box::new(move |_member, event| {
+        if let SafetyEvent::Appended { log_id: LogId { index: index @ ..5, .. }, .. } = event {
+            appender.append(&[entry(1, index + 1, "next")]).unwrap();
+        }
+    })));
+    let durable = [(); 2].map(|()| log.sync().unwrap().map(|last| last.index));
+    set_listener(None);
+    assert_eq!(durable, [Some(0), Some(1)]);
+}
