@@ -13,7 +13,7 @@
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
-#   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else main
+#   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else a fixed commit
 #   KEEP=1               `demo`: keep the data folder and the logs
 
 SHELL := /bin/bash
@@ -156,7 +156,7 @@ console-test: deps console ## test the console in Chromium; screenshots go to ta
 semver: ## check that the API of the client and proto crates is compatible with that of BASELINE
 	@cargo semver-checks --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-semver-checks"; exit 1; }
 	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
-	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo main))
+	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo d3851ed))
 
 failover: deps peers ## measure how long writes fail after a leader failure, into docs/BENCHMARKS.md
 	cargo build --release --workspace --bins

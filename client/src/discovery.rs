@@ -73,15 +73,33 @@ impl Discovery {
 }
 
 impl ClientCore {
-    /// Whether the cluster is known to accept keys. Never fails: a write can go on without a key.
-    pub(crate) async fn accepts_keys(self: &Arc<Self>, deadline: rt::Instant) -> bool {
+    /// Whether the cluster accepts keys. `None` if no member has responded yet.
+    pub(crate) async fn accepts_keys(self: &Arc<Self>, deadline: rt::Instant) -> Option<bool> {
         match self.discovery.accepts_keys() {
-            Some(true) => return true,
+            Some(true) => return Some(true),
             Some(false) => self.start_probe(self.discovery.negative_result_age_max()),
             None => self.start_probe(SHORT_REFRESH_INTERVAL),
         }
         self.discovery.wait_for_first_probe(deadline, |findings| findings.accepts_keys.is_some()).await;
-        self.discovery.accepts_keys() == Some(true)
+        self.discovery.accepts_keys()
+    }
+
+    /// Whether the server of this connection accepts keys. Fails only if it does not respond: then a write without a
+    /// key would probably end with an unknown outcome.
+    pub(crate) async fn server_accepts_keys(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        connection: &Connection,
+        wait: Duration,
+    ) -> Result<bool, Status> {
+        match describe(slot, connection, wait).await {
+            Ok(level) => Ok(level >= Some(IDEMPOTENCY_FEATURE_LEVEL)),
+            Err(status) if retry::is_timeout(&status) || retry::is_transport_error(&status) => {
+                self.record_failure(slot, connection, &status);
+                Err(retry::after_failed_probe(&status))
+            }
+            Err(_) => Ok(false),
+        }
     }
 
     /// Whether the cluster accepts keys. A negative result needs a recent probe of all members, because one may lag.
@@ -113,15 +131,11 @@ impl ClientCore {
         connection: &Connection,
         wait: Duration,
     ) -> Result<(), Status> {
-        let mut stub = TopologyClient::new(connection.channel.clone());
-        let status = match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(keys_unsupported()),
-            Ok(Err(status)) => status,
-            Err(_) => Status::deadline_exceeded(request_timeout_text(&slot.address)),
-        };
-        self.record_failure(slot, connection, &status);
-        Err(retry::after_failed_probe(&status))
+        let level = describe(slot, connection, wait).await.map_err(|status| {
+            self.record_failure(slot, connection, &status);
+            retry::after_failed_probe(&status)
+        })?;
+        level.map(drop).ok_or_else(keys_unsupported)
     }
 
     /// Keeps the zones of the endpoints up to date. The first callers wait briefly for an endpoint in `zone`.
@@ -158,7 +172,7 @@ impl ClientCore {
     }
 
     async fn probe(&self, slot: &Endpoint) {
-        let level = self.describe(slot).await;
+        let level = self.feature_level(slot).await;
         self.discovery.findings.send_modify(|findings| match level {
             // One member at the level is enough.
             Ok(level) => findings.accepts_keys = findings.accepts_keys.max(Some(level >= IDEMPOTENCY_FEATURE_LEVEL)),
@@ -166,26 +180,30 @@ impl ClientCore {
         });
     }
 
-    /// Records the endpoint's zone and returns the feature level; 0 for a server without `Describe`.
-    async fn describe(&self, slot: &Endpoint) -> Result<u32, Status> {
+    /// 0 for a server without `Describe`.
+    async fn feature_level(&self, slot: &Endpoint) -> Result<u32, Status> {
         let timeout = self.options.read_attempt_timeout;
         let connection = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await?;
-        let mut stub = TopologyClient::new(connection.channel.clone());
-        match rt::timeout(timeout, stub.describe(DescribeRequest {})).await {
-            Ok(Ok(response)) => {
-                let description = response.into_inner();
-                slot.record_zone(description.zone);
-                Ok(description.feature_level)
-            }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(0),
-            Ok(Err(status)) => {
-                if crate::retry::is_transport_error(&status) {
-                    slot.disconnect(&connection);
-                }
-                Err(status)
-            }
-            Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
+        let level = describe(slot, &connection, timeout).await;
+        if level.as_ref().is_err_and(retry::is_transport_error) {
+            slot.disconnect(&connection);
         }
+        level.map(Option::unwrap_or_default)
+    }
+}
+
+/// Records the endpoint's zone and returns the feature level; `None` for a server without `Describe`.
+async fn describe(slot: &Endpoint, connection: &Connection, wait: Duration) -> Result<Option<u32>, Status> {
+    let mut stub = TopologyClient::new(connection.channel.clone());
+    match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
+        Ok(Ok(response)) => {
+            let description = response.into_inner();
+            slot.record_zone(description.zone);
+            Ok(Some(description.feature_level))
+        }
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
     }
 }
 

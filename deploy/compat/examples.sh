@@ -12,10 +12,13 @@ mkdir -p "$packages"
 # shellcheck source=deploy/demo-cluster.sh
 source deploy/demo-cluster.sh
 
-# Runs an example, which must report that its repeated put was executed once.
+# Runs an example, which must report that its repeated put was executed once. The error for an invalid priority shows
+# that the member gets the priority.
 check() { # <command>...
     timeout 120 "$@" "127.0.0.1:${ports[0]}" | tee "$folder/output" | indent
     grep -q 'executed 1 time' "$folder/output" || fail "the repeated put was not executed exactly once"
+    PRIORITY=p9 timeout 120 "$@" "127.0.0.1:${ports[0]}" >"$folder/output" 2>&1 || true
+    grep -q 'need p0, p1 or p2' "$folder/output" || fail "the priority did not reach the member"
 }
 
 step "Starting three members"

@@ -132,6 +132,26 @@ fn late_writes_under_many_seeds() {
 }
 
 #[test]
+fn late_proxied_write_under_many_seeds() {
+    under_many_seeds(sim::late_proxied_write);
+}
+
+#[test]
+fn policy_in_snapshot_under_many_seeds() {
+    under_many_seeds(sim::policy_in_snapshot);
+}
+
+#[test]
+fn deletion_on_slow_member_under_many_seeds() {
+    under_many_seeds(sim::deletion_on_slow_member);
+}
+
+#[test]
+fn bounded_staleness_under_many_seeds() {
+    under_many_seeds(sim::bounded_staleness);
+}
+
+#[test]
 fn renewals_beside_slow_apply_under_many_seeds() {
     under_many_seeds(sim::renewal_beside_slow_apply);
 }

@@ -3,11 +3,12 @@
     pip install -r requirements.txt
     python idempotent_put.py 127.0.0.1:2379
 
-The client `etcd3` has the same attribute `metadata`.
+PRIORITY sets the priority of the read. The client `etcd3` has the same attribute `metadata`.
 """
 
 import asyncio
 import copy
+import os
 import sys
 import uuid
 
@@ -35,8 +36,9 @@ async def main(endpoint):
         print(f"sent 2 times, executed {(await client.get(key)).version} time")
 
         # An overloaded cluster rejects p2 first, with RESOURCE_EXHAUSTED.
-        background = with_metadata(client, {"holdfast-priority": "p2"})
-        print(f"orders read at priority p2: {(await background.get_prefix(b'orders/')).count}")
+        priority = os.environ.get("PRIORITY", "p2")
+        background = with_metadata(client, {"holdfast-priority": priority})
+        print(f"orders read at priority {priority}: {(await background.get_prefix(b'orders/')).count}")
 
 
 if __name__ == "__main__":

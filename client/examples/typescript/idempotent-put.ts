@@ -2,6 +2,8 @@
 //
 //   npm install
 //   npm start -- 127.0.0.1:2379
+//
+// PRIORITY sets the priority of the read.
 
 import { randomUUID } from 'node:crypto';
 
@@ -36,8 +38,10 @@ async function main(endpoints: string): Promise<void> {
     console.log(`sent 2 times, executed ${kvs[0].version} time`);
 
     // An overloaded cluster rejects p2 first, with RESOURCE_EXHAUSTED.
-    const orders = await client.getAll().prefix('orders/').options(withMetadata({ 'holdfast-priority': 'p2' })).keys();
-    console.log(`orders read at priority p2: ${orders.length}`);
+    const priority = process.env.PRIORITY ?? 'p2';
+    const background = withMetadata({ 'holdfast-priority': priority });
+    const orders = await client.getAll().prefix('orders/').options(background).keys();
+    console.log(`orders read at priority ${priority}: ${orders.length}`);
   } finally {
     client.close();
   }

@@ -88,6 +88,7 @@ where
             Ok(()) => self.first_success().await.map_err(|status| self.final_error(&status)),
             Err(error) => Err(error),
         };
+        let result = result.map_err(|error| self.with_key_note(error));
         self.span.end(&self.core.counters.instruments, self.begun.elapsed(), result.as_ref().err());
         result
     }
@@ -193,8 +194,14 @@ where
         let connection = self.connect(slot).await?;
         // A write without a key gets here again only if it was not executed, so it can still get one.
         let wants_key = self.route.accepts_key && self.core.options.idempotency == Idempotency::Automatic;
-        if wants_key && self.key.is_none() && !self.is_key_unsupported && self.core.accepts_keys(self.deadline).await {
-            self.key = Some(self.core.keys.next_key());
+        if wants_key && self.key.is_none() && !self.is_key_unsupported {
+            let is_accepted = match self.core.accepts_keys(self.deadline).await {
+                Some(is_accepted) => is_accepted,
+                None => {
+                    Box::pin(self.core.server_accepts_keys(slot, &connection, self.attempt_wait_with(true))).await?
+                }
+            };
+            self.key = is_accepted.then(|| self.core.keys.next_key());
         }
         if self.key.as_ref().is_some_and(|key| self.doubt.is_some() || !key.is_automatic()) {
             Box::pin(self.core.require_holdfast(slot, &connection, self.attempt_wait())).await?;
@@ -265,6 +272,17 @@ where
         let has_token = self.core.budget.take_for_retry(self.priority(), latest).await;
         self.core.counters.add(if has_token { Count::Retry } else { Count::RetryDenied });
         has_token
+    }
+
+    /// "Nothing changed" is about this call only, and a caller with its own key may be repeating a write.
+    fn with_key_note(&self, mut error: Error) -> Error {
+        if let Error::Unavailable { message, .. } = &mut error
+            && self.route.accepts_key
+            && self.client.settings.key.is_some()
+        {
+            message.push_str("; an earlier call with this idempotency key may have been executed");
+        }
+        error
     }
 
     /// The error for the caller. If no server gave a reason, adds what is known about the leader.

@@ -81,13 +81,17 @@ where
 
     /// A request that can be repeated leaves time for another endpoint, in case this one hangs.
     pub(super) fn attempt_wait(&self) -> Duration {
+        self.attempt_wait_with(self.key.is_some())
+    }
+
+    pub(super) fn attempt_wait_with(&self, has_key: bool) -> Duration {
         let left = rt::time_until(self.deadline);
-        let can_repeat = self.route.request_kind == RequestKind::Read || self.key.is_some();
+        let can_repeat = self.route.request_kind == RequestKind::Read || has_key;
         if !can_repeat || !self.route.has_choice() {
             return left;
         }
         let mut wait = self.core.options.read_attempt_timeout;
-        if (self.key.is_some() || self.route.is_point_read) && self.core.endpoints.has_several() {
+        if (has_key || self.route.is_point_read) && self.core.endpoints.has_several() {
             wait = wait.min((self.deadline - self.begun).mul_f64(ATTEMPT_SHARE));
         }
         wait.saturating_mul(2_u32.saturating_pow(self.timeouts)).min(left)

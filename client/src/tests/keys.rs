@@ -187,7 +187,10 @@ async fn caller_key_does_not_wait_on_a_member_without_a_leader() {
     cluster.state().leader = None;
     cluster.state().without_leader = WithoutLeader::Wait;
     let result = client.with_idempotency_key("k", secs(60)).put("k", "v").await;
-    assert!(matches!(result, Err(Error::Unavailable { .. })), "{result:?}");
+    assert!(
+        matches!(&result, Err(Error::Unavailable { message, .. }) if message.contains("earlier call")),
+        "{result:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -234,17 +237,26 @@ async fn concurrent_writes_share_one_probe_that_a_dead_member_does_not_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_probe_does_not_fail_the_write() {
-    for (fault, limit) in [(Fault::Fail(Status::internal("broken")), ms(30)), (Fault::Hang, ms(550))] {
-        let cluster = Cluster::new();
-        cluster.state().describe_fault = Some(fault);
-        let client = cluster.client();
-        let (result, took) = timed(client.put("k", "v")).await;
-        assert!(result.is_ok() && took < limit, "{result:?} after {took:?}");
-        rt::sleep(secs(10)).await;
-        assert!(timed(client.put("k", "v")).await.1 < ms(30), "later probes run in the background");
-        assert_eq!(cluster.take_headers(IDEMPOTENCY_KEY), [None, None]);
-    }
+async fn rejected_probe_does_not_fail_the_write() {
+    let cluster = Cluster::new();
+    cluster.state().describe_fault = Some(Fault::Fail(Status::permission_denied("by a gateway")));
+    let (result, took) = timed(cluster.client().put("k", "v")).await;
+    assert!(result.is_ok() && took < ms(40), "{result:?} after {took:?}");
+    assert_eq!(cluster.take_headers(IDEMPOTENCY_KEY), [None]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_write_during_a_pause_has_a_key() {
+    let cluster = Cluster::new();
+    cluster.state().describe_fault = Some(Fault::Hang);
+    cluster.inject([Fault::LoseResponse]);
+    let resume = async {
+        rt::sleep(secs(2)).await;
+        cluster.state().describe_fault = None;
+    };
+    let (result, ()) = futures::join!(cluster.client().with_timeout(secs(20)).put("k", "v").into_future(), resume);
+    result.expect("it is repeated");
+    assert_eq!(cluster.executions(), 1);
 }
 
 #[tokio::test(start_paused = true)]

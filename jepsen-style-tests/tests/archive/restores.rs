@@ -133,7 +133,12 @@ pub async fn whole_cluster() {
     let mut old = started(&store.spec(1)).await;
     let client = old.client();
     let lease = client.lease_grant(600).await.unwrap().id;
-    let revision = client.put("app/key", "before").lease(lease).await.unwrap().header.unwrap().revision;
+    let put_once = |client: &Client| {
+        client.with_idempotency_key("once", Duration::from_secs(3600)).put("app/key", "before").lease(lease)
+    };
+    let put =
+        until(WAIT_TIMEOUT, "keyed write", || async { put_once(&client).await.map_err(|error| error.to_string()) });
+    let revision = put.await.header.unwrap().revision;
     for words in ["user add root:secret", "role add root", "user grant-role root root", "auth enable"] {
         expect(&ctl(&old, words), 0, &[]);
     }
@@ -177,6 +182,9 @@ pub async fn whole_cluster() {
         if status.is_restorable { Ok(()) } else { Err(format!("{status:?}")) }
     })
     .await;
+    // The record belongs to the anonymous user.
+    expect(&ctl(&new, "--user root:secret auth disable"), 0, &[]);
+    assert_eq!(put_once(&new.client()).await.unwrap().header.unwrap().revision, revision, "executed again");
     let other = store.folder.path().join("other");
     expect(&store.restore(&format!("--to latest --data-dir {}", other.display())), 1, &["choose one with --timeline"]);
 }

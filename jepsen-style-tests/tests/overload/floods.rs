@@ -1,15 +1,19 @@
 //! What one client can do to a member, and what the operator sees meanwhile.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use holdfast_client::proto::etcdserverpb::compare::TargetUnion;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::proto::etcdserverpb::{RangeRequest, RangeResponse};
+use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
+use holdfast_client::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
+use holdfast_client::proto::v1::inject_fault_request::Fault;
+use holdfast_client::{Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use crate::{metric, started};
+use crate::{channel, metric, started};
 
 const VALUE_BYTES: usize = 1024 * 1024;
 /// The budget for such responses, and twice as many reads.
@@ -47,10 +51,36 @@ pub async fn stalled_client() {
     assert_eq!(replaced.prev_kv.map(|kv| kv.value.len()), Some(VALUE_BYTES));
 
     // Sooner than the 30 s after which a response is dropped in any case.
-    let kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    let kv = KvClient::new(channel(&cluster));
     until(Duration::from_secs(20), "memory for other clients", || async {
         let read = kv.clone().range(RangeRequest { key: "large/a".into(), ..RangeRequest::default() }).await;
         read.map(drop).map_err(|status| status.to_string())
     })
     .await;
+}
+
+/// Repeats a write whose timeout is far shorter than its apply.
+pub async fn impatient_client() {
+    const COST: Duration = Duration::from_millis(300);
+    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    (0..100).map(|key| Put::new(format!("data/{key}"), "")).fold(client.txn(), Txn::then).await.expect("a write");
+    let compare = Compare {
+        key: "data/".into(),
+        range_end: "data0".into(),
+        target_union: Some(TargetUnion::Version(1)),
+        ..Compare::default()
+    };
+    let put = Op::RequestPut(PutRequest { key: "count".into(), ..PutRequest::default() });
+    let txn = TxnRequest { compare: vec![compare], success: vec![RequestOp { request: Some(put) }], failure: vec![] };
+    let (mut kv, begun) = (KvClient::new(channel(&cluster)), Instant::now());
+    for _ in 0..60 {
+        client.inject_fault(&cluster.endpoint(0), Fault::Scan, COST).await.expect("a fault");
+        let mut request = Request::new(txn.clone());
+        request.set_timeout(COST / 10);
+        let _timed_out = kv.txn(request).await;
+    }
+    let applied_meanwhile = begun.elapsed().div_duration_f64(COST) as i64;
+    let executed = client.get("count").await.expect("a read").kvs[0].version;
+    assert!(executed <= applied_meanwhile + 8, "{executed} writes have entered the log");
 }

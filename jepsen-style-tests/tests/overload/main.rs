@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use holdfast_client::Error;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, until};
+use tonic::transport::{Channel, Endpoint};
 
 /// Returns when every member accepts keys, limits and switches.
 async fn started(spec: &ProcessClusterSpec) -> ProcessCluster {
@@ -25,6 +26,11 @@ async fn started(spec: &ProcessClusterSpec) -> ProcessCluster {
         .await;
     }
     cluster
+}
+
+/// To the first member, without the retries of our client.
+fn channel(cluster: &ProcessCluster) -> Channel {
+    Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy()
 }
 
 #[track_caller]
@@ -98,4 +104,9 @@ async fn background_work_waits_while_it_is_switched_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_holds_bounded_memory_and_is_named() {
     floods::stalled_client().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_timeouts_do_not_fill_the_log() {
+    floods::impatient_client().await;
 }

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
-use holdfast_client::proto::etcdserverpb::RangeRequest;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::proto::etcdserverpb::{PutRequest, RangeRequest};
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use holdfast_client::{
-    Access, Client, Compare, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn, Watch,
+    Access, Client, Compare, Error, Get, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Txn, Watch,
 };
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
+use tonic::Request;
 use tonic_types::StatusExt as _;
 
-use crate::{expect_error, metric, started};
+use crate::{channel, expect_error, metric, started};
 
 const PASSWORD: &str = "password";
 
@@ -34,6 +34,7 @@ pub async fn limits() {
     let cluster = started(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
     let client = cluster.client();
     rates(&cluster).await;
+    rates_of_running_reads(&cluster).await;
 
     client.put("ann/old", "1").await.expect("a write");
     for user in ["root", "ann", "bob"] {
@@ -57,6 +58,12 @@ pub async fn limits() {
     root.switch_off(Switch::Tenant(prefix("ann/")), "eve", "a secret").await.expect("root may");
     expect_error(ann.get("ann/new").await, "switched off: prefix ann/, by eve (as root): a secret");
     expect_error(bob.get("ann/new").await, "permission denied");
+    let log_end = async || root.status(&cluster.endpoint(0)).await.expect("a status").raft_index;
+    let before = log_end().await;
+    for _ in 0..50 {
+        expect_error(bob.put("ann/new", "").await, "permission denied");
+    }
+    assert!(log_end().await < before + 50, "writes without permission have entered the log");
     root.delete("ann/new").await.expect("root cleans up");
     root.switch_off(Switch::Tenant(Tenant::User("bob".into())), "root", "loop").await.expect("root may");
     expect_error(bob.put("bob/a", "").await, "switched off: user bob, by root: loop");
@@ -68,7 +75,7 @@ async fn rates(cluster: &ProcessCluster) {
     client.put("heavy/a", vec![0; 500_000]).await.expect("a write");
     client.set_limit(prefix("fast/"), Limit { requests_per_s: 5, ..Limit::default() }).await.expect("a limit");
     client.set_limit(prefix("heavy/"), Limit { bytes_per_s: 1000, ..Limit::default() }).await.expect("a limit");
-    let kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    let kv = KvClient::new(channel(cluster));
     let get = async |key: &'static str| kv.clone().range(RangeRequest { key: key.into(), ..Default::default() }).await;
     let (begun, mut served) = (Instant::now(), 0);
     for _ in 0..200 {
@@ -86,6 +93,32 @@ async fn rates(cluster: &ProcessCluster) {
     assert_eq!(rejected.message(), "etcdserver: too many requests: prefix heavy/ is limited to 1000 bytes per second");
     let delay = rejected.get_details_retry_info().and_then(|info| info.retry_delay).expect("RetryInfo");
     assert!((30..=60).contains(&delay.as_secs()), "{delay:?}");
+}
+
+async fn rates_of_running_reads(cluster: &ProcessCluster) {
+    let client = cluster.client_of(0, WAIT_TIMEOUT);
+    for key in (0..40).map(|number| format!("stream/{number}")).chain(["burst/a".to_owned()]) {
+        client.put(key, vec![0; 200_000]).await.expect("a write");
+    }
+    for tenant in ["burst/", "stream/"] {
+        client.set_limit(prefix(tenant), Limit { bytes_per_s: 5000, ..Limit::default() }).await.expect("a limit");
+    }
+    let kv = KvClient::new(channel(cluster));
+    let all_of = |name| RangeRequest {
+        key: format!("{name}/").into(),
+        range_end: format!("{name}0").into(),
+        ..Default::default()
+    };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let reads = join_all((0..threads + 100).map(async |_| kv.clone().range(all_of("burst")).await)).await;
+    assert!((1..=threads).contains(&reads.iter().flatten().count()), "reads that arrive together ignore the rate");
+
+    let mut kv = kv.max_decoding_message_size(usize::MAX);
+    let mut chunks = kv.range_stream(all_of("stream")).await.expect("a stream").into_inner();
+    chunks.message().await.expect("the first chunk");
+    assert!(timeout(Duration::from_millis(500), chunks.message()).await.is_err(), "a stream ignores the rate");
+    client.switch_off(Switch::Tenant(prefix("stream/")), "eve", "incident 6").await.expect("a switch");
+    assert!(chunks.message().await.map(drop).expect_err("it is off").message().contains("switched off"));
 }
 
 pub async fn switches() {
@@ -110,6 +143,12 @@ pub async fn switches() {
     let all_empty = Compare::value("key/").prefix().equal("");
     expect_error(client.txn().when(all_empty).then(Put::new("other", "")).await, "switched off: large-ranges");
     expect_error(client.delete("key/").prefix().prev_kv().await, "switched off: large-ranges");
+    let mut guarded = Request::new(PutRequest { key: "other".into(), ..PutRequest::default() });
+    for (name, value) in [("holdfast-guard-name", "key"), ("holdfast-guard-token", "2")] {
+        guarded.metadata_mut().insert(name, value.parse().expect("plain text"));
+    }
+    let mut kv = KvClient::new(channel(&cluster));
+    assert!(kv.put(guarded).await.expect_err("its guard reads all keys").message().contains("switched off"));
     let warnings = client.topology().await.expect("a topology").warnings;
     assert!(warnings.iter().any(|text| text.starts_with("switched off: large-ranges, watch-history")), "{warnings:?}");
     expect_error(watch_from(2).await, "switched off: watch-history");
@@ -122,18 +161,32 @@ pub async fn switches() {
     assert_eq!(read_all().await.expect("it is on again").count, 20_000);
     drop(watch_from(2).await.expect("it is on again"));
 
-    let locks = LockClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint").connect_lazy());
+    let locks = LockClient::new(channel(&cluster));
     let lock = locks.clone().lock(LockRequest { name: "key/lock".into(), lease: 0 }).await.expect("a lock");
     let session = client.session(60).await.expect("a session");
     let clients_lock = session.lock("key/other").await.expect("a lock");
+    let keyed = client.with_idempotency_key("used", WAIT_TIMEOUT);
+    keyed.put("other", "").await.expect("a write");
     client.switch_off(Switch::Tenant(prefix("key/")), "eve", "incident 8").await.expect("a switch");
+    let grants = || metric(&cluster, 0, "etcd_debugging_lease_granted_total");
+    let before = grants();
+    locks.clone().lock(LockRequest { name: "key/new".into(), lease: 0 }).await.expect_err("it is off");
+    assert_eq!(grants(), before, "a rejected lock was granted a lease");
     let unlock = async |key| locks.clone().unlock(UnlockRequest { key }).await;
-    unlock(lock.into_inner().key).await.expect("a tenant can release its locks");
+    let key = lock.into_inner().key;
+    let repeated = try_join_all((0..500).map(async |_| keyed.delete(key.clone()).await.or_else(unless_reused))).await;
+    expect_error(repeated, "switched off");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    unlock(key).await.expect("a tenant can release its locks");
     clients_lock.unlock().await.expect("also those that it has built from transactions");
     assert!(unlock("key/00007".into()).await.expect_err("no key of a lock").message().contains("switched off"));
     unlock("key/lock/1".into()).await.expect("a release may be repeated");
     let flood = try_join_all((0..500).map(|_| unlock("key/lock/1".into()))).await;
     assert!(flood.expect_err("but not without a limit").message().contains("switched off"));
+}
+
+fn unless_reused<T: Default>(error: Error) -> Result<T, Error> {
+    if error.message().contains("key reused") { Ok(T::default()) } else { Err(error) }
 }
 
 pub async fn waiters_and_watches() {

@@ -4,6 +4,9 @@
 //! for the entry that is being applied, and more entries would only lengthen the backlog in the log. This is the
 //! bandwidth-delay product of BBR (Cardwell et al., 2016), with apply as the bottleneck. A slow disk or a far zone
 //! raises the limit, because all writes of an entry share its sync and its round trip.
+//!
+//! The cost of a sudden flood is not known before its first writes are applied. So the limit is at most twice what
+//! recent entries have used, as in TCP's slow start with window validation (RFC 7661).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +17,11 @@ use crate::rt::{self, Instant};
 
 /// An entry may take this long in apply, however fast commits are. The fixed cost of shorter ones lowers throughput.
 const APPLY_TIME_MIN: Duration = Duration::from_millis(2);
-/// The limit after a calm time. The cost of a sudden flood is not known before its first writes are applied.
-const LIMIT_INITIAL: usize = 16;
+/// Callers get their outcomes at the end of a group of entries, so a group may take only this long in apply.
+const GROUP_TIME_MAX: Duration = Duration::from_millis(1);
+/// The limit that a slow start begins with is that for this cost, and at least [`LIMIT_INITIAL_MIN`].
+const COST_ASSUMED: Duration = Duration::from_millis(1);
+const LIMIT_INITIAL_MIN: usize = 4;
 const CALM_TIME: Duration = Duration::from_secs(1);
 /// A commit or round trip counts for at most this many times the average, so that one stall changes little.
 const SAMPLE_FACTOR_MAX: u32 = 4;
@@ -36,6 +42,8 @@ struct Averages {
     apply_s: f64,
     /// Including the time beyond the budget.
     whole_apply_s: f64,
+    /// In commands. Decays like the sums.
+    largest_step: f64,
     last_step: Option<Instant>,
     commit_time: Duration,
     /// To the leader.
@@ -46,6 +54,12 @@ impl BatchLimit {
     /// Commands for one entry, at least one.
     pub fn get(&self) -> usize {
         self.0.lock().limit(rt::now())
+    }
+
+    /// Commands of several entries that are applied together.
+    pub fn group_max(&self) -> usize {
+        let averages = self.0.lock();
+        averages.commands_in(GROUP_TIME_MAX.as_secs_f64()).min(averages.limit(rt::now()))
     }
 
     /// The expected time in apply.
@@ -103,11 +117,23 @@ impl Averages {
     }
 
     fn limit(&self, now: Instant) -> usize {
-        let Some(last_step) = self.last_step else { return LIMIT_INITIAL };
-        // The conversion saturates if no time was measured.
-        let limit = ((self.budget_s() * self.commands / self.apply_s).round() as usize).max(1);
-        let is_calm = now - last_step > CALM_TIME + 2 * self.commit_time;
-        if is_calm { limit.min(LIMIT_INITIAL) } else { limit }
+        let initial = ((self.budget_s() / COST_ASSUMED.as_secs_f64()) as usize).max(LIMIT_INITIAL_MIN);
+        self.commands_in(self.budget_s()).min(initial.max((2.0 * self.used(now)) as usize))
+    }
+
+    /// The commands that take this long in apply, at least one.
+    fn commands_in(&self, seconds: f64) -> usize {
+        if self.apply_s == 0.0 {
+            usize::MAX
+        } else {
+            ((seconds * self.commands / self.apply_s).round() as usize).max(1)
+        }
+    }
+
+    /// The largest recent step, or 0 after a calm time.
+    fn used(&self, now: Instant) -> f64 {
+        let is_busy = self.last_step.is_some_and(|last_step| now - last_step <= CALM_TIME + 2 * self.commit_time);
+        if is_busy { self.largest_step } else { 0.0 }
     }
 
     fn record_apply(&mut self, commands: usize, time: Duration, now: Instant) {
@@ -119,6 +145,7 @@ impl Averages {
         self.commands = self.commands * DECAY + commands as f64;
         self.apply_s = self.apply_s * DECAY + time_s;
         self.whole_apply_s = self.whole_apply_s * DECAY + time.as_secs_f64();
+        self.largest_step = (self.used(now) * DECAY).max(commands as f64);
         self.last_step = Some(now);
     }
 
@@ -155,7 +182,7 @@ mod tests {
     fn limit_follows_a_change_of_cost_within_a_few_entries() {
         let mut averages = Averages::default();
         run(&mut averages, 100, 2 * MS, MS / 100);
-        assert!(run(&mut averages, 1, 2 * MS, MS) <= LIMIT_INITIAL);
+        assert!(run(&mut averages, 1, 2 * MS, MS) <= 16);
         assert!(run(&mut averages, 40, 2 * MS, MS / 100) >= 100);
     }
 
@@ -189,6 +216,13 @@ mod tests {
     fn calm_time_resets_a_high_limit() {
         let mut averages = Averages::default();
         assert_eq!(run(&mut averages, 100, 2 * MS, MS / 100), 200);
-        assert_eq!(averages.limit(rt::now() + 2 * CALM_TIME), LIMIT_INITIAL);
+        assert_eq!(averages.limit(rt::now() + 2 * CALM_TIME), LIMIT_INITIAL_MIN);
+    }
+
+    #[test]
+    fn limit_grows_only_as_it_is_used() {
+        let mut averages = Averages::default();
+        (0..100).for_each(|_| averages.record_apply(1, MS / 100, rt::now()));
+        assert_eq!([0, 1, 1, 4].map(|entries| run(&mut averages, entries, 2 * MS, MS / 100)), [4, 8, 16, 200]);
     }
 }

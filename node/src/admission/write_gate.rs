@@ -134,8 +134,7 @@ impl WriteGate {
             }
             (priority, self.enqueue(&mut state, priority, bytes, wait)?)
         };
-        let timeout = if deadline > wait.since { deadline - wait.since } else { Duration::ZERO };
-        rt::timeout(timeout, started).await.ok().and_then(Result::ok).ok_or(NotAdmitted(priority))
+        rt::timeout(wait.timeout(), started).await.ok().and_then(Result::ok).ok_or(NotAdmitted(priority))
     }
 
     fn enqueue(

@@ -122,10 +122,11 @@ impl KvService {
             (false, true) => self.context.read_barrier(&call).await?,
             (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
         }
-        let (start_by, caller, state_id) = (call.deadline, call.caller, ops.store().installs());
+        let (start_by, class, state_id) = (call.deadline, call.class, ops.store().installs());
         if is_cheap {
+            self.context.check_debt(&tenants, &call)?;
             // Loading the auth state would take as long as the read.
-            let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&caller);
+            let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&call.caller);
             let engine = ops.store().engine();
             let mut response = read_range(&*engine.view(), &self.page_counts, state_id, &request, caller_to_authorize)?;
             self.context.complete_header(&mut response.header);
@@ -133,12 +134,13 @@ impl KvService {
         }
         let (kind, context, page_counts) = (kind(), self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
-            let mut response = read_range(view, &page_counts, state_id, &request, Some(&caller))?;
+            context.check_debt(&tenants, &call)?;
+            let mut response = read_range(view, &page_counts, state_id, &request, Some(&call.caller))?;
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };
         // Boxed, to keep the future small for reads of one key.
-        Box::pin(ops.read(kind, call.class, start_by, read)).await
+        Box::pin(ops.read(kind, class, start_by, read)).await
     }
 
     pub async fn answer_put(
@@ -248,14 +250,15 @@ impl KvService {
         if !validate::is_serializable(&request) {
             self.context.range_barrier(None, &call).await?;
         }
-        let context = self.context.clone();
+        let (context, class, start_by) = (self.context.clone(), call.class, call.deadline);
         let read = move |view: &CountedView<'_>| {
+            context.check_debt(&tenants, &call)?;
             authorize_in(view, &call.caller, &auth::required_access(KeyRequest::Txn(&request)))?;
             let mut response = read_txn(view, &request)?;
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };
-        self.context.ops().read(None, call.class, call.deadline, read).await
+        self.context.ops().read(None, class, start_by, read).await
     }
 
     async fn answer_compact(

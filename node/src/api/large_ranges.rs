@@ -5,6 +5,7 @@ use bytes::Bytes;
 use holdfast_proto::etcdserverpb::compare::CompareTarget;
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
 use holdfast_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
+use holdfast_proto::log::Command;
 use holdfast_proto::log::command::Request;
 use tonic::Status;
 
@@ -12,14 +13,19 @@ use super::authenticator::authorize_in;
 use super::rpc::CallContext;
 use crate::ops::Ops;
 use crate::storage::CountedView;
+use crate::types::KeyRange;
 use crate::{auth, mvcc};
 
 /// So many single keys are no large range, whatever their values.
 const UNTRIED_KEYS_MAX: usize = 32;
 
 /// Fails if the switch would reject the reads of the write.
-pub async fn require_small_reads(ops: &Ops, request: &Request, call: &CallContext) -> Result<(), Status> {
+pub async fn require_small_reads(ops: &Ops, command: &Command, call: &CallContext) -> Result<(), Status> {
+    let (Some(request), guard) = (&command.request, command.guard.as_ref()) else { return Ok(()) };
     let mut reads = Vec::new();
+    if let Some((key, range_end)) = guard.and_then(auth::keys_of_guard).map(KeyRange::into_wire) {
+        reads.push(RangeRequest { keys_only: true, ..read_of(&key, &range_end) });
+    }
     match request {
         Request::Txn(txn) => add_txn(txn, &mut reads),
         Request::DeleteRange(delete) => add_delete(delete, &mut reads),
@@ -28,7 +34,7 @@ pub async fn require_small_reads(ops: &Ops, request: &Request, call: &CallContex
     if reads.len() <= UNTRIED_KEYS_MAX && reads.iter().all(|read| read.range_end.is_empty()) {
         return Ok(());
     }
-    let (caller, needs) = (call.caller.clone(), auth::required_access_of_command(request, None));
+    let (caller, needs) = (call.caller.clone(), auth::required_access_of_command(request, guard));
     let try_reads = move |view: &CountedView<'_>| {
         // Apply reports missing permissions, and the errors of the branch that it takes.
         if authorize_in(view, &caller.at_any_revision(), &needs).is_ok() {

@@ -122,11 +122,17 @@ impl PolicyService {
     }
 
     async fn change(&self, change: Change, call: &CallContext) -> Result<PolicyResponse, Status> {
+        let about = describe_change(&change);
         let changed = self.context.propose(command::policy_change(change), call, |outcome| match outcome {
             Outcome::PolicyChange(policy) => Some(policy),
             _ => None,
         });
-        self.response(changed.await?)
+        let changed = changed.await;
+        if changed.as_ref().is_err_and(grpc_status::is_outcome_unknown) {
+            let user = call.caller.name();
+            tracing::warn!(event = "configuration", change = about, user, "policy change outcome unknown");
+        }
+        self.response(changed?)
     }
 
     async fn answer_get(&self, request: GetPolicyRequest, call: CallContext) -> Result<PolicyResponse, Status> {
@@ -140,6 +146,17 @@ impl PolicyService {
     fn response(&self, Policy { limits, switches_off }: Policy) -> Result<PolicyResponse, Status> {
         Ok(PolicyResponse { header: Some(self.context.ops().header()?), limits, switches_off })
     }
+}
+
+fn describe_change(change: &Change) -> String {
+    match change {
+        Change::Limit(change) => format!("limit of {}", describe_tenant(change.status.as_ref().and_then(tenant_of))),
+        Change::Switch(request) => format!("switch {}", describe_switch_request(request)),
+    }
+}
+
+fn describe_switch_request(SetSwitchRequest { switch, is_on }: &SetSwitchRequest) -> String {
+    format!("{} {}", if *is_on { "on" } else { "off" }, switch.as_ref().map(describe_switch).unwrap_or_default())
 }
 
 /// Sets the ranges of a limit, and their usage.
@@ -194,9 +211,7 @@ impl PolicyApi for PolicyService {
     }
 
     async fn set_switch(&self, request: Request<SetSwitchRequest>) -> Result<Response<PolicyResponse>, Status> {
-        let SetSwitchRequest { switch, is_on } = request.get_ref();
-        let switch = switch.as_ref().map(describe_switch).unwrap_or_default();
-        let about = format!("{} {switch}", if *is_on { "on" } else { "off" });
+        let about = describe_switch_request(request.get_ref());
         self.set_switch.unary_for_resource(about, request, |switch, call| self.answer_set_switch(switch, call)).await
     }
 

@@ -4,7 +4,7 @@ use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::log::{Command, Replay};
+use holdfast_proto::log::{Command, Guard, Replay};
 use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
@@ -13,9 +13,9 @@ use super::grpc_status;
 use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
 use super::rpc::{CallContext, RpcContext};
+use crate::admission::Tenants;
 use crate::auth;
 use crate::metrics::RejectionReason;
-use crate::ops::Tenants;
 use crate::rt;
 use crate::types::{FeatureLevel, RequestClass, Revision};
 
@@ -42,22 +42,18 @@ impl RpcContext {
         }
         command.caller = call.caller.to_wire();
         let tenants = match &command.request {
-            _ if is_exempt_release(self.ops(), &command, &call.caller) => Some(Tenants::default()),
             Some(
                 request @ (Request::Put(_)
                 | Request::DeleteRange(_)
                 | Request::Txn(_)
                 | Request::LeaseGrant(_)
                 | Request::LeaseRevoke(_)),
-            ) => Some(self.ops().admit_tenants(call.requester(), || auth::required_access_of_command(request, None))?),
+            ) => Some(self.admit_write(request, command.guard.as_ref(), call).await?),
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
-        let is_restricted = || self.ops().switched_off(Feature::LargeRanges).is_some();
-        if let Some(request) =
-            command.request.as_ref().filter(|_| call.class != RequestClass::Essential && is_restricted())
-        {
-            Box::pin(require_small_reads(self.ops(), request, call)).await?;
+        if call.class != RequestClass::Essential && self.ops().switched_off(Feature::LargeRanges).is_some() {
+            Box::pin(require_small_reads(self.ops(), &command, call)).await?;
         }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
@@ -86,6 +82,33 @@ impl RpcContext {
             // Executed, but the response is too large. Clients would repeat a write that was rejected.
             None => Err(grpc_status::outcome_unknown()),
         }
+    }
+
+    /// Applies the limits and switches of a write's tenants.
+    async fn admit_write(
+        &self,
+        request: &Request,
+        guard: Option<&Guard>,
+        call: &CallContext,
+    ) -> Result<Tenants, Status> {
+        let needs = || auth::required_access_of_command(request, guard);
+        match self.ops().find_tenants(&call.caller, needs).and_then(|tenants| Ok(tenants.admit(call.request_bytes)?)) {
+            Ok(tenants) if tenants.is_unauthorized => {
+                // Apply would reject it too, but no limit would keep a flood of such writes out of the log.
+                Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;
+                self.authenticator().authorize_locally(&call.caller, &needs())?;
+                Ok(self.ops().admit_tenants(call.requester(), needs)?)
+            }
+            Ok(tenants) => Ok(tenants),
+            Err(_) if Box::pin(is_exempt_release(self, request, call)).await? => Ok(Tenants::default()),
+            Err(error) => Err(self.ops().count_rejection(error, call.class.priority()).into()),
+        }
+    }
+
+    /// See [`Tenants::check_debt`].
+    pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
+        let checked = tenants.check_debt(call.request_bytes);
+        checked.map_err(|over| self.ops().count_rejection(over, call.class.priority()).into())
     }
 
     /// Fails unless the cluster has limits and switches.
@@ -119,7 +142,7 @@ impl RpcContext {
         rt::Trace::in_span(call.trace.as_ref(), "read index", self.ops().read_barrier(call.deadline)).await.map_err(
             |error| {
                 self.raft_metrics().read_indexes_failed.inc();
-                Status::from(error)
+                Status::from(self.ops().count_rejection(error, call.class.priority()))
             },
         )
     }

@@ -1,6 +1,8 @@
 //! `KV.RangeStream`: returns a range in chunks (`mvcc/range_chunks.rs`), as the client reads.
 //!
-//! Permissions, deadline and shutdown are checked for each chunk. No view is held in between.
+//! Permissions, limits, switches, deadline and shutdown are checked for each chunk. No view is held in between.
+
+use std::time::Duration;
 
 use futures::Stream;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
@@ -14,11 +16,13 @@ use super::grpc_status;
 use super::proxy::ProxyClient;
 use super::rpc::{CallContext, CallRecord, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
+use crate::admission::OverRate;
 use crate::auth::{self, KeyRequest};
 use crate::mvcc::RangeChunks;
-use crate::ops::{Tenants, read_kind};
+use crate::ops::read_kind;
 use crate::rt;
 use crate::state::validate;
+use crate::storage::CountedView;
 use crate::types::{Priority, RequestClass};
 
 type Chunks = Streaming<RangeStreamResponse>;
@@ -26,6 +30,8 @@ type Chunks = Streaming<RangeStreamResponse>;
 /// Of one stream, while large ranges are switched off.
 const SMALL_RANGE_KEYS_MAX: usize = 10_000;
 const SMALL_RANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// While a stream waits for the rate of its tenant.
+const POLICY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct RangeStreamReader {
     context: RpcContext,
@@ -33,7 +39,6 @@ pub struct RangeStreamReader {
     call: CallContext,
     stopping: TerminationSignal,
     client: Option<ProxyClient>,
-    tenants: Tenants,
     keys_read: usize,
     bytes_read: usize,
 }
@@ -78,14 +83,14 @@ impl RangeStreamReader {
         stopping: TerminationSignal,
         client: Option<ProxyClient>,
     ) -> Self {
-        Self { context, request, call, stopping, client, tenants: Tenants::default(), keys_read: 0, bytes_read: 0 }
+        Self { context, request, call, stopping, client, keys_read: 0, bytes_read: 0 }
     }
 
     /// Validates and admits the request, and waits until the state is new enough for it.
     pub async fn begin(&mut self) -> Result<(), Status> {
         validate::range_stream(&self.request)?;
         let needs = || auth::required_access(KeyRequest::Range(&self.request));
-        self.tenants = self.context.ops().admit_tenants(self.call.requester(), needs)?;
+        self.context.ops().admit_tenants(self.call.requester(), needs)?;
         self.context.ops().state_metrics().ranges.inc();
         if !self.request.serializable {
             self.context.read_barrier(&self.call).await?;
@@ -128,6 +133,31 @@ impl RangeStreamReader {
         None
     }
 
+    /// The next chunk and the position after it, unless a tenant is over its rate of bytes.
+    async fn try_read(&self, before: RangeChunks) -> Result<Result<(RangeChunks, RangeResponse), OverRate>, Status> {
+        let (ops, request, caller) = (self.context.ops(), &self.request, self.call.caller.clone());
+        let class = if self.keys_read == 0 { self.call.class } else { RequestClass::Continuation };
+        let needs = auth::required_access(KeyRequest::Range(request));
+        let tenants = ops.find_tenants(&caller, || needs.clone());
+        let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
+        let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
+        if let Err(over) = tenants.check_debt(0) {
+            return Ok(Err(over));
+        }
+        let read = move |view: &CountedView<'_>| {
+            authorize_in(view, &caller, &needs)?;
+            // Again, because other reads of the tenant may have run while this one waited.
+            if let Err(over) = tenants.check_debt(0) {
+                return Ok(Err(over));
+            }
+            let mut after = before.clone();
+            let chunk = after.next(view)?;
+            tenants.count_response(|| chunk.encoded_len());
+            Ok(Ok((after, chunk)))
+        };
+        ops.read(kind, class, self.call.long_deadline, read).await
+    }
+
     /// Leaves `position` unchanged on an error.
     async fn read(&mut self, position: &mut RangeChunks) -> Result<RangeResponse, Status> {
         let ops = self.context.ops();
@@ -135,21 +165,15 @@ impl RangeStreamReader {
         if let Some(switch) = ops.switched_off(Feature::LargeRanges).filter(|_| is_large) {
             return Err(ops.reject_by_switch(&switch, Priority::P2).into());
         }
-        let class = if self.keys_read == 0 { self.call.class } else { RequestClass::Continuation };
-        let (request, caller, before) = (self.request.clone(), self.call.caller.clone(), position.clone());
-        let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
-        let read = ops.read(kind, class, self.call.long_deadline, move |view| {
-            authorize_in(view, &caller, &auth::required_access(KeyRequest::Range(&request)))?;
-            let mut after = before.clone();
-            let chunk = after.next(view)?;
-            Ok::<_, Status>((after, chunk))
-        });
-        let (after, mut chunk) = read.await?;
+        let (after, mut chunk) = loop {
+            match self.try_read(position.clone()).await? {
+                Ok(read) => break read,
+                Err(over) => rt::sleep(over.retry_after.min(POLICY_CHECK_INTERVAL)).await,
+            }
+        };
         *position = after;
         self.keys_read += chunk.kvs.len();
-        let bytes = chunk.encoded_len();
-        self.bytes_read += bytes;
-        self.tenants.count_response(|| bytes);
+        self.bytes_read += chunk.encoded_len();
         // Check the token only once, permissions for every chunk.
         self.call.caller = self.call.caller.at_any_revision();
         if chunk.header.is_some() {

@@ -1,40 +1,50 @@
 //! Recognizes writes that release a lock or a lease. Limits and switches let them pass, because other tenants may wait
-//! for the lock. Releases that may have no effect can be repeated for ever, so they have a rate of their own.
+//! for the lock.
 
-use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use holdfast_proto::etcdserverpb::RequestOp;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
-use holdfast_proto::etcdserverpb::{Compare, RequestOp};
-use holdfast_proto::log::Command;
 use holdfast_proto::log::command::Request;
+use tonic::Status;
 
-use crate::auth::{self, Caller};
+use super::grpc_status;
+use super::rpc::{CallContext, RpcContext};
+use crate::admission::Hold;
 use crate::lock::key;
-use crate::mvcc;
 use crate::ops::Ops;
 use crate::types::LeaseId;
+use crate::{auth, mvcc};
 
-pub(super) fn is_exempt_release(ops: &Ops, command: &Command, caller: &Caller) -> bool {
-    let Some(request) = &command.request else { return false };
-    let Some(release) = Release::of(request).filter(|_| ops.policy().is_some()) else { return false };
-    let is_permitted = || ops.is_permitted(caller, &auth::required_access_of_command(request, None)).unwrap_or(false);
-    match release.target(ops) {
-        Target::Held if command.guard.is_none() && is_permitted() => true,
-        Target::Held | Target::Unknown => ops.admit_doubtful_release(),
-        Target::OtherKey => false,
+/// Whether a write passes although a limit or a switch would reject it.
+pub(super) async fn is_exempt_release(
+    context: &RpcContext,
+    request: &Request,
+    call: &CallContext,
+) -> Result<bool, Status> {
+    let (ops, Some(release)) = (context.ops(), Release::of(request)) else { return Ok(false) };
+    if !ops.is_permitted(&call.caller, &auth::required_access_of_command(request, None))? {
+        return Ok(false);
+    }
+    match release.target(ops)? {
+        Target::Held(hold) => Ok(ops.admit_release(Some(hold))),
+        Target::Absent if ops.admit_release(None) => {
+            // It may be an ordinary key that this member has not applied yet.
+            context.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
+            Ok(!matches!(release.target(ops)?, Target::OtherKey))
+        }
+        Target::Absent | Target::OtherKey => Ok(false),
     }
 }
 
 /// What a release names, as of this member's state.
 enum Target {
-    Held,
-    /// It was released already, or this member has not applied it yet.
-    Unknown,
+    Held(Hold),
+    Absent,
     OtherKey,
 }
 
 enum Release<'r> {
     Lease(LeaseId),
-    Lock { name: &'r [u8], conditions: &'r [Compare] },
+    Lock(&'r [u8]),
 }
 
 impl<'r> Release<'r> {
@@ -52,24 +62,18 @@ impl<'r> Release<'r> {
         let is_lock_key = key::prefix_of_key(&delete.key).is_some();
         let is_plain =
             conditions.len() <= 1 && conditions.iter().all(|it| it.key == delete.key && it.range_end.is_empty());
-        (is_lock_key && is_plain && delete.range_end.is_empty()).then_some(Self::Lock { name: &delete.key, conditions })
+        (is_lock_key && is_plain && delete.range_end.is_empty()).then_some(Self::Lock(&delete.key))
     }
 
-    fn target(&self, ops: &Ops) -> Target {
-        let (name, conditions) = match *self {
-            Self::Lease(id) => return if ops.has_lease(id) { Target::Held } else { Target::Unknown },
-            Self::Lock { name, conditions } => (name, conditions),
+    fn target(&self, ops: &Ops) -> Result<Target, Status> {
+        let name = match *self {
+            Self::Lease(id) if ops.has_lease(id) => return Ok(Target::Held(Hold::Lease(id))),
+            Self::Lease(_) => return Ok(Target::Absent),
+            Self::Lock(name) => name,
         };
-        let Ok(Some(meta)) = mvcc::key_meta(&*ops.store().engine().view(), name) else { return Target::Unknown };
-        let is_same_holder = |compare: &Compare| {
-            (compare.target, compare.result) == (CompareTarget::Create as i32, CompareResult::Equal as i32)
-                && compare.target_union == Some(TargetUnion::CreateRevision(meta.create_revision.0))
-        };
+        let Some(meta) = mvcc::key_meta(&*ops.store().engine().view(), name)? else { return Ok(Target::Absent) };
         let lock_key = key::prefix_of_key(name).zip(meta.lease).map(|(queue, lease)| key::waiter_key(queue, lease.0));
-        match lock_key.filter(|lock_key| lock_key == name) {
-            Some(_) if conditions.iter().all(is_same_holder) => Target::Held,
-            Some(_) => Target::Unknown,
-            None => Target::OtherKey,
-        }
+        let is_lock = lock_key.is_some_and(|lock_key| lock_key == name);
+        Ok(if is_lock { Target::Held(Hold::Lock(meta.create_revision)) } else { Target::OtherKey })
     }
 }

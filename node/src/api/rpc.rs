@@ -345,6 +345,9 @@ impl RpcMethod {
         let RequestHead { metadata, extensions, received_at } = head;
         let mut call_record = self.start(subject, proxy::client_address(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
+        if let Some(deadline_ms) = proxy::client_deadline_ms(extensions) {
+            call.deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.deadline);
+        }
         if let Some(tracer) = &self.context.inner.tracer {
             call.trace = tracer.begin(self.service, self.method, metadata.as_ref());
             call_record.trace.clone_from(&call.trace);

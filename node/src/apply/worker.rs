@@ -184,7 +184,7 @@ impl ApplyWorker {
         let marker = self.applier.markers.truncate_after_first(&mut entries);
         let mut raw = raw.iter();
         while !entries.is_empty() {
-            let rest = entries.split_off(group_len(&entries, self.applier.batch_limit.get()));
+            let rest = entries.split_off(group_len(&entries, self.applier.batch_limit.group_max()));
             // Before the write, whose outcomes other tasks may use at once.
             raw.by_ref().take(entries.len()).for_each(|raw| self.emit_applied(raw));
             self.apply_group(std::mem::replace(&mut entries, rest))?;

@@ -63,15 +63,19 @@ pub fn required_access(request: KeyRequest<'_>) -> Vec<RequiredAccess> {
 /// Same for a logged command. Its fencing guard requires read access, because a rejection names the holder.
 pub fn required_access_of_command(request: &Request, guard: Option<&Guard>) -> Vec<RequiredAccess> {
     let mut needs = required_access_of_request(request);
-    match guard.and_then(|guard| guard.held.as_ref()) {
-        Some(Held::Name(name)) => needs.push(RequiredAccess::Read(key::queue_range(&key::prefix_of_name(name)))),
-        Some(Held::Key(key)) => needs.push(RequiredAccess::Read(match key::prefix_of_key(key) {
+    needs.extend(guard.and_then(keys_of_guard).map(RequiredAccess::Read));
+    needs
+}
+
+/// The keys that the check of a guard may read.
+pub fn keys_of_guard(guard: &Guard) -> Option<KeyRange> {
+    Some(match guard.held.as_ref()? {
+        Held::Name(name) => key::queue_range(&key::prefix_of_name(name)),
+        Held::Key(key) => match key::prefix_of_key(key) {
             Some(queue) => key::queue_range(queue),
             None => KeyRange::from_wire(key.clone(), Bytes::new()),
-        })),
-        None => {}
-    }
-    needs
+        },
+    })
 }
 
 fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {

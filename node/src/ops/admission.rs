@@ -12,7 +12,9 @@ use prost::Message;
 
 use super::proposal_queue::Lane;
 use super::{Deadline, Ops, OpsError};
-use crate::admission::{BatchLimit, NotAdmitted, TokenBucket, WriteGate, WriteSize};
+use crate::admission::{
+    BatchLimit, Hold, NotAdmitted, OverRate, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
+};
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
 use crate::metrics::{RejectionReason, StateMetrics};
 use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
@@ -22,9 +24,6 @@ use crate::types::{KeyRange, Limits, Priority, RangeEnd, RequestClass};
 /// A member counts as overloaded from this many rejections on, until there is none for this time.
 const OVERLOAD_REJECTIONS_MIN: u64 = 50;
 const OVERLOAD_GAP: Duration = Duration::from_secs(3);
-
-/// For all tenants together, see `api/release.rs`.
-const DOUBTFUL_RELEASES_PER_S: u64 = 20;
 
 /// Rejections for overload without a gap between them.
 #[derive(Clone, Copy)]
@@ -39,16 +38,9 @@ pub(super) struct Admission {
     pub batch_limit: BatchLimit,
     policy: Arc<PolicyCache>,
     /// The policy, and one entry for each of its limits.
-    rates: Mutex<(Arc<Policy>, Vec<SharedRates>)>,
+    rates: Mutex<(Arc<Policy>, Vec<Arc<Rates>>)>,
     rejections: Mutex<Option<Rejections>>,
-    doubtful_releases: Mutex<TokenBucket>,
-}
-
-type SharedRates = Arc<Mutex<Rates>>;
-
-struct Rates {
-    requests: TokenBucket,
-    bytes: TokenBucket,
+    releases: Mutex<ReleaseAllowance>,
 }
 
 /// Who sends a request, and how large it is.
@@ -59,47 +51,27 @@ pub struct Requester<'a> {
     pub request_bytes: usize,
 }
 
-/// The tenants that a response counts for. Cheap to clone.
-#[derive(Clone, Default)]
-pub struct Tenants(Vec<SharedRates>);
-
-impl Tenants {
-    pub fn count_response(&self, bytes: impl FnOnce() -> usize) {
-        if !self.0.is_empty() {
-            let bytes = bytes();
-            self.0.iter().for_each(|rates| rates.lock().bytes.take(bytes));
-        }
-    }
-
-    /// Counts the response unless `convert` fails, as it does for a read that will be repeated.
-    pub fn count_response_if_ok<A: Message, T, E>(
-        &self,
-        response: A,
-        convert: impl FnOnce(A) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let bytes = if self.0.is_empty() { 0 } else { response.encoded_len() };
-        convert(response).inspect(|_| self.count_response(|| bytes))
+impl From<OverRate> for OpsError {
+    fn from(OverRate { limit, retry_after }: OverRate) -> Self {
+        Self::RateLimited { limit, retry_after }
     }
 }
 
 impl Admission {
     pub fn new(limits: &Limits, policy: Arc<PolicyCache>, batch_limit: BatchLimit, metrics: &StateMetrics) -> Self {
         let gate = WriteGate::new(limits, batch_limit.clone(), metrics.admission.clone());
-        let doubtful_releases = Mutex::new(TokenBucket::new(DOUBTFUL_RELEASES_PER_S, rt::now()));
-        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default(), doubtful_releases }
+        let releases = Mutex::new(ReleaseAllowance::new(rt::now()));
+        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default(), releases }
     }
 
     /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.
-    fn rates_of(&self, policy: &Arc<Policy>, positions: &[usize]) -> Vec<SharedRates> {
+    fn rates_of(&self, policy: &Arc<Policy>, positions: &[usize]) -> Vec<Arc<Rates>> {
         let mut rates = self.rates.lock();
         if !Arc::ptr_eq(&rates.0, policy) {
             let kept_or_new = |status: &LimitStatus| match rates.0.limits.iter().position(|old| old == status) {
                 Some(position) => Arc::clone(&rates.1[position]),
                 None => {
-                    let limit = status.limit.clone().unwrap_or_default();
-                    let [requests, bytes] =
-                        [limit.requests_per_s, limit.bytes_per_s].map(|rate| TokenBucket::new(rate, rt::now()));
-                    Arc::new(Mutex::new(Rates { requests, bytes }))
+                    Arc::new(Rates::new(describe_tenant(tenant_of(status)), status.limit.clone().unwrap_or_default()))
                 }
             };
             *rates = (Arc::clone(policy), policy.limits.iter().map(kept_or_new).collect());
@@ -121,13 +93,24 @@ impl Ops {
 
     /// The error for a request that needs what is off.
     pub fn reject_by_switch(&self, switch: &Switch, priority: Priority) -> OpsError {
-        self.state_metrics().admission.count_rejection(priority, RejectionReason::Switch);
-        OpsError::SwitchedOff { switch: describe_switch(switch) }
+        self.count_rejection(OpsError::SwitchedOff { switch: describe_switch(switch) }, priority)
     }
 
     pub fn reject_by_overload(&self, priority: Priority) -> OpsError {
-        self.state_metrics().admission.count_rejection(priority, RejectionReason::Overload);
-        OpsError::Overloaded
+        self.count_rejection(OpsError::Overloaded, priority)
+    }
+
+    /// Counts the error in the metrics if it is a rejection, and returns it.
+    pub fn count_rejection(&self, error: impl Into<OpsError>, priority: Priority) -> OpsError {
+        let error = error.into();
+        let reason = match error {
+            OpsError::Overloaded => RejectionReason::Overload,
+            OpsError::RateLimited { .. } => RejectionReason::RateLimit,
+            OpsError::SwitchedOff { .. } => RejectionReason::Switch,
+            _ => return error,
+        };
+        self.state_metrics().admission.count_rejection(priority, reason);
+        error
     }
 
     /// For each call that ends with [`OpsError::Overloaded`], whichever queue or budget has rejected it.
@@ -151,47 +134,45 @@ impl Ops {
         requester: Requester<'_>,
         needs: impl FnOnce() -> Vec<RequiredAccess>,
     ) -> Result<Tenants, OpsError> {
-        let Some(policy) = self.policy().filter(|_| *requester.caller != Caller::Internal) else {
+        let admitted = self.find_tenants(requester.caller, needs).and_then(|it| Ok(it.admit(requester.request_bytes)?));
+        admitted.map_err(|error| self.count_rejection(error, requester.class.priority()))
+    }
+
+    /// Fails if one of the tenants is off. Counts neither the request nor a rejection.
+    pub fn find_tenants(
+        &self,
+        caller: &Caller,
+        needs: impl FnOnce() -> Vec<RequiredAccess>,
+    ) -> Result<Tenants, OpsError> {
+        let Some(policy) = self.policy().filter(|_| *caller != Caller::Internal) else {
             return Ok(Tenants::default());
         };
         let needs = needs();
         let keys: Vec<&KeyRange> = needs.iter().filter_map(RequiredAccess::keys).collect();
-        let matches = |tenant, keys: &[&KeyRange]| is_of_tenant(tenant, requester.caller.name(), keys);
+        let matches = |tenant, keys: &[&KeyRange]| is_of_tenant(tenant, caller.name(), keys);
         let tenants = policy.switches_off.iter().map(|switch| switch.tenant.as_ref());
         let is_affected = tenants.chain(policy.limits.iter().map(tenant_of)).any(|tenant| matches(tenant, &keys));
         // A caller without permission must not use up the rates of a prefix, nor read the reason of its switch.
-        let keys = if is_affected && self.is_permitted(requester.caller, &needs)? { &keys[..] } else { &[] };
-        let priority = requester.class.priority();
+        let is_unauthorized = is_affected && !self.is_permitted(caller, &needs)?;
+        let keys = if is_affected && !is_unauthorized { &keys[..] } else { &[] };
         // The user root must be able to look at the keys, and to delete them.
-        let switched_keys = if requester.caller.name() == auth::ROOT { &[] } else { keys };
+        let switched_keys = if caller.name() == auth::ROOT { &[] } else { keys };
         if let Some(switch) = policy.switches_off.iter().find(|switch| matches(switch.tenant.as_ref(), switched_keys)) {
-            return Err(self.reject_by_switch(switch, priority));
+            return Err(OpsError::SwitchedOff { switch: describe_switch(switch) });
         }
         let positions = (0..policy.limits.len()).filter(|&at| matches(tenant_of(&policy.limits[at]), keys));
         let positions: Vec<usize> = positions.collect();
-        let all_rates = self.inner.admission.rates_of(&policy, &positions);
-        for (rates, &position) in all_rates.iter().zip(&positions) {
-            check_rates(&mut rates.lock(), &policy.limits[position]).inspect_err(|_| {
-                self.state_metrics().admission.count_rejection(priority, RejectionReason::RateLimit);
-            })?;
-        }
-        for rates in &all_rates {
-            let mut rates = rates.lock();
-            rates.requests.take(1);
-            rates.bytes.take(requester.request_bytes);
-        }
+        let of_request = self.inner.admission.rates_of(&policy, &positions);
         // The response to a wider range is mostly the keys of others.
         let owns_keys = |position: usize| policy::owns_keys(tenant_of(&policy.limits[position]), keys);
-        let owners = all_rates.into_iter().zip(positions).filter(|(_, position)| owns_keys(*position));
-        Ok(Tenants(owners.map(|(rates, _)| rates).collect()))
+        let owners = of_request.iter().zip(positions).filter(|(_, position)| owns_keys(*position));
+        let of_response = owners.map(|(rates, _)| Arc::clone(rates)).collect();
+        Ok(Tenants { of_request, of_response, is_unauthorized })
     }
 
-    /// Whether a release that may have no effect passes limits and switches.
-    pub fn admit_doubtful_release(&self) -> bool {
-        let mut bucket = self.inner.admission.doubtful_releases.lock();
-        let has_token = bucket.time_to_token(rt::now()).is_none();
-        bucket.take(has_token.into());
-        has_token
+    /// Whether a release passes limits and switches.
+    pub fn admit_release(&self, hold: Option<Hold>) -> bool {
+        self.inner.admission.releases.lock().admit(hold, rt::now())
     }
 
     /// As of this member's state.
@@ -227,25 +208,14 @@ impl Ops {
             Err(_) if self.replica().live_leader().is_none() => return Err(OpsError::NoLeader),
             Err(NotAdmitted(priority)) => return Err(self.reject_by_overload(priority)),
         };
-        let is_urgent = permit.as_ref().is_some_and(|permit| permit.priority() == Priority::P0);
-        self.propose_in(if is_urgent { Lane::Urgent } else { Lane::Normal }, command, deadline, trace).await
+        let priority = permit.as_ref().map_or(Priority::P0, |permit| permit.priority());
+        let lane = if priority == Priority::P0 { Lane::Urgent } else { Lane::Normal };
+        self.propose_in(lane, command, deadline, trace).await.map_err(|error| self.count_rejection(error, priority))
     }
 }
 
 fn has_ranges(command: &Command) -> bool {
-    let mut needs = command.request.iter().flat_map(|request| auth::required_access_of_command(request, None));
+    let mut needs =
+        command.request.iter().flat_map(|request| auth::required_access_of_command(request, command.guard.as_ref()));
     needs.any(|need| need.keys().is_some_and(|keys| keys.end != RangeEnd::Single))
-}
-
-fn check_rates(rates: &mut Rates, status: &LimitStatus) -> Result<(), OpsError> {
-    let Some(limit) = &status.limit else { return Ok(()) };
-    let buckets =
-        [(&mut rates.bytes, limit.bytes_per_s, "bytes"), (&mut rates.requests, limit.requests_per_s, "requests")];
-    for (bucket, rate, unit) in buckets {
-        if let Some(retry_after) = bucket.time_to_token(rt::now()) {
-            let limit = format!("{} is limited to {rate} {unit} per second", describe_tenant(limit.tenant.as_ref()));
-            return Err(OpsError::RateLimited { limit, retry_after });
-        }
-    }
-    Ok(())
 }

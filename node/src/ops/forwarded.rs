@@ -25,7 +25,7 @@ impl Ops {
     ) -> Result<ProposeResponse, OpsError> {
         self.check_write_stop()?;
         let received_at = rt::now();
-        let (clock, now) = (&self.inner.leader_clock, self.replica().leadership());
+        let (clock, now) = (self.clocks(), self.replica().leadership());
         // A witness has no outcomes, and more entries would delay the data member that is to lead.
         if !now.is_leader || now.term != term || self.is_witness() {
             return Err(OpsError::NotLeader { leader: now.leader });

@@ -26,6 +26,7 @@ pub struct InternalWatch {
     watchers: Option<WatchStream>,
     woken: Arc<Notify>,
     received: VecDeque<WatchResponse>,
+    is_essential: bool,
 }
 
 impl InternalWatch {
@@ -41,7 +42,13 @@ impl InternalWatch {
             let reply = watchers.handle(request, &engine, Duration::ZERO)?;
             arrived.extend(reply.filter(|reply| reply.canceled));
         }
-        Ok(Self { ops: ops.clone(), watchers: Some(watchers), woken, received: arrived })
+        Ok(Self { ops: ops.clone(), watchers: Some(watchers), woken, received: arrived, is_essential: false })
+    }
+
+    /// For the waiter of a lock. It reads a few revisions of history at most, and must not wait behind other watchers.
+    #[must_use]
+    pub fn essential(self) -> Self {
+        Self { is_essential: true, ..self }
     }
 
     /// Waits for events, or for cancellation because of compacted history. Not cancel-safe.
@@ -58,17 +65,21 @@ impl InternalWatch {
         }
     }
 
-    /// Runs one step. Reading history needs a permit and runs on a thread for reads.
+    /// Runs one step. Reading history runs on a thread for reads.
     async fn step(&mut self) -> Result<Step, OpsError> {
         let mut watchers = self.watchers.take().ok_or_else(|| OpsError::Stopped("the watchers are gone".to_owned()))?;
         let (watchers, step) = if watchers.has_unsynced() {
-            let _permit = self.ops.acquire_history_permit().await;
+            let (pool, _permit) = if self.is_essential {
+                (rt::essential_reads(), None)
+            } else {
+                (rt::reads(), self.ops.acquire_history_permit().await)
+            };
             let engine = self.ops.store().engine();
             let work = move || {
                 let step = watchers.next(&engine, Duration::ZERO);
                 (watchers, step)
             };
-            rt::reads().run_step(work).await?
+            pool.run_step(work).await?
         } else {
             let step = watchers.next(&self.ops.store().engine(), Duration::ZERO);
             (watchers, step)

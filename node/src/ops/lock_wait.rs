@@ -59,7 +59,8 @@ impl Ops {
             let mut follow = InternalWatch::open(
                 self,
                 vec![deletion_watch(predecessor, from), deletion_watch(waiter.key.clone(), from)],
-            )?;
+            )?
+            .essential();
             // The queue has changed, or its history was compacted.
             follow.next().await?;
         }

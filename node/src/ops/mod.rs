@@ -27,7 +27,6 @@ mod feature_level;
 mod forwarded;
 mod internal_watch;
 mod leader_call;
-mod leader_clock;
 mod leader_log;
 mod leader_preference;
 mod leader_reachability;
@@ -40,6 +39,7 @@ mod membership;
 mod monitor;
 mod node_state;
 mod outcome_lookup;
+mod peer_clocks;
 mod problem;
 mod proposal_queue;
 mod propose;
@@ -61,7 +61,7 @@ use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-pub use admission::{Requester, Tenants};
+pub use admission::Requester;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
 pub use audit::{AuditPass, Pace, answer_to_wire, request_from_wire};
 pub use availability::{Assessment, Availability, ZoneStatus};
@@ -206,7 +206,7 @@ struct Inner {
     apply_steps: ApplySteps,
     leader_priority: u32,
     placement: Placement,
-    leader_clock: leader_clock::LeaderClock,
+    clocks: peer_clocks::PeerClocks,
     state_metrics: StateMetrics,
     read_index_queue: read_index::ReadIndexQueue,
     gc_trigger: compaction::GcTrigger,
@@ -229,7 +229,7 @@ impl Ops {
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
         let inner = Arc::new(Inner {
             admission: admission::Admission::new(&deps.limits, deps.policy, deps.batch_limit, &deps.state_metrics),
-            leader_clock: leader_clock::LeaderClock::new(),
+            clocks: peer_clocks::PeerClocks::new(),
             replica: deps.replica,
             peers: deps.peers,
             store: deps.store,

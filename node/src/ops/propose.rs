@@ -19,6 +19,7 @@
 //! if it only waits for its outcome.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -55,6 +56,8 @@ const LINGER_MAX: Duration = Duration::from_millis(8);
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
 /// after other members were paused.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5000);
+/// How long an entry that is not applied keeps its slot on the leader.
+const SLOT_HOLD_MAX: Duration = Duration::from_secs(60);
 
 /// The batcher. Runs as long as the node.
 pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
@@ -78,7 +81,7 @@ pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
             Some(()) = OptionFuture::from(pause.map(rt::sleep)) => {}
             () = ops.queue(lane).wait_slot_released(), if !has_space => {}
             batch = queued.next_batch(limits.batch_bytes_max, commands_max, linger_until), if has_space => {
-                let Some(units) = batch else { return };
+                let Some(units) = batch.map(without_expired) else { return };
                 let may_linger = lane == Lane::Normal && !queued.has_overflow();
                 linger_until = linger_after(command_count(&units)).filter(|_| may_linger).map(Deadline::after);
                 if lane == Lane::Normal && ops.replica().is_leader() {
@@ -109,9 +112,8 @@ fn slots(ops: &Ops, lane: Lane, is_full: bool) -> usize {
 }
 
 /// Proposes the units. Retries while they were certainly not committed.
-async fn propose_batch(ops: &Ops, lane: Lane, proposals: Vec<PendingProposal>) {
+async fn propose_batch(ops: &Ops, lane: Lane, mut units: Vec<PendingProposal>) {
     let mut status_watcher = ops.replica().watch_status();
-    let mut units = without_expired(proposals);
     // The leader's own commands are the first part of an entry.
     units.sort_by_key(|unit| !unit.is_local());
     ops.inner.metrics.proposal_batch_size.observe(command_count(&units) as f64);
@@ -230,7 +232,20 @@ async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term:
     let own = units.iter().filter(|unit| unit.is_local());
     let own_count = own.map(|unit| unit.commands.count).sum();
     let commands = units.iter().map(|unit| &unit.commands).collect::<Vec<_>>();
-    write_entry(ops, lane, &commands, own_count, term, deadline).await
+    // The entry keeps its slot after its callers have left. Otherwise costly writes with short timeouts would enter the
+    // log faster than they are applied.
+    let held_until = deadline.max(Deadline::after(SLOT_HOLD_MAX));
+    let abandoned = async {
+        rt::sleep(deadline.remaining()).await;
+        while ops.replica().is_leader() && ops.replica().leadership().term == term && can_apply(ops) {
+            rt::sleep(LEADER_WAIT).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        answer = write_entry(ops, lane, &commands, own_count, term, held_until) => answer,
+        () = abandoned => Err(OpsError::OutcomeUnknown),
+    }
 }
 
 /// Writes one log entry. `own_count` of its commands, the first ones, are this member's.
@@ -308,7 +323,7 @@ fn forwarded_request(
         is_keys_only: commands.is_keys_only,
         commands: commands.encoded,
         term,
-        propose_by_ms: ops.inner.leader_clock.to_leader_ms(term, propose_by),
+        propose_by_ms: ops.clocks().to_leader_ms(term, propose_by),
         ..Default::default()
     }
 }
@@ -351,7 +366,7 @@ async fn forward(
     let (answer, wait) = match called {
         Some(Ok(Ok(response))) => {
             let response = response.into_inner();
-            ops.inner.leader_clock.record(term, response.leader_clock_ms);
+            ops.clocks().record_leader(term, response.leader_clock_ms);
             let round_trip = rt::elapsed_since(sent_at).saturating_sub(Duration::from_micros(response.held_us));
             ops.inner.admission.batch_limit.record_forward(Duration::from_micros(response.commit_time_us), round_trip);
             if response.is_late {
@@ -396,6 +411,11 @@ fn known_answer(outcome: Option<PartOutcome>, leaders: Answer) -> Answer {
 /// Whether this member applies entries, and so finds outcomes itself.
 fn is_applying(ops: &Ops) -> bool {
     ops.inner.corrupt_entries.is_empty() && ops.replica().admission().mode() != AdmissionMode::Paused
+}
+
+/// Whether apply also waits for neither a repair nor disk space.
+fn can_apply(ops: &Ops) -> bool {
+    is_applying(ops) && ops.store().damage().is_none() && !ops.inner.apply_needs_space.load(Ordering::Relaxed)
 }
 
 /// Sets the `grpc-timeout` header.

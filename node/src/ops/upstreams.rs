@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
 use super::leader_transfer::LEADER_CAPABLE_STATES;
+use super::peer_clocks::PeerClocks;
 use super::{Deadline, Ops};
 use crate::raft::{AdmissionMode, MemberEntry};
 use crate::rt;
@@ -58,6 +59,10 @@ impl Upstreams {
 }
 
 impl Ops {
+    pub fn clocks(&self) -> &PeerClocks {
+        &self.inner.clocks
+    }
+
     /// Whether answers from this member's state may fail, be wrong or be late.
     pub fn is_degraded(&self) -> bool {
         self.inner.apply_lag.is_lagging()
@@ -109,6 +114,9 @@ impl Ops {
         let query = |id| async move { (id, self.query_status(id, deadline).await) };
         let mut answers: FuturesUnordered<_> = voters.iter().copied().map(query).collect();
         while let Some((id, answer)) = answers.next().await {
+            if let Some(answer) = &answer {
+                self.clocks().record_upstream(id, answer.clock_ms, &voters);
+            }
             let healthy = answer.filter(|answer| {
                 answer.leader != 0
                     && !answer.unreachable.contains(&answer.leader)

@@ -28,7 +28,7 @@ pub struct Wait {
 }
 
 impl Wait {
-    fn timeout(self) -> Duration {
+    pub fn timeout(self) -> Duration {
         if self.deadline > self.since { self.deadline - self.since } else { Duration::ZERO }
     }
 }

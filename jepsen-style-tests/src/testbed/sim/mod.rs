@@ -24,6 +24,7 @@ mod limits;
 mod members;
 mod object_store;
 mod overload;
+mod policy;
 mod power_loss;
 mod scenarios;
 mod seed_sweep;
@@ -41,7 +42,10 @@ pub use cluster::SimCluster;
 pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
-pub use overload::{Keys, exactly_once, late_write, outcome_in_snapshot, overload, renewal_beside_slow_apply};
+pub use overload::{
+    Keys, exactly_once, late_proxied_write, late_write, outcome_in_snapshot, overload, renewal_beside_slow_apply,
+};
+pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
 pub use scenarios::{catch_up, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;

@@ -36,7 +36,7 @@ pub enum Keys {
     Without,
 }
 
-struct PutResult {
+pub(super) struct PutResult {
     revision: i64,
     is_replayed: bool,
 }
@@ -55,7 +55,7 @@ pub(super) async fn start_with(options: &ClusterOptions, trace: &Trace) -> SimCl
     cluster
 }
 
-async fn put(
+pub(super) async fn put(
     cluster: &SimCluster,
     node: NodeIndex,
     key: &str,
@@ -73,7 +73,7 @@ async fn put(
     Ok(PutResult { revision: response.into_inner().header.unwrap_or_default().revision, is_replayed })
 }
 
-async fn range(cluster: &SimCluster, start: &'static str, end: &'static str) -> RangeResponse {
+pub(super) async fn range(cluster: &SimCluster, start: &'static str, end: &'static str) -> RangeResponse {
     let request = RangeRequest { key: start.into(), range_end: end.into(), ..RangeRequest::default() };
     let node = cluster.wait_leader(None).await;
     let call = cluster.client().spawn(async move { SimCluster::kv(node).range(request).await });
@@ -190,6 +190,26 @@ pub async fn late_write(trace: Trace) {
     nemesis::set_link_faults(Default::default(), BTreeSet::new());
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
     check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The same for a write that a lagging member passes to an upstream.
+pub async fn late_proxied_write(trace: Trace) {
+    let cluster = start(&trace).await;
+    let leader = cluster.wait_leader(None).await;
+    let lagging = (leader + 1) % cluster.len();
+    nemesis::set_disk_stalled(cluster.machine_id(lagging), true);
+    put(&cluster, leader, "key", &[], Duration::from_secs(5)).await.expect("two members are a quorum");
+    sleep(Duration::from_secs(3)).await;
+    let delay = Duration::from_millis(200);
+    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    nemesis::set_link_faults(faults, [cluster.machine_id(lagging)].into());
+    put(&cluster, lagging, "early", &[], Duration::from_secs(1)).await.expect("an upstream answers");
+    // This client does not cancel its call, like one whose cancellation is late too.
+    let mut request = Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
+    request.set_timeout(Duration::from_millis(150));
+    let _failed = cluster.client().spawn(async move { SimCluster::kv(lagging).put(request).await }).await;
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
 }
 
 /// The TTL after a renewal. `None` if that takes longer than a few round trips.

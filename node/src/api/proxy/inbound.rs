@@ -67,7 +67,7 @@ fn admit(context: &RpcContext, request: &mut Request<Body>) -> Result<(), Status
         return Err(Status::unavailable("holdfast: member takes no proxied calls"));
     }
     let extensions = request.extensions_mut();
-    extensions.insert(Proxied { client_address: call.client_address.parse().ok() });
+    extensions.insert(Proxied { client_address: call.client_address.parse().ok(), deadline_ms: call.deadline_ms });
     match call.certificate_name {
         Some(common_name) => extensions.insert(rt::ClientCertificate { common_name }),
         None => extensions.remove::<rt::ClientCertificate>(),

@@ -18,6 +18,7 @@ mod replay;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_proto::peer::ProxiedCall;
@@ -40,6 +41,7 @@ use super::rpc::RpcContext;
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
 use crate::metrics::GrpcMetrics;
+use crate::ops::Deadline;
 use crate::raft::Purpose;
 use crate::rt;
 use crate::types::MemberId;
@@ -59,6 +61,12 @@ const METADATA_BYTES_MAX: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug)]
 struct Proxied {
     client_address: Option<SocketAddr>,
+    deadline_ms: Option<u64>,
+}
+
+/// The client's deadline on this member's clock, if another member has its connection.
+pub fn client_deadline_ms(extensions: &Extensions) -> Option<u64> {
+    extensions.get::<Proxied>()?.deadline_ms
 }
 
 /// The address of the client, also if another member has its connection.
@@ -142,7 +150,9 @@ impl ProxyClient {
         };
         let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| SendError::NotAccepted)?;
         let channel = peers.channel_to(upstream.0, Purpose::Proxy).map_err(|_| SendError::NotAccepted)?;
-        request.headers_mut().extend(self.headers(upstream));
+        // The header was rounded up to a millisecond.
+        let left = rt::timeout_of(request.headers()).map(|left| left.saturating_sub(Duration::from_millis(1)));
+        request.headers_mut().extend(self.headers(upstream, left.map(Deadline::after)));
         // HTTP/2 counts 32 bytes for each pair.
         let pairs = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
         let path_bytes = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
@@ -168,11 +178,12 @@ impl ProxyClient {
         Ok(response.map(|body| Body::new(body.map_err(to_retryable))))
     }
 
-    fn headers(&self, upstream: MemberId) -> HeaderMap {
+    fn headers(&self, upstream: MemberId, deadline: Option<Deadline>) -> HeaderMap {
         let context = &self.proxy.context;
         let mut call = ProxiedCall {
             envelope: Some(context.ops().peers().envelope(upstream.0)),
             client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
+            deadline_ms: deadline.and_then(|deadline| context.ops().clocks().to_upstream_ms(upstream, deadline)),
             ..ProxiedCall::default()
         };
         match &self.credentials {

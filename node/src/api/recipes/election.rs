@@ -78,7 +78,7 @@ impl Election for ElectionService {
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
         let work = async |ProclaimRequest { leader, value }, call: CallContext| {
             let leader = leader.ok_or_else(grpc_status::leader_missing)?;
-            let lease = self.recipes.get_or_grant_lease(leader.lease, call.clone()).await?;
+            let lease = self.recipes.get_or_grant_lease(leader.lease, &leader.key, call.clone()).await?;
             let header = self.recipes.proclaim(&lock_waiter(&leader), lease, value, call).await?;
             Ok(ProclaimResponse { header: Some(header) })
         };

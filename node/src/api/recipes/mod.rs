@@ -41,7 +41,7 @@ use crate::auth::{Caller, RequiredAccess};
 use crate::lock::key;
 use crate::ops::{Deadline, LockWait, LockWaiter};
 use crate::rt;
-use crate::types::Revision;
+use crate::types::{KeyRange, Revision};
 
 /// TTL of new leases in seconds. As in etcd.
 const LEASE_TTL_S: i64 = 60;
@@ -201,7 +201,7 @@ impl LockRecipe {
             .authenticator()
             .authorize(&call.caller, &[RequiredAccess::Read(key::queue_range(&queue))], call.deadline)
             .await?;
-        let lease = self.get_or_grant_lease(candidate.lease, call.clone()).await?;
+        let lease = self.get_or_grant_lease(candidate.lease, &queue, call.clone()).await?;
         let key = Bytes::from(key::waiter_key(&queue, lease));
         let put = PutRequest {
             key: key.clone(),
@@ -282,11 +282,16 @@ impl LockRecipe {
         self.kv.answer_txn(txn_if_created_at(key, created, op), Ok(None), call).await
     }
 
-    /// Returns the given lease, or creates one if it is 0.
-    pub async fn get_or_grant_lease(&self, named: i64, call: CallContext) -> Result<i64, Status> {
+    /// Returns the given lease, or creates one for `key` if it is 0.
+    pub async fn get_or_grant_lease(&self, named: i64, key: &Bytes, call: CallContext) -> Result<i64, Status> {
         if named != 0 {
             return Ok(named);
         }
+        // A grant belongs to no prefix, so a tenant whose write will be rejected could still fill the log with them.
+        let (ops, keys) = (self.context.ops(), KeyRange::from_wire(key.clone(), Bytes::new()));
+        let tenants = ops.find_tenants(&call.caller, || vec![RequiredAccess::Write(keys)]);
+        let checked = tenants.and_then(|tenants| Ok(tenants.check_rates()?));
+        checked.map_err(|error| ops.count_rejection(error, call.class.priority()))?;
         Ok(self.leases.answer_grant(LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }, call).await?.id)
     }
 

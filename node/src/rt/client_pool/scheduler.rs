@@ -25,7 +25,7 @@ pub const STEP_ROWS: u64 = 1 << 12;
 
 /// Running reads of any length, because each builds a response of any size.
 const WHOLE_RUNNING_MAX: usize = 4;
-/// Waiting reads, and as many steps: many reads must not end watches that need their history.
+/// For steps, for short reads, and for all longer ones: scans must not keep out short reads, nor end watches.
 pub const WAITING_MAX: usize = 10_000;
 /// Kinds of reads whose queue is remembered.
 const KNOWN_KINDS_MAX: usize = 1024;
@@ -175,16 +175,13 @@ impl Scheduler {
     }
 
     /// Returns false if too much such work is waiting.
-    pub fn push(&mut self, job: Job) -> bool {
-        let queues = if job.queue == STEPS { &mut self.queues[..SHORT] } else { &mut self.queues[SHORT..] };
+    fn has_space(&mut self, queue: usize) -> bool {
+        let queues = &mut self.queues[if queue <= SHORT { queue..queue + 1 } else { Group::Background.queues() }];
         let is_full = |queues: &[Queue]| queues.iter().map(|queue| queue.waiting.len()).sum::<usize>() >= WAITING_MAX;
         if is_full(queues) {
             queues.iter_mut().for_each(Queue::drop_unwanted);
-            if is_full(queues) {
-                return false;
-            }
         }
-        self.enqueue(job)
+        !is_full(queues)
     }
 
     /// `None` unless the read's queue is overloaded.
@@ -212,13 +209,14 @@ impl Scheduler {
     }
 
     /// Returns false if the job is rejected.
-    fn enqueue(&mut self, mut job: Job) -> bool {
+    pub fn push(&mut self, mut job: Job) -> bool {
         job.queue = self.queue_of(job.read, job.queue);
         job.queued_at = rt::now();
         job.caller.is_long.store(job.queue > SHORT, Ordering::Relaxed);
         let must_yield = self.queues[SHORT].delay.is_overloaded(job.queued_at)
             || job.read.is_some_and(|read| read.is_member_overloaded);
         let most_used = self.queues[Group::of(job.queue).queues()].iter().map(|queue| queue.used).max().unwrap_or(0);
+        let has_space = self.has_space(job.queue);
         let queue = &mut self.queues[job.queue];
         if queue.waiting.is_empty() {
             // An idle queue saves up no share.
@@ -230,6 +228,7 @@ impl Scheduler {
             return true;
         }
         let is_admitted = match job.bounded_wait() {
+            _ if !has_space => false,
             Some(_) if job.queue > SHORT && must_yield => queue.waiting.is_empty(),
             Some(wait) => queue.delay.admits(wait, queue.waiting.len()),
             None => true,
@@ -245,7 +244,7 @@ impl Scheduler {
             let (job, may_start) = self.queues[queue].pop()?;
             if may_start && self.queue_of(job.read, job.queue) > queue {
                 // Another read of its kind was too long while it waited.
-                self.enqueue(job);
+                self.push(job);
             } else if may_start {
                 job.caller.is_served.store(true, Ordering::Relaxed);
                 self.whole_running += usize::from(queue == WHOLE);
@@ -278,7 +277,7 @@ impl Scheduler {
         if !is_done && job.is_wanted() {
             job.caller.is_served.store(false, Ordering::Relaxed);
             job.queue = (job.queue + 1).min(WHOLE);
-            self.enqueue(job);
+            self.push(job);
         }
     }
 

@@ -251,10 +251,14 @@ fn each_queue_gets_half_the_share_of_the_one_before() {
 }
 
 #[test]
-fn waiting_reads_do_not_keep_out_steps() {
+fn waiting_reads_do_not_keep_out_more_urgent_work() {
     let mut queues = Scheduler::default();
-    (0..WAITING_MAX).for_each(|number| assert!(queues.push(job(SHORT + number % 3))));
+    (0..WAITING_MAX).for_each(|number| assert!(queues.push(job(WHOLE - number % 3))));
+    assert!(!queues.push(job(WHOLE)));
+    (0..WAITING_MAX).for_each(|_| assert!(queues.push(job(SHORT))));
     assert!(!queues.push(job(SHORT)) && queues.push(job(STEPS)));
+    let urgent = ReadInfo { class: RequestClass::Data(Priority::P0), ..info(None, Duration::from_secs(60)) };
+    assert!(queues.push(Job { read: Some(urgent), ..job(SHORT) }));
 }
 
 #[test]

@@ -1,0 +1,65 @@
+//! Bounds the releases of locks and leases that pass limits and switches (`api/release.rs`).
+//!
+//! A release may fail in apply, for example by its comparison or its idempotency key, and then be repeated for ever.
+//! So only the first release of each hold is free, and all others share a small rate.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::TokenBucket;
+use crate::rt::Instant;
+use crate::types::{LeaseId, Revision};
+
+/// Holds are forgotten this often.
+const PERIOD: Duration = Duration::from_secs(10);
+const HOLDS_MAX: usize = 16_384;
+/// For all tenants together.
+const OTHERS_PER_S: u64 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Hold {
+    Lease(LeaseId),
+    /// With the create revision of its key.
+    Lock(Revision),
+}
+
+#[derive(Debug)]
+pub struct ReleaseAllowance {
+    released: BTreeSet<Hold>,
+    period_start: Instant,
+    others: TokenBucket,
+}
+
+impl ReleaseAllowance {
+    pub fn new(now: Instant) -> Self {
+        Self { released: BTreeSet::new(), period_start: now, others: TokenBucket::new(OTHERS_PER_S, now) }
+    }
+
+    /// `hold` is `None` if this member does not have the lock or lease.
+    pub fn admit(&mut self, hold: Option<Hold>, now: Instant) -> bool {
+        if now >= self.period_start + PERIOD {
+            (self.released, self.period_start) = (BTreeSet::new(), now);
+        }
+        if hold.is_some_and(|hold| self.released.len() < HOLDS_MAX && self.released.insert(hold)) {
+            return true;
+        }
+        let has_token = self.others.time_to_token(now).is_none();
+        self.others.take(has_token.into());
+        has_token
+    }
+}
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repetitions_do_not_use_up_first_releases() {
+        let now = crate::rt::now();
+        let (mut allowance, lock) = (ReleaseAllowance::new(now), |revision| Some(Hold::Lock(Revision(revision))));
+        assert_eq!((0..100).filter(|_| allowance.admit(lock(0), now)).count(), 21);
+        assert!(!allowance.admit(None, now));
+        assert_eq!((1..20_000).filter(|revision| allowance.admit(lock(*revision), now)).count(), HOLDS_MAX - 1);
+        assert!((0..100).all(|revision| allowance.admit(lock(revision), now + PERIOD)));
+    }
+}
