@@ -17,7 +17,8 @@ use crate::client_core::ClientCore;
 use crate::connect::request_timeout_text;
 use crate::endpoints::{Connection, Endpoint};
 use crate::idempotency::keys_unsupported;
-use crate::{Client, Error, retry, rt};
+use crate::retry::{self, FailureKind};
+use crate::{Client, Error, rt};
 
 /// How long the zones, and at most a negative result, are used before the next probe.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -84,7 +85,7 @@ impl ClientCore {
         self.discovery.accepts_keys()
     }
 
-    /// Whether the server of this connection accepts keys. Fails only if it does not respond: then a write without a
+    /// Whether the server of this connection accepts keys. Fails if it cannot respond now: then a write without a
     /// key would probably end with an unknown outcome.
     pub(crate) async fn server_accepts_keys(
         self: &Arc<Self>,
@@ -92,14 +93,18 @@ impl ClientCore {
         connection: &Connection,
         wait: Duration,
     ) -> Result<bool, Status> {
-        match describe(slot, connection, wait).await {
-            Ok(level) => Ok(level >= Some(IDEMPOTENCY_FEATURE_LEVEL)),
-            Err(status) if retry::is_timeout(&status) || retry::is_transport_error(&status) => {
+        let level = match describe(slot, connection, wait).await {
+            Ok(level) => level,
+            // A gateway may allow only etcd's methods.
+            Err(status) if retry::classify(&status) == FailureKind::Rejected => None,
+            Err(status) => {
                 self.record_failure(slot, connection, &status);
-                Err(retry::after_failed_probe(&status))
+                return Err(retry::after_failed_probe(&status));
             }
-            Err(_) => Ok(false),
-        }
+        };
+        let accepts_keys = level >= Some(IDEMPOTENCY_FEATURE_LEVEL);
+        self.discovery.findings.send_modify(|it| it.accepts_keys = it.accepts_keys.max(Some(accepts_keys)));
+        Ok(accepts_keys)
     }
 
     /// Whether the cluster accepts keys. A negative result needs a recent probe of all members, because one may lag.

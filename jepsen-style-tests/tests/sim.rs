@@ -132,6 +132,11 @@ fn late_writes_under_many_seeds() {
 }
 
 #[test]
+fn lock_with_short_deadline_under_many_seeds() {
+    under_many_seeds(sim::lock_with_short_deadline);
+}
+
+#[test]
 fn late_proxied_write_under_many_seeds() {
     under_many_seeds(sim::late_proxied_write);
 }

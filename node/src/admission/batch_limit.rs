@@ -44,6 +44,8 @@ struct Averages {
     whole_apply_s: f64,
     /// In commands. Decays like the sums.
     largest_step: f64,
+    /// Of one command, in each of the last steps.
+    last_costs: [Duration; 3],
     last_step: Option<Instant>,
     commit_time: Duration,
     /// To the leader.
@@ -66,6 +68,15 @@ impl BatchLimit {
     pub fn cost(&self, commands: usize) -> Duration {
         let averages = self.0.lock();
         Duration::from_secs_f64(averages.whole_apply_s * commands as f64 / averages.commands.max(1.0))
+    }
+
+    /// The least that a command has cost in the last steps, if that is more than an entry should. Otherwise zero. One
+    /// stall does not raise it.
+    pub fn excessive_cost(&self) -> Duration {
+        let averages = self.0.lock();
+        let least = averages.last_costs.into_iter().min().unwrap_or_default();
+        let is_recent = averages.last_step.is_some_and(|at| rt::elapsed_since(at) <= CALM_TIME + 2 * least);
+        if is_recent && least.as_secs_f64() > averages.budget_s() { least } else { Duration::ZERO }
     }
 
     /// After a step of apply.
@@ -146,6 +157,8 @@ impl Averages {
         self.apply_s = self.apply_s * DECAY + time_s;
         self.whole_apply_s = self.whole_apply_s * DECAY + time.as_secs_f64();
         self.largest_step = (self.used(now) * DECAY).max(commands as f64);
+        self.last_costs.rotate_right(1);
+        self.last_costs[0] = time.div_f64(commands as f64);
         self.last_step = Some(now);
     }
 

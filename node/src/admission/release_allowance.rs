@@ -1,9 +1,9 @@
 //! Bounds the releases of locks and leases that pass limits and switches (`api/release.rs`).
 //!
 //! A release may fail in apply, for example by its comparison or its idempotency key, and then be repeated for ever.
-//! So only the first release of each hold is free, and all others share a small rate.
+//! So only the first attempts for each hold are free, and all others share a small rate.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::TokenBucket;
@@ -13,6 +13,8 @@ use crate::types::{LeaseId, Revision};
 /// Holds are forgotten this often.
 const PERIOD: Duration = Duration::from_secs(10);
 const HOLDS_MAX: usize = 16_384;
+/// For each hold. Several, because overload or an election may reject the first ones.
+const ATTEMPTS_MAX: u8 = 8;
 /// For all tenants together.
 const OTHERS_PER_S: u64 = 20;
 
@@ -25,22 +27,26 @@ pub enum Hold {
 
 #[derive(Debug)]
 pub struct ReleaseAllowance {
-    released: BTreeSet<Hold>,
+    released: BTreeMap<Hold, u8>,
     period_start: Instant,
     others: TokenBucket,
 }
 
 impl ReleaseAllowance {
     pub fn new(now: Instant) -> Self {
-        Self { released: BTreeSet::new(), period_start: now, others: TokenBucket::new(OTHERS_PER_S, now) }
+        Self { released: BTreeMap::new(), period_start: now, others: TokenBucket::new(OTHERS_PER_S, now) }
     }
 
     /// `hold` is `None` if this member does not have the lock or lease.
     pub fn admit(&mut self, hold: Option<Hold>, now: Instant) -> bool {
         if now >= self.period_start + PERIOD {
-            (self.released, self.period_start) = (BTreeSet::new(), now);
+            (self.released, self.period_start) = (BTreeMap::new(), now);
         }
-        if hold.is_some_and(|hold| self.released.len() < HOLDS_MAX && self.released.insert(hold)) {
+        if let Some(hold) = hold.filter(|_| self.released.len() < HOLDS_MAX)
+            && let attempts = self.released.entry(hold).or_default()
+            && *attempts < ATTEMPTS_MAX
+        {
+            *attempts += 1;
             return true;
         }
         let has_token = self.others.time_to_token(now).is_none();
@@ -57,7 +63,7 @@ mod tests {
     fn repetitions_do_not_use_up_first_releases() {
         let now = crate::rt::now();
         let (mut allowance, lock) = (ReleaseAllowance::new(now), |revision| Some(Hold::Lock(Revision(revision))));
-        assert_eq!((0..100).filter(|_| allowance.admit(lock(0), now)).count(), 21);
+        assert_eq!((0..100).filter(|_| allowance.admit(lock(0), now)).count(), 28);
         assert!(!allowance.admit(None, now));
         assert_eq!((1..20_000).filter(|revision| allowance.admit(lock(*revision), now)).count(), HOLDS_MAX - 1);
         assert!((0..100).all(|revision| allowance.admit(lock(revision), now + PERIOD)));

@@ -82,6 +82,13 @@ impl Tenants {
         self.of_response.iter().try_for_each(check)
     }
 
+    /// Before a chunk of a stream. It needs more than a request, so that it does not keep out the tenant's requests.
+    pub fn check_surplus(&self) -> Result<(), OverRate> {
+        self.of_response.iter().try_for_each(|rates| {
+            rates.to_result(rates.bytes.lock().time_to_surplus(rt::now()), rates.limit.bytes_per_s, "bytes")
+        })
+    }
+
     pub fn count_response(&self, bytes: impl FnOnce() -> usize) {
         if !self.of_response.is_empty() {
             let bytes = bytes();

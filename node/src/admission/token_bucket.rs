@@ -23,11 +23,20 @@ impl TokenBucket {
 
     /// How long it takes until there is a token. `None` if there is one.
     pub fn time_to_token(&mut self, now: Instant) -> Option<Duration> {
+        self.time_to(1.0, now)
+    }
+
+    /// The same until half of the burst is available.
+    pub fn time_to_surplus(&mut self, now: Instant) -> Option<Duration> {
+        self.time_to(self.per_s / 2.0, now)
+    }
+
+    fn time_to(&mut self, tokens: f64, now: Instant) -> Option<Duration> {
         if now > self.filled_at {
             self.tokens = (self.tokens + (now - self.filled_at).as_secs_f64() * self.per_s).min(self.per_s);
             self.filled_at = now;
         }
-        (self.per_s > 0.0 && self.tokens < 1.0).then(|| Duration::from_secs_f64((1.0 - self.tokens) / self.per_s))
+        (self.per_s > 0.0 && self.tokens < tokens).then(|| Duration::from_secs_f64((tokens - self.tokens) / self.per_s))
     }
 
     pub fn take(&mut self, tokens: usize) {
@@ -57,6 +66,7 @@ mod tests {
         limited.take(399);
         unlimited.take(399);
         assert_eq!([limited.time_to_token(now), unlimited.time_to_token(now)], [Some(Duration::from_secs(3)), None]);
+        assert_eq!(limited.time_to_surplus(now), Some(Duration::from_millis(3490)));
         limited.take(usize::MAX);
         assert_eq!(limited.time_to_token(now), Some(Duration::from_secs(60)));
     }

@@ -126,6 +126,12 @@ impl WriteGate {
                 self.shared.update_limit(&mut state);
             }
             let priority = state.priority_of(class, size);
+            // With such a short timeout no queue forms, but each write would time out after it has used the log.
+            let ahead = state.limited(|lane| lane.running) as u32;
+            let is_hopeless = || self.shared.batch_limit.excessive_cost() * (ahead + 1) > wait.timeout();
+            if priority != Priority::P0 && ahead > 0 && is_hopeless() {
+                return Err(NotAdmitted(priority));
+            }
             if state.lane(priority).waiting.is_empty() && state.can_start(priority) {
                 state.lane_mut(priority).start(wait, wait.since, bytes);
                 let is_chosen_p0 = priority == Priority::P0 && class != RequestClass::Essential;
@@ -320,6 +326,17 @@ mod tests {
         assert_eq!(counts, [2, 6, CHOSEN_P0_RUNNING_MAX, P0_RUNNING_MAX - CHOSEN_P0_RUNNING_MAX]);
         assert_eq!([P2, P1].map(|class| fill(&gate, class, RUNNING_BYTES_MAX / 4).len()), [1, 4]);
         assert_eq!(fill(&gate, RequestClass::Essential, P0_BYTES_MAX + 1).len(), 8, "too large for P0");
+    }
+
+    #[tokio::test]
+    async fn write_that_would_time_out_in_the_log_is_rejected() {
+        let gate = gate();
+        let _running = admit(&gate, P1, 1).await.unwrap();
+        for is_admitted in [true, true, false] {
+            gate.shared.batch_limit.record_apply(1, Duration::from_secs(40));
+            assert_eq!(admit(&gate, P1, 1).await.is_ok(), is_admitted);
+        }
+        assert!(admit(&gate, RequestClass::Essential, 1).await.is_ok());
     }
 
     #[tokio::test]

@@ -14,8 +14,9 @@ use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
 use super::rpc::{CallContext, RpcContext};
 use crate::admission::Tenants;
-use crate::auth;
+use crate::auth::{self, RequiredAccess};
 use crate::metrics::RejectionReason;
+use crate::ops::{OpsError, WriteDeadlines};
 use crate::rt;
 use crate::types::{FeatureLevel, RequestClass, Revision};
 
@@ -60,8 +61,10 @@ impl RpcContext {
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
         let class = tenants.as_ref().map(|_| call.class);
+        let deadlines =
+            WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
         let outcome =
-            self.ops().propose_in_turn(command, class, call.deadline, call.trace.as_ref()).await.map_err(|error| {
+            self.ops().propose_in_turn(command, class, deadlines, call.trace.as_ref()).await.map_err(|error| {
                 self.raft_metrics().proposals_failed.inc();
                 Status::from(error)
             })?;
@@ -91,8 +94,15 @@ impl RpcContext {
         guard: Option<&Guard>,
         call: &CallContext,
     ) -> Result<Tenants, Status> {
-        let needs = || auth::required_access_of_command(request, guard);
-        match self.ops().find_tenants(&call.caller, needs).and_then(|tenants| Ok(tenants.admit(call.request_bytes)?)) {
+        let needs = || auth::required_access_of_command(request, None);
+        let admit = || {
+            // Only for switches: the bytes of a write do not count for the prefix of its lock.
+            if let Some(queue) = guard.and_then(auth::keys_of_guard) {
+                self.ops().find_tenants(&call.caller, || vec![RequiredAccess::Read(queue)])?;
+            }
+            Ok::<_, OpsError>(self.ops().find_tenants(&call.caller, needs)?.admit(call.request_bytes)?)
+        };
+        match admit() {
             Ok(tenants) if tenants.is_unauthorized => {
                 // Apply would reject it too, but no limit would keep a flood of such writes out of the log.
                 Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;

@@ -141,13 +141,13 @@ impl RangeStreamReader {
         let tenants = ops.find_tenants(&caller, || needs.clone());
         let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
         let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
-        if let Err(over) = tenants.check_debt(0) {
+        if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
         }
         let read = move |view: &CountedView<'_>| {
             authorize_in(view, &caller, &needs)?;
             // Again, because other reads of the tenant may have run while this one waited.
-            if let Err(over) = tenants.check_debt(0) {
+            if let Err(over) = tenants.check_surplus() {
                 return Ok(Err(over));
             }
             let mut after = before.clone();

@@ -127,6 +127,8 @@ pub struct CallContext {
     pub has_client_deadline: bool,
     /// Deadline of slow operations.
     pub long_deadline: Deadline,
+    /// Set if the member needs the outcome of a write also after the deadline.
+    pub outcome_by: Option<Deadline>,
     pub request_bytes: usize,
     pub class: RequestClass,
     pub idempotency: Option<Arc<KeyedCall>>,
@@ -150,6 +152,7 @@ impl CallContext {
             long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
             request_bytes,
             class: RequestClass::Essential,
+            outcome_by: None,
             idempotency: None,
             trace: None,
         }
@@ -346,7 +349,8 @@ impl RpcMethod {
         let mut call_record = self.start(subject, proxy::client_address(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
         if let Some(deadline_ms) = proxy::client_deadline_ms(extensions) {
-            call.deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.deadline);
+            call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
+            call.deadline = call.deadline.min(call.long_deadline);
         }
         if let Some(tracer) = &self.context.inner.tracer {
             call.trace = tracer.begin(self.service, self.method, metadata.as_ref());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Command, Outcome, Policy};
 use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{LimitStatus, Switch};
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::proposal_queue::Lane;
-use super::{Deadline, Ops, OpsError};
+use super::{Ops, OpsError, WriteDeadlines};
 use crate::admission::{
     BatchLimit, Hold, NotAdmitted, OverRate, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
 };
@@ -190,7 +191,7 @@ impl Ops {
         &self,
         command: Box<Command>,
         class: Option<RequestClass>,
-        deadline: Deadline,
+        deadlines: WriteDeadlines,
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
         let admit = |class| {
@@ -198,7 +199,7 @@ impl Ops {
             self.inner.admission.gate.admit(
                 class,
                 WriteSize { bytes: command.encoded_len(), has_ranges },
-                deadline.instant(),
+                deadlines.propose_by.instant(),
             )
         };
         let admitted = rt::Trace::in_span(trace, "wait for turn", OptionFuture::from(class.map(admit))).await;
@@ -208,9 +209,11 @@ impl Ops {
             Err(_) if self.replica().live_leader().is_none() => return Err(OpsError::NoLeader),
             Err(NotAdmitted(priority)) => return Err(self.reject_by_overload(priority)),
         };
-        let priority = permit.as_ref().map_or(Priority::P0, |permit| permit.priority());
+        // Applications compact too, and without authentication any client may.
+        let ungated = if matches!(command.request, Some(Request::Compact(_))) { Priority::P1 } else { Priority::P0 };
+        let priority = permit.as_ref().map_or(ungated, |permit| permit.priority());
         let lane = if priority == Priority::P0 { Lane::Urgent } else { Lane::Normal };
-        self.propose_in(lane, command, deadline, trace).await.map_err(|error| self.count_rejection(error, priority))
+        self.propose_in(lane, command, deadlines, trace).await.map_err(|error| self.count_rejection(error, priority))
     }
 }
 

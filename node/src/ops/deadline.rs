@@ -45,3 +45,17 @@ impl Deadline {
         if self.0 >= other.0 { self } else { other }
     }
 }
+
+#[derive(Clone, Copy, Debug)]
+pub struct WriteDeadlines {
+    /// The write is not proposed later.
+    pub propose_by: Deadline,
+    /// Its caller waits this long for the outcome.
+    pub outcome_by: Deadline,
+}
+
+impl From<Deadline> for WriteDeadlines {
+    fn from(deadline: Deadline) -> Self {
+        Self { propose_by: deadline, outcome_by: deadline }
+    }
+}

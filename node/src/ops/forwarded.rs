@@ -5,7 +5,7 @@ use holdfast_proto::peer::ProposeResponse;
 use prost::Message as _;
 
 use super::proposal_queue::{CommandBatch, Lane, ProposalOrigin, ProposalResult};
-use super::{Deadline, Ops, OpsError};
+use super::{Deadline, Ops, OpsError, WriteDeadlines};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 
@@ -36,7 +36,8 @@ impl Ops {
             Err(OpsError::DeadlineExceeded)
         } else {
             let lane = if is_urgent { Lane::Urgent } else { Lane::Normal };
-            self.queue(lane).submit(commands, deadline, ProposalOrigin::Forwarded { term, propose_by }).await
+            let deadlines = WriteDeadlines { propose_by, outcome_by: deadline };
+            self.queue(lane).submit(commands, deadlines, ProposalOrigin::Forwarded { term }).await
         };
         let response = match proposed {
             Ok(ProposalResult { outcomes, term, index }) => {

@@ -65,7 +65,7 @@ pub use admission::Requester;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
 pub use audit::{AuditPass, Pace, answer_to_wire, request_from_wire};
 pub use availability::{Assessment, Availability, ZoneStatus};
-pub use deadline::Deadline;
+pub use deadline::{Deadline, WriteDeadlines};
 pub use disk_space::{SpaceLevel, SpaceStatus, start_reserve};
 pub use error::OpsError;
 pub use internal_watch::InternalWatch;
@@ -418,23 +418,23 @@ impl Ops {
 
     /// Proposes a command, through the leader if necessary.
     pub async fn propose(&self, command: Command, deadline: Deadline) -> Result<Outcome, OpsError> {
-        self.propose_in(Lane::Normal, Box::new(command), deadline, None).await
+        self.propose_in(Lane::Normal, Box::new(command), deadline.into(), None).await
     }
 
     async fn propose_in(
         &self,
         lane: Lane,
         command: Box<Command>,
-        deadline: Deadline,
+        deadlines: WriteDeadlines,
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
         self.check_write_stop()?;
-        if let Some(rejection) = self.rejection_for_space(&command, deadline).await {
+        if let Some(rejection) = self.rejection_for_space(&command, deadlines.propose_by).await {
             return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
         let traced = trace.map(|trace| (trace, rt::now()));
         let commands = CommandBatch::of(vec![*command]);
-        let batch = self.queue(lane).submit(commands, deadline, ProposalOrigin::Local).await;
+        let batch = self.queue(lane).submit(commands, deadlines, ProposalOrigin::Local).await;
         if let Some((trace, proposed_at)) = traced {
             let apply = batch.as_ref().ok().and_then(|batch| self.inner.apply_steps.of_entry(batch.index));
             trace.add_span("replicate", proposed_at..apply.as_ref().map_or_else(rt::now, |apply| apply.start));

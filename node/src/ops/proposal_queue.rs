@@ -10,7 +10,7 @@ use holdfast_proto::log::{Batch, Command, Outcome};
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::{Deadline, OpsError};
+use super::{Deadline, OpsError, WriteDeadlines};
 use crate::rt;
 use crate::types::Limits;
 
@@ -30,7 +30,7 @@ pub enum ProposalOrigin {
     /// A client of this member, or the member itself.
     Local,
     /// Another member, to the leader of this term. Forwarding is limited to one hop.
-    Forwarded { term: u64, propose_by: Deadline },
+    Forwarded { term: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -56,6 +56,8 @@ pub struct CommandBatch {
 pub struct PendingProposal {
     pub commands: CommandBatch,
     pub deadline: Deadline,
+    /// The earliest deadline of its commands.
+    pub propose_by: Deadline,
     pub origin: ProposalOrigin,
     pub answer: oneshot::Sender<Answer>,
 }
@@ -63,14 +65,6 @@ pub struct PendingProposal {
 impl PendingProposal {
     pub fn is_local(&self) -> bool {
         matches!(self.origin, ProposalOrigin::Local)
-    }
-
-    /// The earliest deadline of its commands.
-    pub fn propose_by(&self) -> Deadline {
-        match self.origin {
-            ProposalOrigin::Local => self.deadline,
-            ProposalOrigin::Forwarded { propose_by, .. } => propose_by,
-        }
     }
 }
 
@@ -167,13 +161,19 @@ impl ProposalQueue {
         self.slot_released.notified().await;
     }
 
-    pub async fn submit(&self, commands: CommandBatch, deadline: Deadline, origin: ProposalOrigin) -> Answer {
+    pub async fn submit(
+        &self,
+        commands: CommandBatch,
+        deadlines: impl Into<WriteDeadlines>,
+        origin: ProposalOrigin,
+    ) -> Answer {
+        let WriteDeadlines { propose_by, outcome_by: deadline } = deadlines.into();
         let bytes = commands.encoded.len();
         if self.waiting_bytes.load(Ordering::Relaxed).saturating_add(bytes) > self.waiting_bytes_max {
             return Err(OpsError::Overloaded);
         }
         let (answer, answered) = oneshot::channel();
-        let proposal = PendingProposal { commands, deadline, origin, answer };
+        let proposal = PendingProposal { commands, deadline, propose_by, origin, answer };
         self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
         if let Err(error) = self.sender.try_send(proposal) {
             self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -153,7 +153,7 @@ async fn propose_batch(ops: &Ops, lane: Lane, mut units: Vec<PendingProposal>) {
 /// permit (`admission/`), so callers that cancel could otherwise fill the log.
 fn without_expired(proposals: Vec<PendingProposal>) -> Vec<PendingProposal> {
     let (expired, live): (Vec<_>, Vec<_>) =
-        proposals.into_iter().partition(|unit| unit.propose_by().is_expired() || unit.answer.is_closed());
+        proposals.into_iter().partition(|unit| unit.propose_by.is_expired() || unit.answer.is_closed());
     for unit in expired {
         let _gone = unit.answer.send(Err(OpsError::DeadlineExceeded));
     }
@@ -168,7 +168,7 @@ fn latest_deadline(proposals: &[PendingProposal]) -> Option<Deadline> {
 fn reject_forwarded(ops: &Ops, proposals: Vec<PendingProposal>, now: &Leadership) -> Vec<PendingProposal> {
     let (accepted, rejected): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|proposal| match proposal.origin {
         ProposalOrigin::Local => true,
-        ProposalOrigin::Forwarded { term, .. } => now.is_leader && now.term == term,
+        ProposalOrigin::Forwarded { term } => now.is_leader && now.term == term,
     });
     ops.inner.metrics.proposals_failed.inc_by(rejected.len() as u64);
     for unit in rejected {
@@ -316,7 +316,7 @@ fn forwarded_request(
 ) -> peer::ProposeRequest {
     let header = Batch { parts: vec![part.header(command_count(units))], ..Batch::default() };
     let commands = CommandBatch::concat(&header, units.iter().map(|unit| &unit.commands));
-    let propose_by = units.iter().map(PendingProposal::propose_by).fold(deadline, Deadline::min);
+    let propose_by = units.iter().map(|unit| unit.propose_by).fold(deadline, Deadline::min);
     peer::ProposeRequest {
         count: commands.count as u32,
         checksum: commands.checksum(),

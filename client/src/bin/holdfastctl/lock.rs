@@ -1,9 +1,11 @@
 //! `lock` and `elect`: hold a lock or a leadership until interrupted, or while a command runs.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
 
 use futures::StreamExt;
 use holdfast_client::Lock;
@@ -23,6 +25,7 @@ number that whatever the lock protects should compare. Its exit code is the exit
 
 /// etcdctl has no flag for the TTL of an election.
 const ELECTION_TTL_S: i64 = 60;
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failure> {
     let mut interruptions = Interruptions::listen()?;
@@ -36,14 +39,33 @@ pub(crate) async fn lock(session: &Session, args: LockArgs) -> Result<(), Failur
         None => Err(Failure::error("context canceled")),
         Some(Err(error)) => Err(error.into()),
         Some(Ok(lock)) => {
-            let result = hold(session, &lock, args.command, &mut interruptions).await;
-            let unlocked = lock.unlock().await.map_err(Failure::from);
-            result.and(unlocked)
+            let result = tokio::select! {
+                biased;
+                result = hold(session, &lock, args.command, &mut interruptions) => result,
+                never = warn_unless_renewed(&kept) => match never {},
+            };
+            // Not an error, because a caller would run the command again.
+            if let Err(error) = lock.unlock().await {
+                warn(&format!("Warning: unlock failed, the lock ends with its lease: {}", error.message()));
+            }
+            result
         }
     };
     // The lock is released already; if this fails, the lease expires by itself.
     let _ = kept.close().await;
     result
+}
+
+/// A client that is cut off does not learn that its lease has ended.
+async fn warn_unless_renewed(kept: &holdfast_client::Session) -> Infallible {
+    let mut was_valid = true;
+    loop {
+        tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
+        let is_valid = !kept.remaining().is_zero();
+        if std::mem::replace(&mut was_valid, is_valid) && !is_valid {
+            warn("Warning: lease not renewed in time, there may be another holder");
+        }
+    }
 }
 
 async fn hold(
@@ -166,6 +188,7 @@ async fn campaign(session: &Session, name: Vec<u8>, proposal: Vec<u8>) -> Result
                 biased;
                 _ = interruptions.next() => Ok(()),
                 _ = leadership.lost() => Err(Failure::error("elect: session expired")),
+                never = warn_unless_renewed(&kept) => match never {},
             };
             let resigned = leadership.resign().await.map_err(Failure::from);
             result.and(resigned)

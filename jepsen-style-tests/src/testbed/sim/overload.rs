@@ -212,6 +212,23 @@ pub async fn late_proxied_write(trace: Trace) {
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
 }
 
+/// A call of Lock whose deadline passes before its key is committed leaves no key.
+pub async fn lock_with_short_deadline(trace: Trace) {
+    let cluster = start(&trace).await;
+    let node = thread_rng().gen_range(0..cluster.len());
+    (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(200)));
+    let locking = cluster.client().spawn(async move {
+        let grant = LeaseGrantRequest { ttl: 600, id: 0 };
+        let lease = LeaseClient::new(SimCluster::channel(node)).lease_grant(grant).await?.into_inner().id;
+        let mut request = Request::new(LockRequest { name: "lock".into(), lease });
+        request.set_timeout(Duration::from_millis(30));
+        Ok::<_, Status>(LockClient::new(SimCluster::channel(node)).lock(request).await.is_ok())
+    });
+    let is_held = locking.await.expect("the client runs").expect("a lease");
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(range(&cluster, "lock/", "lock0").await.count, i64::from(is_held));
+}
+
 /// The TTL after a renewal. `None` if that takes longer than a few round trips.
 async fn renew(cluster: &SimCluster, node: NodeIndex, id: i64) -> Option<i64> {
     let renewing = async move {

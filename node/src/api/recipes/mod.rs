@@ -47,6 +47,8 @@ use crate::types::{KeyRange, Revision};
 const LEASE_TTL_S: i64 = 60;
 /// Retry interval while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long after the client's deadline the outcome of an enqueue is awaited, because its key must be deleted.
+const LATE_OUTCOME_WAIT: Duration = Duration::from_secs(10);
 /// How long deleting an abandoned key is retried. Otherwise it ends with its lease.
 const DEQUEUE_TIMEOUT_MS: u64 = 60_000;
 
@@ -126,9 +128,15 @@ impl LockRecipe {
         let Some(permit) = self.waiters.admit(call.caller.name()) else {
             return Err(self.context.ops().reject_by_overload(call.class.priority()).into());
         };
-        let (answer, answered) = oneshot::channel();
+        let ((answer, mut answered), deadline) = (oneshot::channel(), candidate.deadline);
         rt::spawn(Arc::clone(self).run(candidate, call, permit, answer));
-        answered.await.unwrap_or_else(|_panicked| Err(grpc_status::stopped()))
+        tokio::select! {
+            biased;
+            result = &mut answered => return result.unwrap_or_else(|_panicked| Err(grpc_status::stopped())),
+            () = sleep_until_deadline(deadline) => answered.close(),
+        }
+        // Either the task has sent its result by now, or it deletes the key.
+        answered.try_recv().unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
     }
 
     async fn run(
@@ -159,9 +167,6 @@ impl LockRecipe {
                 Ok(LockWait::KeyDeleted) => Err(grpc_status::session_expired()),
                 Err(error) => Err(error.into()),
             },
-            () = sleep_until_deadline(candidate.deadline) => {
-                Err(Status::deadline_exceeded("context deadline exceeded"))
-            }
         };
         let held = result.map(|reached| AcquiredKey {
             key: enqueued.waiter.key.clone(),
@@ -217,8 +222,9 @@ impl LockRecipe {
         };
         let before = self.context.ops().revision()?;
         let (mut is_uncertain, is_temporary) = (false, |status: &Status| status.code() == Code::ResourceExhausted);
+        let outcome_by = candidate.deadline.map(|_| Deadline::at(call.deadline.instant() + LATE_OUTCOME_WAIT));
         let answered = loop {
-            match self.kv.answer_txn(txn.clone(), Ok(None), call.clone()).await {
+            match self.kv.answer_txn(txn.clone(), Ok(None), CallContext { outcome_by, ..call.clone() }).await {
                 // Retry, as the transaction is idempotent. But not for a client that is gone: it may have called again,
                 // and this call would take over the key.
                 Err(status)
@@ -289,7 +295,11 @@ impl LockRecipe {
         }
         // A grant belongs to no prefix, so a tenant whose write will be rejected could still fill the log with them.
         let (ops, keys) = (self.context.ops(), KeyRange::from_wire(key.clone(), Bytes::new()));
-        let tenants = ops.find_tenants(&call.caller, || vec![RequiredAccess::Write(keys)]);
+        let needs = [RequiredAccess::Write(keys)];
+        let tenants = ops.find_tenants(&call.caller, || needs.to_vec());
+        if tenants.as_ref().is_ok_and(|tenants| tenants.is_unauthorized) {
+            self.context.authenticator().authorize(&call.caller, &needs, call.deadline).await?;
+        }
         let checked = tenants.and_then(|tenants| Ok(tenants.check_rates()?));
         checked.map_err(|error| ops.count_rejection(error, call.class.priority()))?;
         Ok(self.leases.answer_grant(LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }, call).await?.id)
