@@ -63,8 +63,8 @@ pub async fn deletion_on_slow_member(trace: Trace) {
     let cluster = start(&trace).await;
     let leader = cluster.wait_leader(None).await;
     let slow = (leader + 1) % cluster.len();
-    switch(&cluster, leader, false).await;
-    cluster.converge().await;
+    // Through this member, so that it has applied the switch.
+    switch(&cluster, slow, false).await;
     nemesis::set_disk_stalled(cluster.machine_id(slow), true);
     switch(&cluster, leader, true).await;
     put(&cluster, leader, "off/123", &[], TIMEOUT).await.expect("it is on");
