@@ -275,7 +275,7 @@ async fn client_follows_the_feature_level_down_and_up() {
         rt::sleep(secs(30)).await;
         client.put("k", "v").await.expect("healthy");
     }
-    assert_eq!(has_keys(), [false, true]);
+    assert_eq!(has_keys(), [true, true]);
 }
 
 #[tokio::test(start_paused = true)]
