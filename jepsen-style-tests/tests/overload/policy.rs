@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::proto::etcdserverpb::{PutRequest, RangeRequest};
+use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use holdfast_client::{
@@ -143,12 +143,8 @@ pub async fn switches() {
     let all_empty = Compare::value("key/").prefix().equal("");
     expect_error(client.txn().when(all_empty).then(Put::new("other", "")).await, "switched off: large-ranges");
     expect_error(client.delete("key/").prefix().prev_kv().await, "switched off: large-ranges");
-    let mut guarded = Request::new(PutRequest { key: "other".into(), ..PutRequest::default() });
-    for (name, value) in [("holdfast-guard-name", "key"), ("holdfast-guard-token", "2")] {
-        guarded.metadata_mut().insert(name, value.parse().expect("plain text"));
-    }
-    let mut kv = KvClient::new(channel(&cluster));
-    assert!(kv.put(guarded).await.expect_err("its guard reads all keys").message().contains("switched off"));
+    // The deletion alone is small enough.
+    expect_guard_switched_off(&cluster, "key/0", "key/1").await;
     let warnings = client.topology().await.expect("a topology").warnings;
     assert!(warnings.iter().any(|text| text.starts_with("switched off: large-ranges, watch-history")), "{warnings:?}");
     expect_error(watch_from(2).await, "switched off: watch-history");
@@ -168,6 +164,7 @@ pub async fn switches() {
     let keyed = client.with_idempotency_key("used", WAIT_TIMEOUT);
     keyed.put("other", "").await.expect("a write");
     client.switch_off(Switch::Tenant(prefix("key/")), "eve", "incident 8").await.expect("a switch");
+    expect_guard_switched_off(&cluster, "other", "").await;
     let grants = || metric(&cluster, 0, "etcd_debugging_lease_granted_total");
     let before = grants();
     locks.clone().lock(LockRequest { name: "key/new".into(), lease: 0 }).await.expect_err("it is off");
@@ -183,6 +180,16 @@ pub async fn switches() {
     unlock("key/lock/1".into()).await.expect("a release may be repeated");
     let flood = try_join_all((0..500).map(|_| unlock("key/lock/1".into()))).await;
     assert!(flood.expect_err("but not without a limit").message().contains("switched off"));
+}
+
+/// For a deletion whose guard reads all of `key/`.
+async fn expect_guard_switched_off(cluster: &ProcessCluster, start: &'static str, end: &'static str) {
+    let mut guarded = Request::new(DeleteRangeRequest { key: start.into(), range_end: end.into(), prev_kv: true });
+    for (name, value) in [("holdfast-guard-name", "key"), ("holdfast-guard-token", "2")] {
+        guarded.metadata_mut().insert(name, value.parse().expect("plain text"));
+    }
+    let status = KvClient::new(channel(cluster)).delete_range(guarded).await.map(drop).expect_err("it is off");
+    assert!(status.message().contains("switched off"), "{status}");
 }
 
 fn unless_reused<T: Default>(error: Error) -> Result<T, Error> {

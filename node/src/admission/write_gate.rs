@@ -349,7 +349,7 @@ mod tests {
             let permits: Vec<_> = std::iter::from_fn(admit).collect();
             permits.iter().filter(|permit| permit.priority() == Priority::P0).count()
         };
-        assert_eq!(with_p0(true), CHOSEN_P0_RUNNING_MAX);
+        assert_eq!(with_p0(true), batch_limit.commands_running());
         batch_limit.record_apply(1, Duration::from_millis(100));
         assert_eq!([true, false].map(with_p0), [3, CHOSEN_P0_RUNNING_MAX]);
     }
