@@ -73,7 +73,11 @@ mod holdfast {
         tonic::include_proto!("holdfast.v1");
     }
 }
+// The server's own formats are hidden, because Semantic Versioning does not cover them.
+#[doc(hidden)]
 pub use holdfast::archive::v1 as archive;
+#[doc(hidden)]
 pub use holdfast::log::v1 as log;
+#[doc(hidden)]
 pub use holdfast::peer::v1 as peer;
 pub use holdfast::v1;
