@@ -156,7 +156,7 @@ console-test: deps console ## test the console in Chromium; screenshots go to ta
 semver: ## check that the API of the client and proto crates is compatible with that of BASELINE
 	@cargo semver-checks --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-semver-checks"; exit 1; }
 	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
-	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo d3851ed))
+	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 409940a))
 
 failover: deps peers ## measure how long writes fail after a leader failure, into docs/BENCHMARKS.md
 	cargo build --release --workspace --bins
