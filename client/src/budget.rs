@@ -1,13 +1,14 @@
 //! The retry budget: it limits the load that retries and hedges add when the cluster is in trouble.
 //!
-//! Each retry and each hedge takes one token. Ten requests earn one. A reserve that refills with time lets a client
-//! with few requests outlast an election; only retries may use it. So in any run of a client:
+//! Each retry and each hedge takes one token, and ten requests earn one. A client starts with a reserve, which only
+//! retries may use. So for a client that sends at least 100 requests in each second:
 //!
 //! ```text
-//! retries + hedges <= requests / 10 + RESERVE_TOKENS + elapsed / RESERVE_REFILL_INTERVAL
+//! retries + hedges <= requests / 10 + 200
 //! ```
+//!
+//! For a slower one, time refills the reserve as if it had that rate. Otherwise it could not outlast an election.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,31 +16,64 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::{Priority, rt};
 
-const REQUESTS_PER_TOKEN: usize = 10;
+/// Credit is counted in requests.
+const TOKEN: u32 = 10;
+/// Enough for 100 callers to fail twice in one failover: on the old leader, and on a member without a leader.
+const RESERVE: u32 = 200 * TOKEN;
 /// Limits the burst of retries after a long time without failures: one for each request that is in flight by default.
-const EARNED_TOKENS_MAX: usize = 4096;
-/// Enough for 50 callers to fail twice in one failover: on the old leader, and on a member without a leader.
-const RESERVE_TOKENS: u32 = 100;
-const RESERVE_REFILL_INTERVAL: Duration = Duration::from_millis(100);
+const CREDIT_MAX: u32 = RESERVE + 4096 * TOKEN;
+/// This time without a request refills the reserve as much as a request does.
+const REQUEST_TIME: Duration = Duration::from_millis(10);
+/// Requests that are sent together count for up to this much of the time after them.
+const BURST_TIME: Duration = Duration::from_secs(1);
 /// Further requests fail at once: they would not get a token in time.
 const WAITERS_MAX: usize = 4096;
 
 pub(crate) struct RetryBudget {
-    /// Requests whose share is not spent yet.
-    credit: AtomicUsize,
-    /// When the reserve will be full again.
-    reserve_full_at: Mutex<rt::Instant>,
+    balance: Mutex<Balance>,
     token_earned: Notify,
     waiters: Semaphore,
     /// Held by the request that has waited longest.
     first_waiter: tokio::sync::Mutex<()>,
 }
 
+struct Balance {
+    credit: u32,
+    /// Earlier time is counted, by itself or by requests. At most [`BURST_TIME`] ahead.
+    counted_until: rt::Instant,
+}
+
+impl Balance {
+    fn count_time(&mut self, now: rt::Instant) {
+        let uncounted = now.saturating_duration_since(self.counted_until).as_nanos() / REQUEST_TIME.as_nanos();
+        let requests = u32::try_from(uncounted).unwrap_or(u32::MAX);
+        self.credit += requests.min(RESERVE.saturating_sub(self.credit));
+        self.counted_until += REQUEST_TIME * requests;
+    }
+
+    /// Returns whether the request has earned the only token.
+    fn count_request(&mut self, now: rt::Instant) -> bool {
+        self.count_time(now);
+        self.counted_until = (self.counted_until + REQUEST_TIME).min(now + BURST_TIME);
+        self.credit += u32::from(self.credit < CREDIT_MAX);
+        self.credit == TOKEN
+    }
+
+    /// Takes a token if `kept` credit is left afterwards. Fails with the time at which there will be a token.
+    fn take(&mut self, kept: u32, now: rt::Instant) -> Result<(), rt::Instant> {
+        self.count_time(now);
+        if self.credit < kept + TOKEN {
+            return Err(self.counted_until + REQUEST_TIME * TOKEN.saturating_sub(self.credit));
+        }
+        self.credit -= TOKEN;
+        Ok(())
+    }
+}
+
 impl RetryBudget {
     pub(crate) fn new() -> Self {
         Self {
-            credit: AtomicUsize::new(0),
-            reserve_full_at: Mutex::new(rt::Instant::now()),
+            balance: Mutex::new(Balance { credit: RESERVE, counted_until: rt::Instant::now() }),
             token_earned: Notify::new(),
             waiters: Semaphore::new(WAITERS_MAX),
             first_waiter: tokio::sync::Mutex::default(),
@@ -47,15 +81,14 @@ impl RetryBudget {
     }
 
     pub(crate) fn record_request(&self) {
-        let add = |credit| (credit < EARNED_TOKENS_MAX * REQUESTS_PER_TOKEN).then_some(credit + 1);
-        if self.credit.fetch_update(Ordering::AcqRel, Ordering::Acquire, add) == Ok(REQUESTS_PER_TOKEN - 1) {
+        if self.balance.lock().count_request(rt::Instant::now()) {
             self.token_earned.notify_waiters();
         }
     }
 
-    /// Takes a token for a hedge, unless a retry waits for one.
+    /// Takes a token for a hedge, if there is one beyond the reserve.
     pub(crate) fn try_take_for_hedge(&self) -> bool {
-        self.waiters.available_permits() == WAITERS_MAX && self.take_earned()
+        self.balance.lock().take(RESERVE, rt::Instant::now()).is_ok()
     }
 
     /// Takes a token for a retry, or waits for one. False if there is none by `deadline`.
@@ -75,30 +108,9 @@ impl RetryBudget {
     async fn wait_for_token(&self) {
         loop {
             let earned = self.token_earned.notified();
-            if self.take_earned() {
-                return;
-            }
-            let Err(refilled_at) = self.take_reserve() else { return };
+            let Err(refilled_at) = self.balance.lock().take(0, rt::Instant::now()) else { return };
             let _earned_or_refilled = rt::timeout_at(refilled_at, earned).await;
         }
-    }
-
-    fn take_earned(&self) -> bool {
-        let spend = |credit: usize| credit.checked_sub(REQUESTS_PER_TOKEN);
-        self.credit.fetch_update(Ordering::AcqRel, Ordering::Acquire, spend).is_ok()
-    }
-
-    /// Fails with the time of the next token.
-    fn take_reserve(&self) -> Result<(), rt::Instant> {
-        let now = rt::Instant::now();
-        let mut full_at = self.reserve_full_at.lock();
-        let missing = full_at.saturating_duration_since(now) + RESERVE_REFILL_INTERVAL;
-        let excess = missing.saturating_sub(RESERVE_REFILL_INTERVAL * RESERVE_TOKENS);
-        if !excess.is_zero() {
-            return Err(now + excess);
-        }
-        *full_at = now + missing;
-        Ok(())
     }
 }
 
@@ -106,6 +118,28 @@ impl RetryBudget {
 impl crate::Client {
     /// Plants a bug for tests: tokens never run out.
     pub fn ignore_retry_budget(&self) {
-        self.core.budget.credit.store(usize::MAX / 2, Ordering::Release);
+        self.core.budget.balance.lock().credit = u32::MAX;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// In 100 s, each of which begins with a burst of requests.
+    fn retries(requests_per_s: u32) -> usize {
+        let start = rt::Instant::now();
+        let mut balance = Balance { credit: 0, counted_until: start };
+        let of_second = |second| {
+            let now = start + Duration::from_secs(second);
+            (0..requests_per_s).for_each(|_| _ = balance.count_request(now));
+            std::iter::from_fn(|| balance.take(0, now + Duration::from_secs(1)).ok()).count()
+        };
+        (0..100).map(of_second).sum()
+    }
+
+    #[test]
+    fn time_only_makes_up_for_missing_requests() {
+        assert_eq!([0, 50, 100, 1000].map(retries), [1000, 1000, 1000, 10_000]);
     }
 }

@@ -62,7 +62,8 @@
 //!
 //! A failed request is repeated until its deadline, with exponential backoff and full jitter; [`retry`] has the rules.
 //! Retries and [hedged reads](Options::hedge_reads) add at most 10 % to the requests of a client and its clones, plus a
-//! reserve of 100 that refills by 10 a second. [`Client::stats`] has the counters.
+//! reserve of 200. A client with fewer than 100 requests a second may still retry 10 times a second. [`Client::stats`]
+//! has the counters.
 //!
 //! # Reads that may be stale
 //!

@@ -17,15 +17,17 @@ use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, Topology
 use tonic::{Code, Status};
 
 use crate::client_core::ClientCore;
-use crate::connect::url_of;
+use crate::connect::{NO_LOGIN, url_of};
 use crate::endpoints::Target;
 use crate::retry::{self, RequestKind};
-use crate::{Client, Error, rt};
+use crate::{Client, Error, not_connected, rt};
 
 /// How long one member may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long one member may take to answer. The member itself waits one second for the other members.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The least time that is left for an answer of a member, to the client or to a peer.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(150);
 /// Health of a member that does not answer its peers.
 pub(crate) const UNREACHABLE: &str = "unreachable";
 /// Health of a removed member that is still running.
@@ -83,7 +85,7 @@ impl Client {
 pub(crate) async fn topology_at(
     core: &ClientCore,
     endpoint: &str,
-    request: TopologyRequest,
+    mut request: TopologyRequest,
     deadline: rt::Instant,
 ) -> Result<TopologyResponse, Status> {
     let begun = rt::Instant::now();
@@ -96,6 +98,12 @@ pub(crate) async fn topology_at(
         let status = rt::timeout(left(), member.status(StatusRequest {})).await.map_err(silent)??.into_inner();
         if status.leader != 0 {
             connection = core.authenticate_connection(&slot, connection, deadline).await?;
+            // A login waits for an election. The member would look frozen if its wait for the peers took the rest.
+            let peer_wait = left().saturating_sub(ROUND_TRIP_MAX);
+            if request.peer_wait_ms > 0 && peer_wait < ROUND_TRIP_MAX {
+                return Err(not_connected(format_args!("{NO_LOGIN}: {endpoint}: too late for the request")));
+            }
+            request.peer_wait_ms = request.peer_wait_ms.min(peer_wait.as_millis() as u32);
         }
     }
     let mut request = tonic::Request::new(request);

@@ -28,9 +28,11 @@ async fn load(client: &Client) -> Vec<(Result<(), Error>, Duration)> {
     join_all(requests).await.into_iter().map(|result| result.expect("no panic")).collect()
 }
 
-/// Counts at the members, so that the check does not depend on the client's own counters.
+/// Counts at the members, so that the check does not depend on the client's own counters. Time earns tokens only
+/// after the load.
 fn is_within_budget(cluster: &Cluster, requests: usize, elapsed: Duration) -> bool {
-    cluster.state().arrivals.len() <= requests + requests / 10 + 100 + (elapsed.as_secs_f64() * 10.0) as usize
+    let refilled = (elapsed.saturating_sub(LOAD_TIME).as_secs_f64() * 10.0) as usize;
+    cluster.state().arrivals.len() <= requests + requests / 10 + 200 + refilled
 }
 
 /// Runs the load while `fault` begins after one second.

@@ -31,8 +31,8 @@ use crate::workload::{Workload, WorkloadContext, WorkloadKind};
 use injector::FaultInjector;
 
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Faults go on meanwhile, so a client of the lease workload may have twenty more calls that time out after 3 s.
-const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// Faults go on meanwhile, so a client of the lease workload may have ten more calls that time out after 3 s.
+const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(120);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const VIOLATIONS_SHOWN: usize = 10;

@@ -131,6 +131,9 @@ impl Holder {
             }
         }
         for lease_history in &mut held {
+            if self.client.context().is_over() {
+                break;
+            }
             let ends = lease_history.grants.last().map_or(Duration::ZERO, |grant| grant.answered_at + grant.ttl);
             let late = Duration::from_millis(self.client.below(LATE_MS_MAX));
             rt::sleep((ends + late).saturating_sub(self.client.context().timeline.now())).await;

@@ -133,6 +133,7 @@ pub async fn restart_and_new_member() {
     cluster.remove_member(emptied).await;
     cluster.wipe(emptied);
     cluster.add_member(emptied, JoinAs::Voter).await;
+    let first_index = cluster.status(leader).await.expect("the leader answers").raft_index;
     let (begun, before) = (Instant::now(), load.acknowledged());
     load.reset_availability();
     cluster.spawn(emptied);
@@ -144,6 +145,8 @@ pub async fn restart_and_new_member() {
         seen.longest_gap.as_millis(),
         mib(cluster.resident_bytes(emptied))
     );
+    let entries = cluster.status(leader).await.expect("the leader answers").raft_index - first_index;
+    println!("  the log grew by {:.0} entries a second", entries as f64 / begun.elapsed().as_secs_f64());
     assert!(written > 0, "writes stood still while the member joined");
     // It joined from a checkpoint.
     cluster.wait_for_log(emptied, "snapshot offer received").await;

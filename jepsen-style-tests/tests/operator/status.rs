@@ -1,6 +1,7 @@
 //! `holdfastctl status` names the cause of an incident and the next command, and the first alert agrees. The tests of
 //! full disks, damaged states and expired certificates check it too.
 
+use holdfast_client::{Client, Login, Options};
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, expect_first_alert, expect_status,
 };
@@ -46,4 +47,19 @@ async fn member_that_is_cut_off_from_its_peers_is_not_called_dead() {
     // Its own view is that of a lost quorum.
     let texts = ["Writes:    yes", "member unreachable: n1", "answers this client, but not its peers"];
     expect_status(&endpoints(&cluster, &[0]), 10, &texts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_during_an_election_does_not_make_members_look_frozen() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+    let (client, login) = (cluster.client(), Login { user: "root".to_owned(), password: "password".to_owned() });
+    client.user_add("root", Some(login.password.as_str())).await.expect("a user");
+    client.role_add("root").await.expect("a role");
+    client.user_grant_role("root", "root").await.expect("a role of a user");
+    client.auth_enable().await.expect("authentication");
+    let root = Client::connect(cluster.endpoints(), Options { login: Some(login), ..Options::default() });
+    let leader = cluster.wait_leader(None).await;
+    cluster.pause(leader);
+    let problems = root.expect("endpoints").diagnose().await.expect("a diagnosis").problems;
+    assert!(problems.iter().filter(|problem| problem.text.contains("frozen")).count() <= 1, "{problems:?}");
 }

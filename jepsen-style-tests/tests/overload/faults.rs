@@ -123,7 +123,7 @@ pub async fn degraded_cluster() {
     let stats = client.stats();
     println!("{} failures; {stats:?}", failures.get());
     assert!(failures.get() * 1000 <= stats.requests, "{} of {} requests failed", failures.get(), stats.requests);
-    let budget = stats.requests / 10 + 100 + 10 * (begun.elapsed().as_secs() + 1);
+    let budget = stats.requests / 10 + 200 + 10 * (begun.elapsed().as_secs() + 1);
     assert!((1..=budget).contains(&(stats.retries + stats.hedges)), "{stats:?}");
 }
 

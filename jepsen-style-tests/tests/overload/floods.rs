@@ -8,7 +8,7 @@ use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use holdfast_client::proto::v1::inject_fault_request::Fault;
-use holdfast_client::{Put, Txn};
+use holdfast_client::{Client, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
@@ -64,15 +64,7 @@ pub async fn impatient_client() {
     const COST: Duration = Duration::from_millis(300);
     let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
-    (0..100).map(|key| Put::new(format!("data/{key}"), "")).fold(client.txn(), Txn::then).await.expect("a write");
-    let compare = Compare {
-        key: "data/".into(),
-        range_end: "data0".into(),
-        target_union: Some(TargetUnion::Version(1)),
-        ..Compare::default()
-    };
-    let put = Op::RequestPut(PutRequest { key: "count".into(), ..PutRequest::default() });
-    let txn = TxnRequest { compare: vec![compare], success: vec![RequestOp { request: Some(put) }], failure: vec![] };
+    let txn = scanning_write(&client).await;
     let (mut kv, begun) = (KvClient::new(channel(&cluster)), Instant::now());
     for _ in 0..60 {
         client.inject_fault(&cluster.endpoint(0), Fault::Scan, COST).await.expect("a fault");
@@ -83,4 +75,35 @@ pub async fn impatient_client() {
     let applied_meanwhile = begun.elapsed().div_duration_f64(COST) as i64;
     let executed = client.get("count").await.expect("a read").kvs[0].version;
     assert!(executed <= applied_meanwhile + 8, "{executed} writes have entered the log");
+}
+
+/// Each write takes half as long again on one follower, whose locks wait for its whole backlog.
+pub async fn slower_follower() {
+    const COST: Duration = Duration::from_millis(100);
+    let cluster = started(&ProcessClusterSpec::holdfast(3).flag("--allow-gameday", true)).await;
+    cluster.move_leader(0).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    let (txn, mut kv, mut lags) = (scanning_write(&client).await, KvClient::new(channel(&cluster)), Vec::new());
+    for _ in 0..40 {
+        for (node, cost) in [(0, COST), (1, COST * 3 / 2)] {
+            client.inject_fault(&cluster.endpoint(node), Fault::Scan, cost).await.expect("a fault");
+        }
+        kv.txn(txn.clone()).await.expect("a write");
+        let status = client.status(&cluster.endpoint(1)).await.expect("a status");
+        lags.push(status.raft_index.saturating_sub(status.raft_applied_index));
+    }
+    assert!(lags[30..].iter().any(|lag| *lag <= 4), "the follower stays behind: {lags:?}");
+}
+
+/// Creates 100 keys, and returns a write that compares them.
+async fn scanning_write(client: &Client) -> TxnRequest {
+    (0..100).map(|key| Put::new(format!("data/{key}"), "")).fold(client.txn(), Txn::then).await.expect("a write");
+    let compare = Compare {
+        key: "data/".into(),
+        range_end: "data0".into(),
+        target_union: Some(TargetUnion::Version(1)),
+        ..Compare::default()
+    };
+    let put = Op::RequestPut(PutRequest { key: "count".into(), ..PutRequest::default() });
+    TxnRequest { compare: vec![compare], success: vec![RequestOp { request: Some(put) }], failure: vec![] }
 }

@@ -110,3 +110,8 @@ async fn stalled_client_holds_bounded_memory_and_is_named() {
 async fn short_timeouts_do_not_fill_the_log() {
     floods::impatient_client().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_waits_for_a_slower_follower() {
+    floods::slower_follower().await;
+}

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use holdfast_client::{
@@ -35,6 +35,7 @@ pub async fn limits() {
     let client = cluster.client();
     rates(&cluster).await;
     rates_of_running_reads(&cluster).await;
+    rates_of_kept_values(&cluster).await;
 
     client.put("ann/old", "1").await.expect("a write");
     for user in ["root", "ann", "bob"] {
@@ -121,6 +122,20 @@ async fn rates_of_running_reads(cluster: &ProcessCluster) {
     assert!(chunks.message().await.map(drop).expect_err("it is off").message().contains("switched off"));
 }
 
+async fn rates_of_kept_values(cluster: &ProcessCluster) {
+    let client = cluster.client_of(0, WAIT_TIMEOUT);
+    client.put("kept/a", vec![0; 500_000]).await.expect("a write");
+    client.set_limit(prefix("kept/"), Limit { bytes_per_s: 5000, ..Limit::default() }).await.expect("a limit");
+    client.put("free", vec![0; 500_000]).await.expect("a write");
+    let of_other = client.txn().then(Put::new("kept/b", "")).then(Put::new("free", "").ignore_value());
+    of_other.await.expect("a value that does not count for the prefix");
+    let mut kv = KvClient::new(channel(cluster));
+    let again = PutRequest { key: "kept/a".into(), ignore_value: true, ..PutRequest::default() };
+    kv.put(again.clone()).await.expect("the tenant has no debt");
+    let rejected = kv.put(again).await.expect_err("the value was written again");
+    assert!(rejected.message().ends_with("kept/ is limited to 5000 bytes per second"), "{rejected}");
+}
+
 pub async fn switches() {
     let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
@@ -173,11 +188,11 @@ pub async fn switches() {
     let key = lock.into_inner().key;
     let repeated = try_join_all((0..500).map(async |_| keyed.delete(key.clone()).await.or_else(unless_reused))).await;
     expect_error(repeated, "switched off");
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    unlock(key).await.expect("a tenant can release its locks");
+    let release = async |key| unlock(key).await.map(drop).map_err(|status| status.to_string());
+    until(WAIT_TIMEOUT, "a tenant can release its locks", || release(key.clone())).await;
     clients_lock.unlock().await.expect("also those that it has built from transactions");
     assert!(unlock("key/00007".into()).await.expect_err("no key of a lock").message().contains("switched off"));
-    unlock("key/lock/1".into()).await.expect("a release may be repeated");
+    until(WAIT_TIMEOUT, "a release may be repeated", || release("key/lock/1".into())).await;
     let flood = try_join_all((0..500).map(|_| unlock("key/lock/1".into()))).await;
     assert!(flood.expect_err("but not without a limit").message().contains("switched off"));
 }

@@ -82,6 +82,10 @@ impl Tenants {
         self.of_response.iter().try_for_each(check)
     }
 
+    pub fn has_byte_rate(&self) -> bool {
+        self.of_response.iter().any(|rates| rates.limit.bytes_per_s > 0)
+    }
+
     /// Before a chunk of a stream. It needs more than a request, so that it does not keep out the tenant's requests.
     pub fn check_surplus(&self) -> Result<(), OverRate> {
         self.of_response.iter().try_for_each(|rates| {

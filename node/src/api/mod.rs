@@ -29,6 +29,7 @@ mod direct;
 mod fencing;
 mod grpc_status;
 mod health;
+mod kept_values;
 mod kv;
 mod large_ranges;
 mod large_response;

@@ -95,18 +95,14 @@ impl OperationsService {
         if !self.allows_gameday {
             return Err(Status::failed_precondition("holdfast: game day not allowed: start it with --allow-gameday"));
         }
-        let amount = Duration::from_millis(request.ms.into());
+        let [amount, sync] = [request.ms, request.sync_ms].map(|ms| Duration::from_millis(ms.into()));
         let fault =
             match Fault::try_from(request.fault).ok().filter(|_| request.ms.max(request.sync_ms) <= FAULT_MS_MAX) {
                 Some(Fault::None) => None,
                 Some(Fault::Isolation) => Some(InjectedFault::Isolation),
                 Some(Fault::Latency) => Some(InjectedFault::Latency(amount)),
-                Some(Fault::Disk) => Some(InjectedFault::SlowDisk(amount)),
-                Some(Fault::Scan) if request.sync_ms > 0 => Some(InjectedFault::SlowDiskAndScans {
-                    sync: Duration::from_millis(request.sync_ms.into()),
-                    scan: amount,
-                }),
-                Some(Fault::Scan) => Some(InjectedFault::SlowScans(amount)),
+                Some(Fault::Disk) => Some(InjectedFault::SlowDisk { sync: amount, scan: Duration::ZERO }),
+                Some(Fault::Scan) => Some(InjectedFault::SlowDisk { sync, scan: amount }),
                 Some(Fault::Clock) => Some(InjectedFault::ClockBehind(amount)),
                 None => return Err(Status::invalid_argument("holdfast: unknown fault, or more than a minute")),
             };

@@ -10,6 +10,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::grpc_status;
+use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
 use super::rpc::{CallContext, RpcContext};
@@ -53,6 +54,10 @@ impl RpcContext {
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
+        if let Some((tenants, request)) = tenants.as_ref().filter(|it| it.has_byte_rate()).zip(command.request.as_ref())
+        {
+            Box::pin(count_kept_values(self, request, tenants, call)).await?;
+        }
         if call.class != RequestClass::Essential && self.ops().switched_off(Feature::LargeRanges).is_some() {
             Box::pin(require_small_reads(self.ops(), &command, call)).await?;
         }

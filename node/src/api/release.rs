@@ -72,8 +72,7 @@ impl<'r> Release<'r> {
             Self::Lock(name) => name,
         };
         let Some(meta) = mvcc::key_meta(&*ops.store().engine().view(), name)? else { return Ok(Target::Absent) };
-        let lock_key = key::prefix_of_key(name).zip(meta.lease).map(|(queue, lease)| key::waiter_key(queue, lease.0));
-        let is_lock = lock_key.is_some_and(|lock_key| lock_key == name);
+        let is_lock = key::is_waiter_key(name, meta.lease);
         Ok(if is_lock { Target::Held(Hold::Lock(meta.create_revision)) } else { Target::OtherKey })
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::types::{KeyRange, RangeEnd};
+use crate::types::{KeyRange, LeaseId, RangeEnd};
 
 /// The prefix of all keys of a lock or an election.
 pub fn prefix_of_name(name: &[u8]) -> Vec<u8> {
@@ -25,6 +25,11 @@ pub fn prefix_of_key(key: &[u8]) -> Option<&[u8]> {
 pub fn waiter_key(queue: &[u8], lease: i64) -> Vec<u8> {
     let sign = if lease < 0 { "-" } else { "" };
     [queue, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat()
+}
+
+/// Whether a key with this lease is one of Lock or Campaign.
+pub fn is_waiter_key(key: &[u8], lease: Option<LeaseId>) -> bool {
+    prefix_of_key(key).zip(lease).is_some_and(|(queue, LeaseId(lease))| waiter_key(queue, lease) == key)
 }
 
 /// All keys of a queue.

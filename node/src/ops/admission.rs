@@ -14,7 +14,7 @@ use prost::Message;
 use super::proposal_queue::Lane;
 use super::{Ops, OpsError, WriteDeadlines};
 use crate::admission::{
-    BatchLimit, Hold, NotAdmitted, OverRate, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
+    BatchLimit, Hold, NotAdmitted, OverRate, Pacer, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
 };
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
 use crate::metrics::{RejectionReason, StateMetrics};
@@ -37,6 +37,7 @@ struct Rejections {
 pub(super) struct Admission {
     pub gate: WriteGate,
     pub batch_limit: BatchLimit,
+    pacer: Mutex<Pacer>,
     policy: Arc<PolicyCache>,
     /// The policy, and one entry for each of its limits.
     rates: Mutex<(Arc<Policy>, Vec<Arc<Rates>>)>,
@@ -62,7 +63,8 @@ impl Admission {
     pub fn new(limits: &Limits, policy: Arc<PolicyCache>, batch_limit: BatchLimit, metrics: &StateMetrics) -> Self {
         let gate = WriteGate::new(limits, batch_limit.clone(), metrics.admission.clone());
         let releases = Mutex::new(ReleaseAllowance::new(rt::now()));
-        Self { gate, batch_limit, policy, rates: Mutex::default(), rejections: Mutex::default(), releases }
+        let (pacer, rates, rejections) = Default::default();
+        Self { gate, batch_limit, pacer, policy, rates, rejections, releases }
     }
 
     /// The buckets of the limits at these positions. A limit that has not changed keeps its buckets.
@@ -184,6 +186,31 @@ impl Ops {
         let engine = self.store().engine();
         let view = engine.view();
         Ok(auth::check(&*view, &AuthState::load(&*view)?, &caller.at_any_revision(), needs).is_ok())
+    }
+
+    /// Counts a batch that is proposed now, for the spacing of the leader's entries.
+    pub(super) fn record_batch(&self, lane: Lane, commands: usize) {
+        if !self.replica().is_leader() {
+            return;
+        }
+        let Admission { batch_limit, pacer, .. } = &self.inner.admission;
+        let (cost, apply_wait) = (batch_limit.cost(commands), self.replica().longest_apply_wait());
+        match lane {
+            Lane::Normal => pacer.lock().record(cost, apply_wait, rt::now()),
+            Lane::Urgent => pacer.lock().record_urgent(cost),
+        }
+    }
+
+    /// How long the next batch must wait for that spacing.
+    pub(super) fn batch_pause(&self, lane: Lane, batches_in_flight: usize) -> Option<Duration> {
+        if lane == Lane::Urgent || !self.replica().is_leader() {
+            return None;
+        }
+        let (mut pacer, now) = (self.inner.admission.pacer.lock(), rt::now());
+        if batches_in_flight == 0 {
+            pacer.record_drained(self.replica().longest_apply_wait(), now);
+        }
+        pacer.pause(now)
     }
 
     /// Proposes a client's command when it is its turn, and without a class at once.

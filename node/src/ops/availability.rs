@@ -90,11 +90,12 @@ impl Voter<'_> {
 
     /// This voter, if its disk had space.
     fn with_space(&self) -> Voter<'_> {
-        let (acknowledges, can_lead) = (
-            self.acknowledges || self.needs_space,
-            self.can_lead || (self.needs_space && !self.member.entry.is_witness()),
-        );
-        Voter { acknowledges, can_lead, ..*self }
+        self.healthy_if(self.needs_space)
+    }
+
+    fn healthy_if(&self, is_healthy: bool) -> Voter<'_> {
+        let can_lead = self.can_lead || (is_healthy && !self.member.entry.is_witness());
+        Voter { acknowledges: self.acknowledges || is_healthy, can_lead, ..*self }
     }
 
     fn full_disk(&self) -> Option<String> {
@@ -174,8 +175,10 @@ fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet
     };
     match availability {
         Availability::NoQuorum | Availability::NoSpace => {
-            let was_up = |voter: &&Voter<'_>, age| voter.acknowledges || voter.member.health_age < Some(age);
-            let had_no_quorum = |age: &Duration| !is_quorum(voters.iter().filter(|voter| was_up(voter, *age)), sets);
+            let had_no_quorum = |age: &Duration| {
+                let then: Vec<_> = voters.iter().map(|it| it.healthy_if(it.member.health_age < Some(*age))).collect();
+                !is_quorum(then.iter(), sets)
+            };
             ages_of(|voter| !voter.acknowledges).filter(had_no_quorum).max()
         }
         Availability::ReadOnly(_) => {
@@ -359,5 +362,17 @@ mod tests {
         };
         assert_eq!(["a:ok* b:ok c:ok", "a:ok* b:ok c:?", "a:ok* b:? c:?"].map(spare), [1, 0, 0]);
         assert_eq!(["a:ok* a:ok b:ok b:ok c:ok", "a:ok* b:state-corrupt c:state-corrupt"].map(spare), [2, 0]);
+    }
+
+    #[test]
+    fn outage_begins_with_the_failure_that_ends_the_quorum() {
+        let outage_s = |second_failure_s: Option<u64>| {
+            let mut members = members("a:ok b:? c:?");
+            members[1].health_age = Some(Duration::from_secs(3600));
+            members[2].health_age = second_failure_s.map(Duration::from_secs);
+            let voters = members.iter().map(|member| member.entry.id).collect();
+            assess(&members, &[voters], None).outage_age.map(|age| age.as_secs())
+        };
+        assert_eq!([Some(4), None].map(outage_s), [Some(4), None]);
     }
 }

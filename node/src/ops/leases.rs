@@ -250,8 +250,8 @@ async fn expire(ops: &Ops, term: u64) {
         return;
     }
     let commands = CommandBatch::of(vec![command::lease_expire(&expired, term)]);
-    let result =
-        write_entry(ops, Lane::Urgent, &[&commands], commands.count, term, Deadline::after(EXPIRE_DEADLINE)).await;
+    let deadlines = Deadline::after(EXPIRE_DEADLINE).into();
+    let result = write_entry(ops, Lane::Urgent, &[&commands], commands.count, term, deadlines).await;
     match result {
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             tracing::warn!(

@@ -22,7 +22,6 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -38,8 +37,8 @@ use super::proposal_queue::{
     Answer, CommandBatch, LINGER_STEP, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
     command_count,
 };
-use super::{Deadline, Ops, OpsError};
-use crate::admission::{BATCHES_IN_FLIGHT_MIN, Pacer};
+use super::{Deadline, Ops, OpsError, WriteDeadlines};
+use crate::admission::BATCHES_IN_FLIGHT_MIN;
 use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
@@ -67,12 +66,11 @@ pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
         Lane::Urgent => limits.batch_commands_max,
     };
     let mut linger_until: Option<Deadline> = None;
-    let mut pacer = Pacer::default();
     loop {
         // Commands that arrive while all slots are taken join the next batch.
         let slots_taken = in_flight.len().saturating_sub(ops.queue(lane).in_flight_without_slot());
         let has_slot = slots_taken < slots(&ops, lane, queued.has_overflow());
-        let pause = pacer.pause(slots_taken, rt::now()).filter(|_| has_slot);
+        let pause = ops.batch_pause(lane, slots_taken).filter(|_| has_slot);
         let has_space = has_slot && pause.is_none();
         linger_until = linger_until.filter(|_| slots_taken > 0);
         tokio::select! {
@@ -84,10 +82,7 @@ pub async fn run(ops: Ops, lane: Lane, mut queued: ProposalReceiver) {
                 let Some(units) = batch.map(without_expired) else { return };
                 let may_linger = lane == Lane::Normal && !queued.has_overflow();
                 linger_until = linger_after(command_count(&units)).filter(|_| may_linger).map(Deadline::after);
-                if lane == Lane::Normal && ops.replica().is_leader() {
-                    let cost = ops.inner.admission.batch_limit.cost(command_count(&units));
-                    pacer.record(cost, ops.replica().longest_apply_wait(), rt::now());
-                }
+                ops.record_batch(lane, command_count(&units));
                 in_flight.push(propose_batch(&ops, lane, units));
             }
         }
@@ -164,6 +159,10 @@ fn latest_deadline(proposals: &[PendingProposal]) -> Option<Deadline> {
     proposals.iter().map(|proposal| proposal.deadline).reduce(Deadline::max)
 }
 
+fn earliest_propose_by(proposals: &[PendingProposal], latest: Deadline) -> Deadline {
+    proposals.iter().map(|proposal| proposal.propose_by).fold(latest, Deadline::min)
+}
+
 /// Rejects units of other members that this one may not propose. Their senders retry.
 fn reject_forwarded(ops: &Ops, proposals: Vec<PendingProposal>, now: &Leadership) -> Vec<PendingProposal> {
     let (accepted, rejected): (Vec<_>, Vec<_>) = proposals.into_iter().partition(|proposal| match proposal.origin {
@@ -234,7 +233,8 @@ async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term:
     let commands = units.iter().map(|unit| &unit.commands).collect::<Vec<_>>();
     // The entry keeps its slot after its callers have left. Otherwise costly writes with short timeouts would enter the
     // log faster than they are applied.
-    let held_until = deadline.max(Deadline::after(SLOT_HOLD_MAX));
+    let outcome_by = deadline.max(Deadline::after(SLOT_HOLD_MAX));
+    let deadlines = WriteDeadlines { propose_by: earliest_propose_by(units, deadline), outcome_by };
     let abandoned = async {
         rt::sleep(deadline.remaining()).await;
         while ops.replica().is_leader() && ops.replica().leadership().term == term && can_apply(ops) {
@@ -243,7 +243,7 @@ async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term:
     };
     tokio::select! {
         biased;
-        answer = write_entry(ops, lane, &commands, own_count, term, held_until) => answer,
+        answer = write_entry(ops, lane, &commands, own_count, term, deadlines) => answer,
         () = abandoned => Err(OpsError::OutcomeUnknown),
     }
 }
@@ -255,7 +255,7 @@ pub(super) async fn write_entry(
     commands: &[&CommandBatch],
     own_count: usize,
     term: u64,
-    deadline: Deadline,
+    deadlines: WriteDeadlines,
 ) -> Answer {
     ops.check_write_stop()?;
     let Some(mut part) = ops.inner.pending_parts.register(term) else {
@@ -267,7 +267,9 @@ pub(super) async fn write_entry(
     let entry = CommandBatch::concat(&stamped, commands.iter().copied());
     let writing = async {
         let started = rt::now();
-        let _slot = match commit(ops, entry.encoded, term, entry.is_keys_only).await {
+        let submitted = rt::timeout(deadlines.propose_by.remaining(), submit(ops, entry, term)).await;
+        let committed = submitted.map_err(|_elapsed| OpsError::DeadlineExceeded)??;
+        let _slot = match committed.await {
             Ok(_index) => {
                 ops.inner.admission.batch_limit.record_commit(rt::elapsed_since(started));
                 None
@@ -278,20 +280,23 @@ pub(super) async fn write_entry(
         };
         answer_of(ops.leader_outcome(&mut part, header).await)
     };
-    rt::timeout(deadline.remaining(), writing).await.unwrap_or(Err(OpsError::OutcomeUnknown))
+    rt::timeout(deadlines.outcome_by.remaining(), writing).await.unwrap_or(Err(OpsError::OutcomeUnknown))
 }
 
-/// Returns the entry's index.
-async fn commit(ops: &Ops, entry: Bytes, term: u64, is_keys_only: bool) -> Result<u64, WriteError> {
-    let leases = if is_keys_only { Vec::new() } else { changed_leases(entry.clone()) };
-    if leases.is_empty() || mutant_active!(RenewalMissesRevocation) {
-        return ops.replica().submit(EncodedBatch(entry), term).await?.await;
-    }
-    let write = ops.inner.lease_writes.begin(term, leases, ops.replica().applied().index);
-    let committed = ops.replica().submit(EncodedBatch(entry), term).await?;
+/// Hands an entry to Raft, unless this is dropped while Raft's queue is full. The result resolves to the entry's index.
+async fn submit(
+    ops: &Ops,
+    entry: CommandBatch,
+    term: u64,
+) -> Result<impl Future<Output = Result<u64, WriteError>>, WriteError> {
+    let leases = if entry.is_keys_only { Vec::new() } else { changed_leases(entry.encoded.clone()) };
+    let is_tracked = !leases.is_empty() && !mutant_active!(RenewalMissesRevocation);
+    let write = is_tracked.then(|| ops.inner.lease_writes.begin(term, leases, ops.replica().applied().index));
+    let committed = ops.replica().submit(EncodedBatch(entry.encoded), term).await?;
+    let Some(write) = write else { return Ok(committed.left_future()) };
     // In a task, because the entry may be committed after its caller has given up.
     let tracked = rt::spawn(async move { committed.await.inspect(|index| write.record_commit(*index)) });
-    tracked.await.unwrap_or(Err(WriteError::Unknown))
+    Ok(tracked.map(|result| result.unwrap_or(Err(WriteError::Unknown))).right_future())
 }
 
 fn answer_of(outcome: PartOutcome) -> Answer {
@@ -316,14 +321,13 @@ fn forwarded_request(
 ) -> peer::ProposeRequest {
     let header = Batch { parts: vec![part.header(command_count(units))], ..Batch::default() };
     let commands = CommandBatch::concat(&header, units.iter().map(|unit| &unit.commands));
-    let propose_by = units.iter().map(|unit| unit.propose_by).fold(deadline, Deadline::min);
     peer::ProposeRequest {
         count: commands.count as u32,
         checksum: commands.checksum(),
         is_keys_only: commands.is_keys_only,
         commands: commands.encoded,
         term,
-        propose_by_ms: ops.clocks().to_leader_ms(term, propose_by),
+        propose_by_ms: ops.clocks().to_leader_ms(term, earliest_propose_by(units, deadline)),
         ..Default::default()
     }
 }

@@ -14,12 +14,12 @@ pub enum InjectedFault {
     Isolation,
     /// Of what is sent to other members.
     Latency(Duration),
-    /// Added to each sync of a file.
-    SlowDisk(Duration),
-    /// Added for every 100 keys of a scan, as if their blocks were not cached.
-    SlowScans(Duration),
-    /// Both of these.
-    SlowDiskAndScans { sync: Duration, scan: Duration },
+    SlowDisk {
+        /// Added to each sync of a file.
+        sync: Duration,
+        /// Added for every 100 keys of a scan, as if their blocks were not cached.
+        scan: Duration,
+    },
     /// Never ahead, because the time in the log cannot go back afterwards.
     ClockBehind(Duration),
 }
@@ -57,9 +57,11 @@ impl fmt::Display for InjectedFault {
         match self {
             Self::Isolation => f.write_str("cut off"),
             Self::Latency(delay) => write!(f, "network {} ms slower", delay.as_millis()),
-            Self::SlowDisk(delay) => write!(f, "disk {} ms slower", delay.as_millis()),
-            Self::SlowScans(delay) => write!(f, "scans {} ms slower for every 100 keys", delay.as_millis()),
-            Self::SlowDiskAndScans { sync, scan } => write!(f, "{}, {}", Self::SlowDisk(*sync), Self::SlowScans(*scan)),
+            Self::SlowDisk { sync, scan } => match (sync.as_millis(), scan.as_millis()) {
+                (sync, 0) => write!(f, "disk {sync} ms slower"),
+                (0, scan) => write!(f, "scans {scan} ms slower for every 100 keys"),
+                (sync, scan) => write!(f, "disk {sync} ms slower, scans {scan} ms slower for every 100 keys"),
+            },
             Self::ClockBehind(offset) => write!(f, "clock {} ms behind", offset.as_millis()),
         }
     }
@@ -67,8 +69,7 @@ impl fmt::Display for InjectedFault {
 
 /// Blocks for the delay of a slow disk, if that is the fault.
 pub fn wait_for_injected_disk() {
-    if let Some(InjectedFault::SlowDisk(delay) | InjectedFault::SlowDiskAndScans { sync: delay, .. }) = injected_fault()
-    {
+    if let Some(InjectedFault::SlowDisk { sync: delay, .. }) = injected_fault() {
         block_for(delay);
     }
 }
@@ -76,8 +77,7 @@ pub fn wait_for_injected_disk() {
 /// The same for slow scans, at a scan's key with this number, from 1.
 pub fn wait_for_injected_scan(key_number: u64) {
     if key_number.is_multiple_of(100)
-        && let Some(InjectedFault::SlowScans(delay) | InjectedFault::SlowDiskAndScans { scan: delay, .. }) =
-            injected_fault()
+        && let Some(InjectedFault::SlowDisk { scan: delay, .. }) = injected_fault()
     {
         block_for(delay);
     }

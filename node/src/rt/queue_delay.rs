@@ -95,6 +95,17 @@ impl QueueDelay {
         true
     }
 
+    /// Whether a request may go on waiting. For a queue in which nothing starts for seconds, so that [`Self::starts`]
+    /// would notice the overload too late.
+    pub fn keeps(&mut self, wait: Wait, now: Instant) -> bool {
+        if now - wait.since <= 2 * self.tolerance(wait) + INTERVAL {
+            return true;
+        }
+        self.overloaded_until = Some(now + CALM_TIME);
+        self.start_interval = self.start_interval.max(self.target);
+        false
+    }
+
     /// For a request whose deadline passed in the queue.
     pub fn record_late(&mut self, now: Instant) {
         let late = self.late.get_or_insert(LateRun { first: now, last: now, count: 0 });

@@ -95,7 +95,7 @@ pub(super) fn checksum_of(put: &PutRequest) -> u32 {
 }
 
 /// In the order of the checksums.
-pub(super) fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
+pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
     match request {
         Request::Put(put) => show(put),
         Request::Txn(txn) => for_each_put_of_txn(txn, show),

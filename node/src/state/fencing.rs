@@ -20,9 +20,9 @@ use holdfast_proto::log::rejection::Reason;
 use super::command_error::CommandError;
 use crate::env::sometimes;
 use crate::lock::{self, QueuedKey, key};
-use crate::mvcc::{self, KeyMeta};
+use crate::mvcc;
 use crate::storage::View;
-use crate::types::{LeaseId, Revision};
+use crate::types::Revision;
 
 /// Rejects the command unless the token holds the lock.
 pub(super) fn check(view: &dyn View, guard: &Guard) -> Result<(), CommandError> {
@@ -41,7 +41,7 @@ fn check_key(view: &dyn View, key: &[u8], token: Revision) -> Result<(), Command
         let holder = queue.map(|queue| lock::holder(view, queue)).transpose()?.flatten();
         return Err(token_rejected(token, holder.as_ref()));
     };
-    let holder = match queue.filter(|queue| is_waiter_key(queue, key, &meta)) {
+    let holder = match queue.filter(|_| key::is_waiter_key(key, meta.lease)) {
         Some(queue) => lock::holder(view, queue)?,
         // Keys not created by Lock or Campaign have no queue.
         None => Some(QueuedKey { key: Bytes::copy_from_slice(key), created: meta.create_revision }),
@@ -57,11 +57,6 @@ fn check_name(view: &dyn View, name: &[u8], token: Revision) -> Result<(), Comma
         Some(holder) if holder.created == token => Ok(()),
         holder => Err(token_rejected(token, holder.as_ref())),
     }
-}
-
-/// Keys of Lock and Campaign contain their lease ID.
-fn is_waiter_key(queue: &[u8], key: &[u8], meta: &KeyMeta) -> bool {
-    meta.lease.is_some_and(|LeaseId(lease)| key::waiter_key(queue, lease) == key)
 }
 
 fn token_rejected(token: Revision, holder: Option<&QueuedKey>) -> CommandError {

@@ -48,7 +48,7 @@ async fn on_client<T: Send + 'static>(cluster: &SimCluster, call: impl Future<Ou
 #[track_caller]
 fn assert_within_budget(client: &Client, begun: Instant) {
     let stats = client.stats();
-    let budget = stats.requests / 10 + 100 + 10 * (begun.elapsed().as_secs() + 1);
+    let budget = stats.requests / 10 + 200 + 10 * (begun.elapsed().as_secs() + 1);
     assert!(stats.attempts <= stats.requests + budget, "retries exceed the budget: {stats:?}");
 }
 

@@ -299,8 +299,8 @@ async fn flood(
     join_all((0..count).map(send)).await
 }
 
-/// Ten times the writes that slow disks allow: the surplus is rejected and not executed, the rest is served, locks stay
-/// fast, and the leader stays.
+/// Up to ten times the writes that slow disks allow: the surplus is rejected and not executed, the rest is served,
+/// locks stay fast, and the leader stays.
 pub async fn overload(trace: Trace) {
     const FLOOD: Duration = Duration::from_secs(8);
     let cluster = start(&trace).await;
@@ -308,7 +308,7 @@ pub async fn overload(trace: Trace) {
     let node = thread_rng().gen_range(0..cluster.len());
     (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(40)));
     let term = || cluster.server(leader).map(|server| server.ops().status().term);
-    let first_term = term();
+    let (first_term, factor) = (term(), [1, 2, 5, 10][thread_rng().gen_range(0..4)]);
     let unloaded = lock_latency(&cluster, node, Instant::now() + Duration::from_secs(5)).await;
     let counted = std::cell::Cell::new(0);
     let write = async |_| {
@@ -326,22 +326,22 @@ pub async fn overload(trace: Trace) {
         let locks = lock_latency(&cluster, node, Instant::now() + FLOOD);
         let writes = async {
             sleep(Duration::from_millis(300)).await;
-            flood(&cluster, node, FLOOD / (10 * served_alone), 10 * served_alone).await
+            flood(&cluster, node, FLOOD / (factor * served_alone), factor * served_alone).await
         };
         futures::join!(locks, writes)
     };
     let (loaded, results) = loaded.await;
     let served = results.iter().filter(|result| result.is_ok()).count();
     trace.log(format!("{served} of {} served, {served_alone} alone; locks {loaded:?}, {unloaded:?}", results.len()));
-    assert!(served >= served_alone as usize * 8 / 10, "goodput fell: {served} of {served_alone}");
-    assert!(loaded <= unloaded * 5 / 2, "locks waited behind writes: {loaded:?}, alone {unloaded:?}");
+    assert!(served >= served_alone as usize * 9 / 10, "goodput fell: {served} of {served_alone}");
+    assert!(loaded <= unloaded * 2, "locks waited behind writes: {loaded:?}, alone {unloaded:?}");
     assert_eq!(term(), first_term, "the leader changed");
 
     let stored: BTreeSet<_> = range(&cluster, "load/", "load0").await.kvs.into_iter().map(|kv| kv.key).collect();
     let is_rejected = |status: &Status| status.metadata().contains_key(RETRY_AFTER_MS);
     let rejected = results.iter().enumerate().filter(|(_, result)| result.as_ref().is_err_and(is_rejected));
     let rejected: Vec<String> = rejected.map(|(number, _)| format!("load/{number:05}")).collect();
-    assert!(rejected.len() > results.len() * 7 / 10, "only {} writes were rejected early", rejected.len());
+    assert!(rejected.len() >= (results.len() - served) * 8 / 10, "only {} writes were rejected early", rejected.len());
     assert!(rejected.iter().all(|key| !stored.contains(key.as_bytes())), "a rejected write was executed");
     put(&cluster, node, "after", &[], Duration::from_secs(1)).await.expect("writes are served after the flood");
 }

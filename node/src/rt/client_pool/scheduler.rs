@@ -32,6 +32,10 @@ const KNOWN_KINDS_MAX: usize = 1024;
 /// The wait that overload is reduced to, in the short queue and in the longer ones.
 const SHORT_WAIT_TARGET: Duration = Duration::from_millis(250);
 const LONG_WAIT_TARGET: Duration = Duration::from_secs(2);
+/// How often the queue of a running long read is checked for reads that have waited too long.
+const SHED_INTERVAL: Duration = Duration::from_millis(250);
+/// A shorter queue is not checked: its reads may all start at once.
+const SHED_WAITING_MIN: usize = WHOLE_RUNNING_MAX + 1;
 /// Reads of P0 that wait ahead of the others in a queue. Further ones wait like those.
 const URGENT_WAITING_MAX: usize = 64;
 /// After this many of them, one of the others runs.
@@ -62,6 +66,8 @@ pub struct Job {
     pub read: Option<ReadInfo>,
     pub caller: Arc<JobCaller>,
     pub queued_at: Instant,
+    /// The reads behind it were rejected in its favour.
+    pub is_spared: bool,
     /// Returns false if it was stopped.
     pub attempt: Box<dyn FnMut(&ReadAttempt<'_>) -> bool + Send>,
 }
@@ -92,7 +98,7 @@ impl Job {
 
     /// `None` if it may wait until its deadline.
     fn bounded_wait(&self) -> Option<Wait> {
-        let read = self.read.filter(|read| matches!(read.class, RequestClass::Data(_)))?;
+        let read = self.read.filter(|read| matches!(read.class, RequestClass::Data(_)) && !self.is_spared)?;
         Some(Wait { since: self.queued_at, deadline: read.start_by })
     }
 
@@ -116,6 +122,7 @@ struct Queue {
     /// Each [`ReadPlace`] holds a clone.
     places: Arc<()>,
     delay: QueueDelay,
+    shed_at: Instant,
     /// Rows touched, weighted. The queue with the least is next.
     used: u64,
 }
@@ -124,7 +131,8 @@ impl Default for Scheduler {
     fn default() -> Self {
         let queues = std::array::from_fn(|queue| {
             let delay = QueueDelay::new(if queue <= SHORT { SHORT_WAIT_TARGET } else { LONG_WAIT_TARGET });
-            Queue { waiting: VecDeque::new(), urgent: 0, urgent_in_a_row: 0, places: Arc::default(), delay, used: 0 }
+            let (waiting, places) = Default::default();
+            Queue { waiting, urgent: 0, urgent_in_a_row: 0, places, delay, shed_at: rt::now(), used: 0 }
         });
         Self { queues, whole_running: 0, known: HashMap::new() }
     }
@@ -148,6 +156,21 @@ impl Queue {
             None => is_wanted,
         };
         Some((job, may_start))
+    }
+
+    /// Rejects the reads that have waited too long, except the next. That one keeps the thread from running idle.
+    fn shed(&mut self) {
+        if self.waiting.len() < self.urgent + SHED_WAITING_MIN || rt::now() < self.shed_at {
+            return;
+        }
+        let now = rt::now();
+        self.shed_at = now + SHED_INTERVAL;
+        let Some(next) = (self.urgent..self.waiting.len()).find(|&at| self.waiting[at].is_wanted()) else { return };
+        let mut others = self.waiting.split_off(next + 1);
+        let before = others.len();
+        others.retain(|job| job.bounded_wait().is_none_or(|wait| self.delay.keeps(wait, now)));
+        self.waiting[next].is_spared |= others.len() < before;
+        self.waiting.append(&mut others);
     }
 
     fn drop_unwanted(&mut self) {
@@ -211,7 +234,7 @@ impl Scheduler {
     /// Returns false if the job is rejected.
     pub fn push(&mut self, mut job: Job) -> bool {
         job.queue = self.queue_of(job.read, job.queue);
-        job.queued_at = rt::now();
+        (job.queued_at, job.is_spared) = (rt::now(), false);
         job.caller.is_long.store(job.queue > SHORT, Ordering::Relaxed);
         let must_yield = self.queues[SHORT].delay.is_overloaded(job.queued_at)
             || job.read.is_some_and(|read| read.is_member_overloaded);
@@ -266,6 +289,14 @@ impl Scheduler {
     /// Each queue gets half the share of the one before.
     pub fn charge(&mut self, queue: usize, rows: u64) {
         self.queues[queue].used += rows << queue.saturating_sub(SHORT);
+    }
+
+    /// At a pause of a read that has touched `rows` more. Rejects the reads that have waited too long for it.
+    pub fn record_pause(&mut self, queue: usize, rows: u64) {
+        self.charge(queue, rows);
+        if queue > SHORT {
+            self.queues[queue..].iter_mut().for_each(Queue::shed);
+        }
     }
 
     /// After an attempt of `job` that touched `rows`.

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::{ClientPool, HELD_BYTES_MAX};
 use super::{NotRun, ReadAttempt, ReadInfo};
@@ -191,8 +194,31 @@ async fn panic_ends_only_its_own_read() {
     assert_eq!(within_10_s(pool.run_step(|| 5)).await.unwrap(), 5);
 }
 
+#[tokio::test]
+async fn reads_behind_an_endless_one_are_rejected_long_before_their_deadline() {
+    let (pool, endless) = (Arc::new(pool()), EndlessRead::default());
+    let running = endless.start(&pool);
+    EndlessRead::until(&endless.is_whole).await;
+    let read = || pool.read(info(KIND, Duration::from_secs(60)), |_attempt| ());
+    let mut waiting: FuturesUnordered<_> = (0..21).map(|_| read()).collect();
+    let rejected: Vec<_> = within_10_s(waiting.by_ref().take(20).collect()).await;
+    assert!(rejected.iter().all(|result| matches!(result, Err(NotRun::Busy(Priority::P2)))));
+    let on_arrival = [(); 2].map(|()| read().now_or_never());
+    assert!(matches!(on_arrival, [None, Some(Err(NotRun::Busy(_)))]), "only two may wait now");
+    endless.is_ended.store(true, Ordering::Relaxed);
+    running.await.unwrap().unwrap();
+    waiting.next().await.unwrap().expect("the first is served");
+}
+
 fn job(queue: usize) -> Job {
-    Job { queue, read: None, caller: Arc::default(), queued_at: rt::now(), attempt: Box::new(|_attempt| true) }
+    Job {
+        queue,
+        read: None,
+        caller: Arc::default(),
+        queued_at: rt::now(),
+        is_spared: false,
+        attempt: Box::new(|_attempt| true),
+    }
 }
 
 fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {

@@ -140,7 +140,8 @@ impl ClientPool {
         let caller = Arc::new(JobCaller::default());
         let gone = GoneOnDrop(Arc::clone(&caller));
         let busy = || NotRun::Busy(gone.0.priority(read));
-        if !self.shared.push(Job { queue, read, caller, queued_at: rt::now(), attempt: Box::new(run_attempt) })? {
+        let job = Job { queue, read, caller, queued_at: rt::now(), is_spared: false, attempt: Box::new(run_attempt) };
+        if !self.shared.push(job)? {
             return Err(busy());
         }
         let answered = match read {
@@ -268,7 +269,7 @@ impl Shared {
     fn run(&self, mut job: Job) {
         let (queue, caller) = (job.queue, Arc::clone(&job.caller));
         let pause = |rows| {
-            self.state.lock().queues.charge(queue, rows);
+            self.state.lock().queues.record_pause(queue, rows);
             while let Some(shorter) = self.take_shorter(queue) {
                 self.run(shorter);
             }
