@@ -183,6 +183,11 @@ fn overload_under_many_seeds() {
     under_many_seeds(sim::overload);
 }
 
+#[test]
+fn scan_flood_under_many_seeds() {
+    under_many_seeds(sim::scan_flood);
+}
+
 /// Locks expire while their holders still write: nodes, links and clocks fail, and some clients are slow.
 fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
     let classes = vec![

@@ -6,11 +6,14 @@
 //!
 //! The encoded bytes count for a budget until they are sent (`response_memory.rs`). So a client that stops reading
 //! loses its response.
+//!
+//! At full speed, a million keys keep an async thread and the network busy for tens of milliseconds, which delays P0.
+//! So while long reads are overloaded, their responses pause between pieces.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -42,6 +45,8 @@ use crate::storage::CountedView;
 const INLINE_ROWS_MAX: usize = 1000;
 /// Approximate size of a piece.
 const PIECE_BYTES: usize = 64 * 1024;
+/// Between the pieces of a paced response.
+const PIECE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The response of a unary call.
 pub struct Reply<A> {
@@ -320,6 +325,8 @@ struct EncodedBody {
     /// Ends [`drop_unread`] when this is dropped.
     #[expect(dead_code, reason = "it is held, and nothing more")]
     sending: oneshot::Sender<()>,
+    is_paced: fn(Budget) -> bool,
+    pause: Option<Pin<Box<rt::Sleep>>>,
 }
 
 impl EncodedBody {
@@ -328,7 +335,7 @@ impl EncodedBody {
         let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), unsent.held.budget.is_used_up());
         // A task of its own, because a body is not polled while the client does not read.
         rt::spawn(drop_unread(Arc::downgrade(&response.unsent), sent, interval, is_read));
-        Self { unsent: Arc::clone(&response.unsent), sending }
+        Self { unsent: Arc::clone(&response.unsent), sending, is_paced: Budget::is_paced, pause: None }
     }
 }
 
@@ -353,12 +360,18 @@ impl http_body::Body for EncodedBody {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut unsent = self.unsent.lock();
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let body = self.get_mut();
+        if let Some(pause) = &mut body.pause {
+            ready!(pause.as_mut().poll(context));
+        }
+        let mut unsent = body.unsent.lock();
         let Some(unsent) = unsent.as_mut() else {
             return Poll::Ready(Some(Err(Status::deadline_exceeded("holdfast: client stopped reading the response"))));
         };
         let piece = unsent.pieces.pop_front().map(Frame::data);
+        let pauses = !unsent.pieces.is_empty() && (body.is_paced)(unsent.held.budget);
+        body.pause = pauses.then(|| Box::pin(rt::sleep(PIECE_INTERVAL)));
         Poll::Ready(piece.or_else(|| unsent.trailers.take().map(Frame::trailers)).map(Ok))
     }
 }
@@ -421,6 +434,14 @@ mod tests {
         assert!(Reply::of_key(response(5000)).is_ok(), "reads have their own");
         drop(unread);
         assert!(Reply::of_write(response(5000)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn paced_response_pauses_between_its_pieces() {
+        let (text, started) = (vec![b' '; 51 * PIECE_BYTES], rt::now());
+        let body = EncodedBody::new(&EncodedResponse::of_text(&text), PROGRESS_INTERVAL);
+        assert_eq!(EncodedBody { is_paced: |_| true, ..body }.collect().await.unwrap().to_bytes(), text);
+        assert!(rt::now() - started >= 50 * PIECE_INTERVAL);
     }
 
     #[tokio::test]

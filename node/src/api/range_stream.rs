@@ -140,7 +140,7 @@ impl RangeStreamReader {
         let needs = auth::required_access(KeyRequest::Range(request));
         let tenants = ops.find_tenants(&caller, || needs.clone());
         let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
-        let kind = read_kind(("stream", &request.range_end, request.limit, request.count_only));
+        let kind = read_kind(("stream", &request.key, &request.range_end, request.limit, request.count_only));
         if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
         }

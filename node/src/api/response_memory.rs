@@ -61,6 +61,11 @@ impl Budget {
         self.counter().map_or_else(|| rt::reads().is_memory_full(), |held| held.load(Ordering::Relaxed) >= BUDGET_BYTES)
     }
 
+    /// Whether a response pauses between its pieces.
+    pub fn is_paced(self) -> bool {
+        matches!(self, Self::LongReads) && rt::reads().may_send_slowly()
+    }
+
     /// Before a response is encoded. A long read has waited for memory before it started.
     pub fn check(self) -> Result<(), Status> {
         if matches!(self, Self::LongReads) || !self.is_used_up() {

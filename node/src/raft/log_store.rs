@@ -50,8 +50,9 @@ const MESSAGE_BYTES_MAX: usize = 512 * 1024;
 /// How long openraft's core waits for a purge. Less than a heartbeat interval.
 const PURGE_TIMEOUT: Duration = Duration::from_millis(30);
 
-/// Delays of segment preallocation: between steps, and when idle.
-const PREALLOCATION_STEP_INTERVAL: Duration = Duration::from_millis(5);
+/// Delays of segment preallocation: between urgent steps, between others, and when idle.
+const PREALLOCATION_URGENT_INTERVAL: Duration = Duration::from_millis(5);
+const PREALLOCATION_STEP_INTERVAL: Duration = Duration::from_millis(40);
 const PREALLOCATION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Cheap to clone; clones share the log.
@@ -196,6 +197,7 @@ async fn run_preallocation(log: Weak<Wal>, halt: Halt) {
         })
         .await;
         let pause = match prepared {
+            Ok(Ok(PreallocationStep::Urgent)) => PREALLOCATION_URGENT_INTERVAL,
             Ok(Ok(PreallocationStep::More)) => PREALLOCATION_STEP_INTERVAL,
             Ok(Ok(PreallocationStep::Done)) => {
                 logged_error = None;

@@ -42,7 +42,7 @@ use sim as backend;
 #[cfg(madsim)]
 pub mod nemesis {
     pub use super::net::{LinkFaults, set_link_faults};
-    pub use super::sim::{bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled};
+    pub use super::sim::{bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled, set_row_read_time};
 }
 
 pub use backend::{

@@ -46,6 +46,8 @@ struct NodeConditions {
     disk_latency_max: Duration,
     /// Blocking work does not start.
     is_disk_stalled: bool,
+    /// What each row costs a read of a client. `None`: reads take no time, and have no queues.
+    row_read_time: Option<Duration>,
 }
 
 impl Default for NodeConditions {
@@ -57,6 +59,7 @@ impl Default for NodeConditions {
             wall_offset_ms: 0,
             disk_latency_max: Duration::from_micros(1500),
             is_disk_stalled: false,
+            row_read_time: None,
         }
     }
 }
@@ -115,6 +118,15 @@ pub fn bump_wall(node: NodeId, ms: i64) {
 /// Sets the maximum duration of blocking work on `node`, mainly disk access.
 pub fn set_disk_latency(node: NodeId, longest: Duration) {
     update_conditions(node, |s| s.disk_latency_max = longest);
+}
+
+/// Makes the reads of clients on `node` take this long for each row. Once for each node.
+pub fn set_row_read_time(node: NodeId, time: Duration) {
+    update_conditions(node, |s| s.row_read_time = Some(time));
+}
+
+pub(super) fn row_read_time() -> Option<Duration> {
+    current_conditions().row_read_time
 }
 
 /// Stops or resumes blocking work on `node`, mainly disk access.

@@ -2,8 +2,10 @@
 //!
 //! Overwriting written blocks needs no file system metadata, so fdatasync does not wait for the journal. Measured on
 //! ext4 (4 KiB entries, median of 600): 117 us into written zeros, 148 us into a hole or past the end, 188 to 200 us
-//! into unwritten extents of `fallocate`. Zeroing 64 MiB takes 25 to 170 ms, so it is done in background steps.
-//! Rotation does not wait for it: without a finished spare, the new file has no zeros.
+//! into unwritten extents of `fallocate`.
+//!
+//! The zeros are written slowly, because they compete with the entries for the disk. Rotation does not wait for them:
+//! the rest of a new file reads as zeros too. A log that outruns them writes large batches, which gain little.
 //!
 //! The spare is also the log's reserve on a full disk, because its blocks are allocated. So a restart keeps it.
 
@@ -20,8 +22,9 @@ use crate::env::{Disk, DiskFile, OpenMode, mutant_active};
 pub(super) const SPARE_NAME: &str = "spare";
 /// Free space to leave beside a spare, for a state on the same file system.
 pub const FREE_BYTES_MIN: u64 = 128 * 1024 * 1024;
-/// Zeros written per step.
-const STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// Zeros written per step, into a new file and into the spare of an earlier run.
+const STEP_BYTES: u64 = 256 * 1024;
+const URGENT_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Zeros per write. The allocator would keep a buffer for a whole step.
 const WRITE_BYTES: u64 = 64 * 1024;
 
@@ -30,8 +33,10 @@ const WRITE_BYTES: u64 = 64 * 1024;
 pub enum PreallocationStep {
     /// Nothing left to do.
     Done,
-    /// Another step is needed.
+    /// The log can use the spare, and another step makes more of its syncs fast.
     More,
+    /// Another step is needed before the log can use the spare.
+    Urgent,
 }
 
 /// Gives up the reserve of a log that is not open, because a start needs the space.
@@ -46,11 +51,19 @@ pub(super) struct PreallocatedSegment {
     pub geometry: Geometry,
     /// Bytes zeroed and synced.
     zeroed: u64,
+    /// Whether this run created the file.
+    is_new: bool,
 }
 
 impl PreallocatedSegment {
+    /// Whether all its blocks are written, and so allocated even without `fallocate`.
     pub fn is_ready(&self) -> bool {
         self.zeroed == self.geometry.file_bytes()
+    }
+
+    /// Whether the whole file reads as zeros.
+    fn is_blank(&self) -> bool {
+        self.is_new || self.is_ready()
     }
 }
 
@@ -85,7 +98,7 @@ impl Wal {
                     None => self.disk.open(&path, OpenMode::CreateNew).map_err(&failed)?,
                 };
                 // The zeros of an earlier run may be incomplete.
-                let spare = slot.insert(PreallocatedSegment { file, geometry, zeroed: 0 });
+                let spare = slot.insert(PreallocatedSegment { file, geometry, zeroed: 0, is_new: !is_allocated });
                 if !is_allocated {
                     spare.file.allocate(bytes).map_err(&failed)?;
                 }
@@ -96,14 +109,17 @@ impl Wal {
         if left == 0 {
             return Ok(PreallocationStep::Done);
         }
-        let step = left.min(STEP_BYTES);
+        let step = left.min(if spare.is_blank() { STEP_BYTES } else { URGENT_STEP_BYTES });
         let (zeros, end) = (vec![0; step.min(WRITE_BYTES) as usize], spare.zeroed + step);
         for offset in (spare.zeroed..end).step_by(zeros.len()) {
             spare.file.write_all_at(&zeros[..(end - offset).min(WRITE_BYTES) as usize], offset).map_err(&failed)?;
         }
         spare.file.sync().map_err(&failed)?;
         spare.zeroed += step;
-        Ok(if spare.is_ready() { PreallocationStep::Done } else { PreallocationStep::More })
+        if spare.is_ready() {
+            return Ok(PreallocationStep::Done);
+        }
+        Ok(if spare.is_blank() { PreallocationStep::More } else { PreallocationStep::Urgent })
     }
 
     /// The spare of an earlier run. A full disk would not return its blocks. One of another size is removed.
@@ -119,13 +135,13 @@ impl Wal {
         Ok(None)
     }
 
-    /// Turns a finished spare of the right layout into this segment, if it is not locked.
+    /// Turns a blank spare of the right layout into this segment, if it is not locked.
     ///
     /// Keeps the lock until the rename: [`Wal::preallocate_next`] would remove the file under its old name, and entries
     /// would be synced into a file without a name.
     pub(super) fn rename_to_segment(&self, header: &SegmentHeader) -> Result<Option<Segment>, WalError> {
         let Some(mut slot) = self.preallocated.try_lock() else { return Ok(None) };
-        let fits = |spare: &PreallocatedSegment| spare.is_ready() && spare.geometry == header.geometry;
+        let fits = |spare: &PreallocatedSegment| spare.is_blank() && spare.geometry == header.geometry;
         let Some(spare) = slot.take_if(|spare| fits(spare)) else { return Ok(None) };
         let path = self.dir.join(SPARE_NAME);
         let failed = WalError::io(&path, "segment activation");

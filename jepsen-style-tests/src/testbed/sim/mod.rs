@@ -44,7 +44,7 @@ pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
 pub use overload::{
     Keys, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot, overload,
-    renewal_beside_slow_apply,
+    renewal_beside_slow_apply, scan_flood,
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
 pub use scenarios::{catch_up, failover};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{join_all, select};
+use futures::future::{join_all, select, try_join_all};
 use holdfast_node::env::CrashPolicy;
 use holdfast_node::rt::{self, nemesis};
 use holdfast_node::types::FeatureLevel;
@@ -25,6 +25,8 @@ use crate::testbed::NodeIndex;
 
 const COUNTER: &str = "counter";
 const CLIENTS: u64 = 6;
+/// More than a short read may touch.
+const SCANNED_KEYS: usize = 1100;
 const FAULTS: usize = 8;
 /// Shorter than an election, so that many attempts are still under way when the next begins.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -344,4 +346,81 @@ pub async fn overload(trace: Trace) {
     assert!(rejected.len() >= (results.len() - served) * 8 / 10, "only {} writes were rejected early", rejected.len());
     assert!(rejected.iter().all(|key| !stored.contains(key.as_bytes())), "a rejected write was executed");
     put(&cluster, node, "after", &[], Duration::from_secs(1)).await.expect("writes are served after the flood");
+}
+
+/// Reads all keys of [`scan_flood`].
+async fn scan(cluster: &SimCluster, node: NodeIndex) -> Result<(), Status> {
+    let mut request =
+        Request::new(RangeRequest { key: "data/".into(), range_end: "data0".into(), ..Default::default() });
+    request.set_timeout(Duration::from_secs(30));
+    let call = cluster.client().spawn(async move { SimCluster::kv(node).range(request).await });
+    assert_eq!(call.await.expect("the client runs")?.into_inner().kvs.len(), SCANNED_KEYS);
+    Ok(())
+}
+
+/// 600 clients repeat scans that take seconds: the members keep serving them, the surplus is rejected long before its
+/// timeout, and locks, renewals and short reads stay fast.
+pub async fn scan_flood(trace: Trace) {
+    const FLOOD: Duration = Duration::from_secs(15);
+    let cluster = start(&trace).await;
+    let (leader, node) = (cluster.wait_leader(None).await, thread_rng().gen_range(0..cluster.len()));
+    for key in 0..SCANNED_KEYS {
+        put(&cluster, leader, &format!("data/{key}"), &[], FLOOD).await.expect("a healthy cluster answers");
+    }
+    cluster.converge().await;
+    let row_time = Duration::from_micros(thread_rng().gen_range(500..1500));
+    (0..cluster.len()).for_each(|node| nemesis::set_row_read_time(cluster.machine_id(node), row_time));
+    let term = || cluster.server(leader).map(|server| server.ops().status().term);
+    let (first_term, unloaded) = (term(), lock_latency(&cluster, node, Instant::now() + FLOOD / 5).await);
+    let scan_each = async || {
+        let begun = Instant::now();
+        try_join_all((0..cluster.len()).map(|node| scan(&cluster, node))).await.expect("a single scan is served");
+        begun.elapsed()
+    };
+    // From the first scan, each member learns that these reads are long.
+    scan_each().await;
+    let (scan_time, end, served) = (scan_each().await, Instant::now() + FLOOD, std::cell::Cell::new(0));
+    let late = std::cell::Cell::new(0);
+    let scanner = async |number: usize| {
+        sleep(Duration::from_millis(number as u64)).await;
+        while Instant::now() < end {
+            let sent = Instant::now();
+            match scan(&cluster, number % cluster.len()).await {
+                Ok(()) => served.set(served.get() + usize::from(Instant::now() < end + scan_time)),
+                Err(status) => {
+                    assert!(status.metadata().contains_key(RETRY_AFTER_MS), "{status}");
+                    late.set(late.get() + usize::from(sent.elapsed() > FLOOD * 2 / 3));
+                    sleep(Duration::from_millis(thread_rng().gen_range(1000..3000))).await;
+                }
+            }
+        }
+    };
+    let (_, loaded, ()) = futures::join!(
+        join_all((0..600).map(scanner)),
+        lock_latency(&cluster, node, end),
+        renew_and_read(&cluster, node, end)
+    );
+    let (served, capacity) = (served.get(), FLOOD.div_duration_f64(scan_time) * cluster.len() as f64);
+    trace.log(format!("{served} of {capacity:.1} scans of {scan_time:?}; locks {loaded:?}, {unloaded:?}"));
+    // A queue of up to four reads is judged only when the running one ends.
+    assert!(late.get() <= 4 * cluster.len(), "{} scans were rejected late", late.get());
+    assert!(served as f64 >= 0.9 * capacity, "goodput fell: {served} of {capacity:.1}");
+    assert!(loaded <= unloaded * 2, "locks waited behind scans: {loaded:?}, alone {unloaded:?}");
+    assert_eq!(term(), first_term, "the leader changed");
+    assert!(scan_each().await < scan_time * 2, "scans are slow after the flood");
+}
+
+/// Renews a short lease and reads a few keys, until `end`. Panics if either is slow.
+async fn renew_and_read(cluster: &SimCluster, node: NodeIndex, end: Instant) {
+    let grant = async move {
+        LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { ttl: 3, id: 0 }).await
+    };
+    let id = cluster.client().spawn(grant).await.expect("the client runs").expect("a lease").into_inner().id;
+    while Instant::now() < end {
+        assert_eq!(renew(cluster, node, id).await, Some(3), "a renewal waited behind scans");
+        let sent = Instant::now();
+        assert_eq!(range(cluster, "data/998", "data0").await.count, 2);
+        assert!(sent.elapsed() < Duration::from_millis(200), "a short read waited behind scans");
+        sleep(Duration::from_millis(100)).await;
+    }
 }

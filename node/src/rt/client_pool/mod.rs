@@ -31,8 +31,10 @@ use crate::types::{Priority, RequestClass};
 
 #[cfg(madsim)]
 mod inline;
-#[cfg(not(madsim))]
 mod scheduler;
+mod submit;
+#[cfg(madsim)]
+mod tasks;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 #[cfg(not(madsim))]

@@ -20,8 +20,6 @@ pub const WHOLE: usize = QUEUES - 1;
 
 /// Rows that a read may touch in each queue.
 pub const ROWS_MAX: [u64; QUEUES] = [u64::MAX, SHORT_ROWS_MAX, 1 << 14, 1 << 18, u64::MAX];
-/// What a step counts for the share of its queue.
-pub const STEP_ROWS: u64 = 1 << 12;
 
 /// Running reads of any length, because each builds a response of any size.
 const WHOLE_RUNNING_MAX: usize = 4;
@@ -33,7 +31,9 @@ const KNOWN_KINDS_MAX: usize = 1024;
 const SHORT_WAIT_TARGET: Duration = Duration::from_millis(250);
 const LONG_WAIT_TARGET: Duration = Duration::from_secs(2);
 /// How often the queue of a running long read is checked for reads that have waited too long.
-const SHED_INTERVAL: Duration = Duration::from_millis(250);
+const SHED_INTERVAL: Duration = Duration::from_millis(2);
+/// One check rejects this part of a queue. Clients that are rejected together come back together, which delays P0.
+const SHED_DIVISOR: usize = 256;
 /// A shorter queue is not checked: its reads may all start at once.
 const SHED_WAITING_MIN: usize = WHOLE_RUNNING_MAX + 1;
 /// Reads of P0 that wait ahead of the others in a queue. Further ones wait like those.
@@ -127,10 +127,14 @@ struct Queue {
     used: u64,
 }
 
+fn wait_target(queue: usize) -> Duration {
+    if queue <= SHORT { SHORT_WAIT_TARGET } else { LONG_WAIT_TARGET }
+}
+
 impl Default for Scheduler {
     fn default() -> Self {
         let queues = std::array::from_fn(|queue| {
-            let delay = QueueDelay::new(if queue <= SHORT { SHORT_WAIT_TARGET } else { LONG_WAIT_TARGET });
+            let delay = QueueDelay::new(wait_target(queue));
             let (waiting, places) = Default::default();
             Queue { waiting, urgent: 0, urgent_in_a_row: 0, places, delay, shed_at: rt::now(), used: 0 }
         });
@@ -158,19 +162,26 @@ impl Queue {
         Some((job, may_start))
     }
 
-    /// Rejects the reads that have waited too long, except the next. That one keeps the thread from running idle.
+    /// Rejects some reads that have waited too long, but not the next. That one keeps the thread from running idle.
     fn shed(&mut self) {
-        if self.waiting.len() < self.urgent + SHED_WAITING_MIN || rt::now() < self.shed_at {
+        let is_shedding = self.waiting.get(self.urgent).is_some_and(|next| next.is_spared);
+        let is_short = self.waiting.len() < self.urgent + SHED_WAITING_MIN;
+        if (is_short && !is_shedding) || rt::now() < self.shed_at {
             return;
         }
         let now = rt::now();
         self.shed_at = now + SHED_INTERVAL;
-        let Some(next) = (self.urgent..self.waiting.len()).find(|&at| self.waiting[at].is_wanted()) else { return };
-        let mut others = self.waiting.split_off(next + 1);
-        let before = others.len();
-        others.retain(|job| job.bounded_wait().is_none_or(|wait| self.delay.keeps(wait, now)));
-        self.waiting[next].is_spared |= others.len() < before;
-        self.waiting.append(&mut others);
+        let next = self.urgent;
+        while self.waiting.get(next).is_some_and(|job| !job.is_wanted()) {
+            self.waiting.remove(next);
+            self.delay.record_late(now);
+        }
+        for _ in 0..self.waiting.len().div_ceil(SHED_DIVISOR) {
+            let oldest = (next + 1..self.waiting.len()).find_map(|at| Some((at, self.waiting[at].bounded_wait()?)));
+            let Some((at, _)) = oldest.filter(|(_, wait)| !self.delay.keeps(*wait, now)) else { return };
+            self.waiting.remove(at);
+            self.waiting[next].is_spared = true;
+        }
     }
 
     fn drop_unwanted(&mut self) {
@@ -187,12 +198,18 @@ impl Scheduler {
         self.queues[group.queues()].iter().map(|queue| queue.waiting.len()).sum()
     }
 
-    /// As after seconds in which a late read started every `interval`.
-    #[cfg(test)]
-    pub fn overload(&mut self, queue: usize, interval: Duration) {
+    /// Whether clients request more long reads than the threads can run.
+    pub fn is_congested(&self) -> bool {
         let now = rt::now();
+        self.queues[Group::Background.queues()].iter().any(|queue| queue.delay.is_overloaded(now))
+    }
+
+    /// As after seconds in which a late read started every `interval`.
+    #[cfg(all(test, not(madsim)))]
+    pub fn overload(&mut self, queue: usize, interval: Duration) {
+        let (now, waited) = (rt::now(), wait_target(queue).mul_f64(1.2));
         for start in (0..1000).map(|number| now + interval * number) {
-            let wait = Wait { since: start - Duration::from_millis(300), deadline: start + Duration::from_secs(60) };
+            let wait = Wait { since: start - waited, deadline: start + Duration::from_secs(60) };
             self.queues[queue].delay.starts(wait, start);
         }
     }

@@ -263,6 +263,15 @@ fn overloaded_queue_rejects_a_read_before_it_is_prepared() {
 }
 
 #[test]
+fn only_overloaded_long_reads_slow_the_sending_of_responses() {
+    let mut queues = Scheduler::default();
+    queues.overload(SHORT, Duration::from_millis(100));
+    assert!(queues.push(job(WHOLE)) && !queues.is_congested());
+    queues.overload(WHOLE, Duration::from_millis(100));
+    assert!(queues.is_congested());
+}
+
+#[test]
 fn each_queue_gets_half_the_share_of_the_one_before() {
     let mut queues = Scheduler::default();
     let mut taken = [0; 5];

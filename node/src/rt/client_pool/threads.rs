@@ -7,17 +7,19 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use openraft_rt::Instant as _;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use tokio::sync::oneshot;
 
-use super::scheduler::{Group, Job, JobCaller, ROWS_MAX, SHORT, STEP_ROWS, STEPS, Scheduler};
+use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
+use super::submit::submit;
 use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::rt::{self, Panicked, ThreadPriority, catch_unwind};
+use crate::rt::{self, ThreadPriority};
 use crate::types::Priority;
 
 /// Size of finished responses that are not sent yet. Beyond it, only short reads start.
 pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// What a step counts for the share of its queue.
+const STEP_ROWS: u64 = 1 << 12;
 
 const PASSWORD_THREADS: usize = 2;
 
@@ -105,7 +107,7 @@ impl ClientPool {
         F: Fn(&ReadAttempt<'_>) -> T + Send + 'static,
         T: Send + 'static,
     {
-        self.run(SHORT, Some(info), read).await
+        submit(self.shared.name, SHORT, Some(info), read, |job| self.shared.push(job)).await
     }
 
     /// Runs a step of longer work, unless the caller is dropped before. It delays other work for as long as it takes.
@@ -115,50 +117,9 @@ impl ClientPool {
         T: Send + 'static,
     {
         let mut step = Some(step);
-        let result = self.run(STEPS, None, move |_attempt| step.take().map(|step| step())).await?;
+        let work = move |_attempt: &ReadAttempt<'_>| step.take().map(|step| step());
+        let result = submit(self.shared.name, STEPS, None, work, |job| self.shared.push(job)).await?;
         result.ok_or(NotRun::Busy(Priority::P2))
-    }
-
-    async fn run<T, F>(&self, queue: usize, read: Option<ReadInfo>, mut work: F) -> Result<T, NotRun>
-    where
-        F: FnMut(&ReadAttempt<'_>) -> T + Send + 'static,
-        T: Send + 'static,
-    {
-        let (sender, mut answer) = oneshot::channel();
-        let mut sender = Some(sender);
-        let run_attempt = move |attempt: &ReadAttempt<'_>| {
-            let result = catch_unwind(|| work(attempt));
-            if attempt.is_stopped() {
-                return false;
-            }
-            if let Some(sender) = sender.take() {
-                // The caller may be gone.
-                let _unread = sender.send(result);
-            }
-            true
-        };
-        let caller = Arc::new(JobCaller::default());
-        let gone = GoneOnDrop(Arc::clone(&caller));
-        let busy = || NotRun::Busy(gone.0.priority(read));
-        let job = Job { queue, read, caller, queued_at: rt::now(), is_spared: false, attempt: Box::new(run_attempt) };
-        if !self.shared.push(job)? {
-            return Err(busy());
-        }
-        let answered = match read {
-            Some(info) => match rt::timeout(info.start_by.saturating_duration_since(rt::now()), &mut answer).await {
-                Err(_elapsed) if !gone.0.is_served.load(Ordering::Relaxed) => return Err(busy()),
-                Err(_elapsed) => answer.await,
-                Ok(answered) => answered,
-            },
-            None => answer.await,
-        };
-        match answered {
-            Ok(result) => result.map_err(|panicked: Panicked| {
-                NotRun::Failed(io::Error::other(format!("{} thread panicked: {panicked}", self.shared.name)))
-            }),
-            // Rejected in the queue, or stopped after its deadline.
-            Err(_dropped) => Err(busy()),
-        }
     }
 
     /// Counts a response of this size until the result is dropped.
@@ -167,18 +128,15 @@ impl ClientPool {
         HeldBytes { shared: Arc::clone(&self.shared), bytes }
     }
 
+    /// Whether a slower sending of responses costs no throughput: the threads are overloaded, and memory is not short.
+    pub fn may_send_slowly(&self) -> bool {
+        self.shared.held_bytes.load(Ordering::Relaxed) < HELD_BYTES_MAX / 2
+            && self.shared.state.lock().queues.is_congested()
+    }
+
     /// Whether the responses that are held take all memory that they may.
     pub fn is_memory_full(&self) -> bool {
         self.shared.is_memory_full()
-    }
-}
-
-/// Marks a caller as gone.
-struct GoneOnDrop(Arc<JobCaller>);
-
-impl Drop for GoneOnDrop {
-    fn drop(&mut self) {
-        self.0.is_gone.store(true, Ordering::Relaxed);
     }
 }
 

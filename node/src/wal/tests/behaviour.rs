@@ -134,13 +134,36 @@ fn reserve_is_the_space_already_allocated() {
     log.sync().unwrap();
     assert!(log.has_reserve_for(1, 20) && !log.has_reserve_for(2, 20) && !log.has_reserve_for(1, 500));
     disk.set_free_bytes(Path::new(DIR), u64::MAX);
-    while log.preallocate_next().unwrap() == PreallocationStep::More {}
+    while log.preallocate_next().unwrap() != PreallocationStep::Done {}
     disk.set_free_bytes(Path::new(DIR), 0);
     assert!(log.has_reserve_for(8, 20) && !log.has_reserve_for(9, 20) && !log.has_reserve_for(1, 600));
     drop(log);
     let log = voted(&disk);
-    while log.preallocate_next().unwrap() == PreallocationStep::More {}
+    while log.preallocate_next().unwrap() != PreallocationStep::Done {}
     assert!(log.has_reserve_for(8, 20), "the disk would not give it back after a restart");
+}
+
+#[test]
+fn unfinished_spare_becomes_a_segment_only_if_it_is_new() {
+    let (disk, spare) = (FaultyDisk::new(1), Path::new(DIR).join("spare"));
+    let options = WalOptions { data_bytes: 5 << 20, ..small() };
+    let open = || Wal::open(Arc::new(disk.clone()), Path::new(DIR), options.clone(), IDENTITY).unwrap().0;
+    let fill_segment = |log: &Wal, first| {
+        log.append(&run_of(first, first + 8, 100_000)).unwrap();
+        log.sync().unwrap();
+    };
+    let log = open();
+    log.save_vote(Vote { term: 1, node: 1, committed: true }).unwrap();
+    assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::More);
+    fill_segment(&log, 0);
+    assert!(!disk.exists(&spare).unwrap());
+    assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::More);
+    drop(log);
+    let log = open();
+    assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::Urgent);
+    fill_segment(&log, 8);
+    assert!(disk.exists(&spare).unwrap(), "the content of an old file is unknown");
+    assert_eq!(log.read(0..16, usize::MAX).unwrap(), run_of(0, 16, 100_000));
 }
 
 #[test]
