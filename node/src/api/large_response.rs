@@ -370,7 +370,8 @@ impl http_body::Body for EncodedBody {
             return Poll::Ready(Some(Err(Status::deadline_exceeded("holdfast: client stopped reading the response"))));
         };
         let piece = unsent.pieces.pop_front().map(Frame::data);
-        let pauses = !unsent.pieces.is_empty() && (body.is_paced)(unsent.held.budget);
+        // A text has no trailers. It may be the response of any call, and the read behind it was paced already.
+        let pauses = unsent.trailers.is_some() && !unsent.pieces.is_empty() && (body.is_paced)(unsent.held.budget);
         body.pause = pauses.then(|| Box::pin(rt::sleep(PIECE_INTERVAL)));
         Poll::Ready(piece.or_else(|| unsent.trailers.take().map(Frame::trailers)).map(Ok))
     }
@@ -439,8 +440,12 @@ mod tests {
     #[tokio::test]
     async fn paced_response_pauses_between_its_pieces() {
         let (text, started) = (vec![b' '; 51 * PIECE_BYTES], rt::now());
-        let body = EncodedBody::new(&EncodedResponse::of_text(&text), PROGRESS_INTERVAL);
-        assert_eq!(EncodedBody { is_paced: |_| true, ..body }.collect().await.unwrap().to_bytes(), text);
+        let response = EncodedResponse::new(pieces_of(&text), Budget::LongReads).unwrap();
+        let body = EncodedBody::new(&response, PROGRESS_INTERVAL);
+        assert_eq!(
+            EncodedBody { is_paced: |_| true, ..body }.collect().await.unwrap().to_bytes()[PREFIX_BYTES..],
+            text
+        );
         assert!(rt::now() - started >= 50 * PIECE_INTERVAL);
     }
 

@@ -5,7 +5,7 @@
 //! into unwritten extents of `fallocate`.
 //!
 //! The zeros are written slowly, because they compete with the entries for the disk. Rotation does not wait for them:
-//! the rest of a new file reads as zeros too. A log that outruns them writes large batches, which gain little.
+//! the rest of a new file reads as zeros too. A log that outruns them has the slower syncs.
 //!
 //! The spare is also the log's reserve on a full disk, because its blocks are allocated. So a restart keeps it.
 
@@ -22,8 +22,9 @@ use crate::env::{Disk, DiskFile, OpenMode, mutant_active};
 pub(super) const SPARE_NAME: &str = "spare";
 /// Free space to leave beside a spare, for a state on the same file system.
 pub const FREE_BYTES_MIN: u64 = 128 * 1024 * 1024;
-/// Zeros written per step, into a new file and into the spare of an earlier run.
-const STEP_BYTES: u64 = 256 * 1024;
+/// The steps for a segment, unless it is small or they are urgent. By default, each has 256 KiB.
+const STEPS: u64 = 256;
+const STEP_UNIT_BYTES: u64 = 8 * 1024;
 const URGENT_STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Zeros per write. The allocator would keep a buffer for a whole step.
 const WRITE_BYTES: u64 = 64 * 1024;
@@ -35,7 +36,7 @@ pub enum PreallocationStep {
     Done,
     /// The log can use the spare, and another step makes more of its syncs fast.
     More,
-    /// Another step is needed before the log can use the spare.
+    /// Another step is needed before the log can use the spare, or can count on it while the disk fills.
     Urgent,
 }
 
@@ -90,7 +91,7 @@ impl Wal {
                 let bytes = geometry.file_bytes();
                 let kept = self.reopen_spare(&path, bytes).map_err(&failed)?;
                 let is_allocated = kept.is_some();
-                if !is_allocated && self.disk.free_bytes(&self.dir).map_err(&failed)? < bytes + FREE_BYTES_MIN {
+                if !is_allocated && !self.has_space_for_spare().map_err(&failed)? {
                     return Err(WalError::NoSpace { dir: self.dir.clone(), bytes });
                 }
                 let file = match kept {
@@ -109,7 +110,9 @@ impl Wal {
         if left == 0 {
             return Ok(PreallocationStep::Done);
         }
-        let step = left.min(if spare.is_blank() { STEP_BYTES } else { URGENT_STEP_BYTES });
+        let is_urgent = !spare.is_blank() || !self.has_space_for_spare().map_err(&failed)?;
+        let slow_step = spare.geometry.data_bytes.div_ceil(STEPS).next_multiple_of(STEP_UNIT_BYTES);
+        let step = left.min(if is_urgent { URGENT_STEP_BYTES } else { slow_step });
         let (zeros, end) = (vec![0; step.min(WRITE_BYTES) as usize], spare.zeroed + step);
         for offset in (spare.zeroed..end).step_by(zeros.len()) {
             spare.file.write_all_at(&zeros[..(end - offset).min(WRITE_BYTES) as usize], offset).map_err(&failed)?;
@@ -119,7 +122,11 @@ impl Wal {
         if spare.is_ready() {
             return Ok(PreallocationStep::Done);
         }
-        Ok(if spare.is_blank() { PreallocationStep::More } else { PreallocationStep::Urgent })
+        Ok(if is_urgent { PreallocationStep::Urgent } else { PreallocationStep::More })
+    }
+
+    fn has_space_for_spare(&self) -> io::Result<bool> {
+        Ok(self.disk.free_bytes(&self.dir)? >= Geometry::of(&self.options).file_bytes() + FREE_BYTES_MIN)
     }
 
     /// The spare of an earlier run. A full disk would not return its blocks. One of another size is removed.

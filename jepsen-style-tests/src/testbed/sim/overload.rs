@@ -271,18 +271,20 @@ pub async fn renewal_beside_slow_apply(trace: Trace) {
     assert_eq!(renew(&cluster, leader, id).await, Some(0));
 }
 
-/// The mean time to take and release a lock, until `end`.
+/// The p99 of the time to take and release a lock, until `end`.
 async fn lock_latency(cluster: &SimCluster, node: NodeIndex, end: Instant) -> Duration {
     let locking = cluster.client().spawn(async move {
         let grant = LeaseGrantRequest { ttl: 60, id: 0 };
         let lease = LeaseClient::new(SimCluster::channel(node)).lease_grant(grant).await?.into_inner().id;
-        let (mut locks, begun, mut rounds) = (LockClient::new(SimCluster::channel(node)), Instant::now(), 0);
+        let (mut locks, mut times) = (LockClient::new(SimCluster::channel(node)), Vec::new());
         while Instant::now() < end {
+            let begun = Instant::now();
             let key = locks.lock(LockRequest { name: "lock".into(), lease }).await?.into_inner().key;
             locks.unlock(UnlockRequest { key }).await?;
-            rounds += 1;
+            times.push(begun.elapsed());
         }
-        Ok::<_, Status>(begun.elapsed() / rounds)
+        times.sort();
+        Ok::<_, Status>(times[times.len() * 99 / 100])
     });
     locking.await.expect("the client runs").expect("locks are served")
 }
@@ -302,9 +304,10 @@ async fn flood(
 }
 
 /// Up to ten times the writes that slow disks allow: the surplus is rejected and not executed, the rest is served,
-/// locks stay fast, and the leader stays.
+/// locks and renewals stay fast, and the leader stays.
 pub async fn overload(trace: Trace) {
-    const FLOOD: Duration = Duration::from_secs(8);
+    // In 8 s, the random disks alone move the measured capacity by a tenth.
+    const FLOOD: Duration = Duration::from_secs(30);
     let cluster = start(&trace).await;
     let leader = cluster.wait_leader(None).await;
     let node = thread_rng().gen_range(0..cluster.len());
@@ -330,9 +333,9 @@ pub async fn overload(trace: Trace) {
             sleep(Duration::from_millis(300)).await;
             flood(&cluster, node, FLOOD / (factor * served_alone), factor * served_alone).await
         };
-        futures::join!(locks, writes)
+        futures::join!(locks, writes, keep_lease(&cluster, node, Instant::now() + FLOOD))
     };
-    let (loaded, results) = loaded.await;
+    let (loaded, results, ()) = loaded.await;
     let served = results.iter().filter(|result| result.is_ok()).count();
     trace.log(format!("{served} of {} served, {served_alone} alone; locks {loaded:?}, {unloaded:?}", results.len()));
     assert!(served >= served_alone as usize * 9 / 10, "goodput fell: {served} of {served_alone}");
@@ -395,12 +398,15 @@ pub async fn scan_flood(trace: Trace) {
             }
         }
     };
-    let (_, loaded, ()) = futures::join!(
+    let (_, loaded, (), ()) = futures::join!(
         join_all((0..600).map(scanner)),
         lock_latency(&cluster, node, end),
-        renew_and_read(&cluster, node, end)
+        keep_lease(&cluster, node, end),
+        read_few_keys(&cluster, end)
     );
-    let (served, capacity) = (served.get(), FLOOD.div_duration_f64(scan_time) * cluster.len() as f64);
+    // Whole scans of each member, with 5 % for the gaps between them.
+    let (served, capacity) =
+        (served.get(), (FLOOD + scan_time).div_duration_f64(scan_time * 21 / 20).floor() * cluster.len() as f64);
     trace.log(format!("{served} of {capacity:.1} scans of {scan_time:?}; locks {loaded:?}, {unloaded:?}"));
     // A queue of up to four reads is judged only when the running one ends.
     assert!(late.get() <= 4 * cluster.len(), "{} scans were rejected late", late.get());
@@ -410,14 +416,21 @@ pub async fn scan_flood(trace: Trace) {
     assert!(scan_each().await < scan_time * 2, "scans are slow after the flood");
 }
 
-/// Renews a short lease and reads a few keys, until `end`. Panics if either is slow.
-async fn renew_and_read(cluster: &SimCluster, node: NodeIndex, end: Instant) {
+/// Renews a short lease until `end`. Panics if that is slow.
+async fn keep_lease(cluster: &SimCluster, node: NodeIndex, end: Instant) {
     let grant = async move {
         LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { ttl: 3, id: 0 }).await
     };
     let id = cluster.client().spawn(grant).await.expect("the client runs").expect("a lease").into_inner().id;
     while Instant::now() < end {
-        assert_eq!(renew(cluster, node, id).await, Some(3), "a renewal waited behind scans");
+        assert_eq!(renew(cluster, node, id).await, Some(3), "a renewal waited behind the load");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Reads the last two keys of the scanned range until `end`. Panics if that is slow.
+async fn read_few_keys(cluster: &SimCluster, end: Instant) {
+    while Instant::now() < end {
         let sent = Instant::now();
         assert_eq!(range(cluster, "data/998", "data0").await.count, 2);
         assert!(sent.elapsed() < Duration::from_millis(200), "a short read waited behind scans");

@@ -173,12 +173,16 @@ impl Queue {
         self.shed_at = now + SHED_INTERVAL;
         let next = self.urgent;
         while self.waiting.get(next).is_some_and(|job| !job.is_wanted()) {
-            self.waiting.remove(next);
-            self.delay.record_late(now);
+            if self.waiting.remove(next).is_some_and(|job| job.bounded_wait().is_some_and(|wait| wait.deadline <= now))
+            {
+                self.delay.record_late(now);
+            }
         }
+        let mut from = next + 1;
         for _ in 0..self.waiting.len().div_ceil(SHED_DIVISOR) {
-            let oldest = (next + 1..self.waiting.len()).find_map(|at| Some((at, self.waiting[at].bounded_wait()?)));
+            let oldest = (from..self.waiting.len()).find_map(|at| Some((at, self.waiting[at].bounded_wait()?)));
             let Some((at, _)) = oldest.filter(|(_, wait)| !self.delay.keeps(*wait, now)) else { return };
+            from = at;
             self.waiting.remove(at);
             self.waiting[next].is_spared = true;
         }

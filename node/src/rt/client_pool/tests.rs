@@ -264,11 +264,13 @@ fn overloaded_queue_rejects_a_read_before_it_is_prepared() {
 
 #[test]
 fn only_overloaded_long_reads_slow_the_sending_of_responses() {
-    let mut queues = Scheduler::default();
-    queues.overload(SHORT, Duration::from_millis(100));
-    assert!(queues.push(job(WHOLE)) && !queues.is_congested());
-    queues.overload(WHOLE, Duration::from_millis(100));
-    assert!(queues.is_congested());
+    let pool = pool();
+    pool.overload(SHORT);
+    assert!(!pool.may_send_slowly());
+    pool.overload(WHOLE);
+    assert!(pool.may_send_slowly());
+    let _unsent = pool.hold(HELD_BYTES_MAX / 2);
+    assert!(!pool.may_send_slowly(), "slow responses would use up the memory");
 }
 
 #[test]

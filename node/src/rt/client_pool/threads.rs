@@ -130,8 +130,14 @@ impl ClientPool {
 
     /// Whether a slower sending of responses costs no throughput: the threads are overloaded, and memory is not short.
     pub fn may_send_slowly(&self) -> bool {
+        // An async thread must not wait for one of low priority at each piece.
         self.shared.held_bytes.load(Ordering::Relaxed) < HELD_BYTES_MAX / 2
-            && self.shared.state.lock().queues.is_congested()
+            && self.shared.state.try_lock().is_some_and(|state| state.queues.is_congested())
+    }
+
+    #[cfg(test)]
+    pub(super) fn overload(&self, queue: usize) {
+        self.shared.state.lock().queues.overload(queue, std::time::Duration::from_millis(100));
     }
 
     /// Whether the responses that are held take all memory that they may.

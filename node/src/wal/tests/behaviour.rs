@@ -158,6 +158,9 @@ fn unfinished_spare_becomes_a_segment_only_if_it_is_new() {
     fill_segment(&log, 0);
     assert!(!disk.exists(&spare).unwrap());
     assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::More);
+    disk.set_free_bytes(Path::new(DIR), 0);
+    assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::Urgent, "it is the reserve");
+    disk.set_free_bytes(Path::new(DIR), u64::MAX);
     drop(log);
     let log = open();
     assert_eq!(log.preallocate_next().unwrap(), PreallocationStep::Urgent);
