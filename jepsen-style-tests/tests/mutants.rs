@@ -122,6 +122,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_beside_slow_apply))
             }
             Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::overload)),
+            Some("unsent-response-not-counted") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::unread_responses))
+            }
             Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
             Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {

@@ -188,6 +188,16 @@ fn scan_flood_under_many_seeds() {
     under_many_seeds(sim::scan_flood);
 }
 
+#[test]
+fn canceled_calls_under_many_seeds() {
+    under_many_seeds(sim::canceled_calls);
+}
+
+#[test]
+fn unread_responses_under_many_seeds() {
+    under_many_seeds(sim::unread_responses);
+}
+
 /// Locks expire while their holders still write: nodes, links and clocks fail, and some clients are slow.
 fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
     let classes = vec![

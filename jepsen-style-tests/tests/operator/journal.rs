@@ -1,5 +1,7 @@
 //! `holdfastctl events` and `incident`.
 
+use std::time::Duration;
+
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use crate::{ctl, expect_in_order, start_with_all_features};
@@ -52,4 +54,30 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
     let summary = ["requests failed", "without a leader", "| Detection |", "| Duration |", ", until "];
     expect_in_order(&report, &[&summary[..], &["**peer unreachable**", "xychart-beta", "ready to serve"]].concat());
     assert!(!report.contains("| Impact | 0 of") && !report.contains("; 0s without"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_login_is_reported_without_a_quorum() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    for command in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ctl(&cluster, &command.split(' ').collect::<Vec<_>>(), 0).await;
+    }
+    let client = cluster.client_of(0, Duration::from_secs(1));
+    let needs_login = || async {
+        match client.events(0..u64::MAX).await {
+            Err(error) if error.message().contains("user name is empty") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    };
+    until(WAIT_TIMEOUT, "a rejection with a quorum", needs_login).await;
+    (1..3).for_each(|node| cluster.kill9(node));
+    until(WAIT_TIMEOUT, "a rejection without a quorum", needs_login).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_counts_a_request_that_a_switch_has_just_rejected() {
+    let cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    ctl(&cluster, &["switch", "off", "tenant", "--prefix=batch/", "--reason=flood"], 0).await;
+    ctl(&cluster, &["put", "batch/key", "value"], 1).await;
+    expect_in_order(&ctl(&cluster, &["incident", "--from=2m"], 0).await, &[", 1 were rejected"]);
 }

@@ -173,6 +173,10 @@ impl Authenticator {
         }
         match self.authorize_locally(caller, needs) {
             Ok(()) => Ok(()),
+            // The client would time out first, and never learn that it must log in.
+            Err(status) if matches!(caller, Caller::Anonymous) && self.inner.ops.replica().live_leader().is_none() => {
+                Err(status)
+            }
             Err(_) if self.inner.ops.read_barrier(deadline).await.is_ok() => self.authorize_locally(caller, needs),
             Err(status) => Err(status),
         }

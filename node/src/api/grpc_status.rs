@@ -332,6 +332,10 @@ pub fn is_overloaded(status: &Status) -> bool {
     status.message() == *TEXT
 }
 
+pub fn is_switched_off(status: &Status) -> bool {
+    status.code() == Code::FailedPrecondition && status.message().starts_with(switched_off().message())
+}
+
 /// Adds `google.rpc.RetryInfo`, and the same as metadata for clients that cannot decode it.
 fn with_retry_hint(status: &Status, retry_after: Duration) -> Status {
     let details = ErrorDetails::with_retry_info(Some(retry_after));

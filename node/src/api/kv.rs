@@ -24,7 +24,7 @@ use super::{ApiOptions, range_stream, transport};
 use crate::auth::{self, Caller, KeyRequest};
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::mvcc::PageCounts;
-use crate::ops::read_kind;
+use crate::ops::range_kind;
 use crate::state::{command, read_txn, validate};
 use crate::storage::{CountedView, View};
 use crate::types::Revision;
@@ -115,10 +115,7 @@ impl KvService {
         // The newest version of one key is cheap to read on the async thread. Ranges may be large, and old revisions
         // may skip many deleted rows.
         let is_cheap = request.range_end.is_empty() && request.revision <= 0;
-        // Pages of one range differ in their first key. Without a limit it is no page, and may be the short end of a
-        // range that other clients scan.
-        let start = (request.limit <= 0).then_some(&request.key);
-        let kind = || read_kind((start, &request.range_end, request.limit, request.sort_target, request.count_only));
+        let kind = || range_kind(&request);
         match (request.serializable, is_cheap) {
             (true, _) => {}
             (false, true) => self.context.read_barrier(&call).await?,

@@ -35,10 +35,11 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
-use super::response_memory::{Budget, HeldMemory, PROGRESS_INTERVAL, Progress};
+use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory};
 use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
+use crate::env::mutant_active;
 use crate::ops::OpsError;
-use crate::rt;
+use crate::rt::{self, HeldBytes, ResponseKind};
 use crate::storage::CountedView;
 
 /// Responses with fewer rows are encoded by the library, unless they are long.
@@ -158,8 +159,8 @@ impl<A: LargeResponse> Reply<A> {
         if is_small(&response) {
             return Ok(response.into());
         }
-        let budget = if view.is_short() { Budget::ShortReads } else { Budget::LongReads };
-        Self::encode(response, budget, &mut || Ok(view.count_bytes(PIECE_BYTES)?))
+        let kind = if view.is_short() { ResponseKind::ShortRead } else { ResponseKind::LongRead };
+        Self::encode(response, kind, &mut || Ok(view.count_bytes(PIECE_BYTES)?))
     }
 
     /// For the response of a read of one key.
@@ -167,7 +168,7 @@ impl<A: LargeResponse> Reply<A> {
         if is_small(&response) {
             return Ok(response.into());
         }
-        Self::encode(response, Budget::ShortReads, &mut || Ok(()))
+        Self::encode(response, ResponseKind::ShortRead, &mut || Ok(()))
     }
 
     /// For the response of a write.
@@ -175,16 +176,16 @@ impl<A: LargeResponse> Reply<A> {
         if is_small(&response) {
             return Ok(response.into());
         }
-        match rt::conversions().run_step(move || Self::encode(response, Budget::Writes, &mut || Ok(()))).await {
+        match rt::conversions().run_step(move || Self::encode(response, ResponseKind::Write, &mut || Ok(()))).await {
             Ok(Ok(reply)) => Ok(reply),
             // The write was executed, and clients repeat one that was rejected for overload.
             Ok(Err(_)) | Err(_) => Err(OpsError::OutcomeUnknown.into()),
         }
     }
 
-    fn encode(response: A, budget: Budget, pause: &mut Pause<'_>) -> Result<Self, Status> {
-        budget.check()?;
-        EncodedResponse::new(response.into_pieces(pause)?, budget).map(Self::of_encoded)
+    fn encode(response: A, kind: ResponseKind, pause: &mut Pause<'_>) -> Result<Self, Status> {
+        check_memory(kind)?;
+        EncodedResponse::new(response.into_pieces(pause)?, kind).map(Self::of_encoded)
     }
 }
 
@@ -277,6 +278,8 @@ fn pieces_of(bytes: &[u8]) -> VecDeque<Bytes> {
 #[derive(Clone)]
 pub struct EncodedResponse {
     message_bytes: usize,
+    /// Whether it pauses between pieces while long reads are overloaded.
+    may_pause: bool,
     /// `None` after the client stopped reading.
     unsent: Arc<Mutex<Option<Unsent>>>,
 }
@@ -284,26 +287,33 @@ pub struct EncodedResponse {
 struct Unsent {
     pieces: VecDeque<Bytes>,
     trailers: Option<HeaderMap>,
-    held: HeldMemory,
+    held: HeldBytes,
 }
 
 impl EncodedResponse {
     /// A gRPC message.
-    fn new(mut pieces: VecDeque<Bytes>, budget: Budget) -> Result<Self, Status> {
+    fn new(mut pieces: VecDeque<Bytes>, kind: ResponseKind) -> Result<Self, Status> {
         pieces.retain(|piece| !piece.is_empty());
         let message_bytes = pieces.iter().map(Bytes::len).sum();
         pieces.push_front(Bytes::copy_from_slice(&message_prefix(message_bytes)?));
-        Ok(Self::of_pieces(message_bytes, pieces, Some(ok_trailers()), budget))
+        let may_pause = kind == ResponseKind::LongRead;
+        Ok(Self { may_pause, ..Self::of_pieces(message_bytes, pieces, Some(ok_trailers()), kind) })
     }
 
-    fn of_pieces(message_bytes: usize, pieces: VecDeque<Bytes>, trailers: Option<HeaderMap>, budget: Budget) -> Self {
-        let held = budget.hold(message_bytes);
-        Self { message_bytes, unsent: Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held }))) }
+    fn of_pieces(
+        message_bytes: usize,
+        pieces: VecDeque<Bytes>,
+        trailers: Option<HeaderMap>,
+        kind: ResponseKind,
+    ) -> Self {
+        let held =
+            rt::response_memory(kind).hold(if mutant_active!(UnsentResponseNotCounted) { 0 } else { message_bytes });
+        Self { message_bytes, may_pause: false, unsent: Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held }))) }
     }
 
-    /// For a response that is not gRPC.
+    /// For a response that is not gRPC. It never pauses, because the read behind it was paced already.
     pub fn of_text(text: &[u8]) -> Self {
-        Self::of_pieces(text.len(), pieces_of(text), None, Budget::LongReads)
+        Self::of_pieces(text.len(), pieces_of(text), None, ResponseKind::LongRead)
     }
 
     /// Starts a task, so it must run on an async thread.
@@ -325,17 +335,18 @@ struct EncodedBody {
     /// Ends [`drop_unread`] when this is dropped.
     #[expect(dead_code, reason = "it is held, and nothing more")]
     sending: oneshot::Sender<()>,
-    is_paced: fn(Budget) -> bool,
+    is_paced: fn() -> bool,
     pause: Option<Pin<Box<rt::Sleep>>>,
 }
 
 impl EncodedBody {
     fn new(response: &EncodedResponse, interval: Duration) -> Self {
         let ((sending, sent), mut progress) = (oneshot::channel(), Progress::new());
-        let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), unsent.held.budget.is_used_up());
+        let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), unsent.held.is_memory_full());
         // A task of its own, because a body is not polled while the client does not read.
         rt::spawn(drop_unread(Arc::downgrade(&response.unsent), sent, interval, is_read));
-        Self { unsent: Arc::clone(&response.unsent), sending, is_paced: Budget::is_paced, pause: None }
+        let is_paced = if response.may_pause { || rt::reads().may_send_slowly() } else { || false };
+        Self { unsent: Arc::clone(&response.unsent), sending, is_paced, pause: None }
     }
 }
 
@@ -370,8 +381,7 @@ impl http_body::Body for EncodedBody {
             return Poll::Ready(Some(Err(Status::deadline_exceeded("holdfast: client stopped reading the response"))));
         };
         let piece = unsent.pieces.pop_front().map(Frame::data);
-        // A text has no trailers. It may be the response of any call, and the read behind it was paced already.
-        let pauses = unsent.trailers.is_some() && !unsent.pieces.is_empty() && (body.is_paced)(unsent.held.budget);
+        let pauses = !unsent.pieces.is_empty() && (body.is_paced)();
         body.pause = pauses.then(|| Box::pin(rt::sleep(PIECE_INTERVAL)));
         Poll::Ready(piece.or_else(|| unsent.trailers.take().map(Frame::trailers)).map(Ok))
     }
@@ -428,7 +438,7 @@ mod tests {
     #[tokio::test]
     async fn executed_write_is_never_reported_as_rejected() {
         let _budget = WRITE_BUDGET.lock().await;
-        let unread = Budget::Writes.hold(usize::MAX / 2);
+        let unread = rt::response_memory(ResponseKind::Write).hold(usize::MAX / 2);
         let Err(status) = Reply::of_write(response(5000)).await else { panic!("the budget was ignored") };
         assert!(is_outcome_unknown(&status), "{status:?}");
         assert!(Reply::of_write(response(10)).await.is_ok(), "small responses need no budget");
@@ -440,12 +450,9 @@ mod tests {
     #[tokio::test]
     async fn paced_response_pauses_between_its_pieces() {
         let (text, started) = (vec![b' '; 51 * PIECE_BYTES], rt::now());
-        let response = EncodedResponse::new(pieces_of(&text), Budget::LongReads).unwrap();
+        let response = EncodedResponse::new(pieces_of(&text), ResponseKind::LongRead).unwrap();
         let body = EncodedBody::new(&response, PROGRESS_INTERVAL);
-        assert_eq!(
-            EncodedBody { is_paced: |_| true, ..body }.collect().await.unwrap().to_bytes()[PREFIX_BYTES..],
-            text
-        );
+        assert_eq!(EncodedBody { is_paced: || true, ..body }.collect().await.unwrap().to_bytes()[PREFIX_BYTES..], text);
         assert!(rt::now() - started >= 50 * PIECE_INTERVAL);
     }
 

@@ -19,7 +19,7 @@ use super::shutdown::TerminationSignal;
 use crate::admission::OverRate;
 use crate::auth::{self, KeyRequest};
 use crate::mvcc::RangeChunks;
-use crate::ops::read_kind;
+use crate::ops::{range_kind, read_kind};
 use crate::rt;
 use crate::state::validate;
 use crate::storage::CountedView;
@@ -140,7 +140,7 @@ impl RangeStreamReader {
         let needs = auth::required_access(KeyRequest::Range(request));
         let tenants = ops.find_tenants(&caller, || needs.clone());
         let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
-        let kind = read_kind(("stream", &request.key, &request.range_end, request.limit, request.count_only));
+        let kind = read_kind(("stream", range_kind(request)));
         if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
         }

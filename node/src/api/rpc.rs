@@ -3,6 +3,7 @@
 //! Every API call goes through [`RpcMethod::serve`], [`RpcMethod::open_response_stream`] or [`RpcMethod::open_stream`].
 //! Checks for all requests belong here only.
 
+mod call_context;
 mod call_record;
 mod idempotency;
 mod member_policy;
@@ -32,21 +33,17 @@ use super::response_memory::BudgetUsedUp;
 use super::{ApiOptions, grpc_status, proxy, shutdown};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
-use crate::ops::{Deadline, Ops, Requester};
+use crate::ops::{Deadline, Ops};
 use crate::rt;
 use crate::types::RequestClass;
 
+pub use call_context::CallContext;
 pub use call_record::{CallRecord, Subject};
 use idempotency::KeyedCall;
 pub use options::staleness_max;
 use overload_sample::OverloadSample;
 pub use request_head::RequestHead;
 pub use stream_caller::StreamCaller;
-
-/// Maximum deadline of a request.
-const DEADLINE_MAX: Duration = Duration::from_secs(60);
-/// Maximum duration of slow operations: hashing, compaction, defragmentation.
-const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 
 /// Minimum interval between log lines about failed requests.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,56 +113,6 @@ pub struct RpcMethod {
     is_audited: bool,
     /// Shared, because each call has a copy of the method.
     metrics: Arc<MethodMetrics>,
-}
-
-/// Context of an admitted request.
-#[derive(Clone, Debug)]
-pub struct CallContext {
-    pub caller: Caller,
-    pub deadline: Deadline,
-    /// False if the deadline is the default.
-    pub has_client_deadline: bool,
-    /// Deadline of slow operations.
-    pub long_deadline: Deadline,
-    /// Set if the member needs the outcome of a write also after the deadline.
-    pub outcome_by: Option<Deadline>,
-    pub request_bytes: usize,
-    pub class: RequestClass,
-    pub idempotency: Option<Arc<KeyedCall>>,
-    /// Set if the call is sampled.
-    pub trace: Option<rt::Trace>,
-}
-
-impl CallContext {
-    /// The client's timeout counts from `received_at`, the default from now: a slow upload must not use it up.
-    fn new(
-        client_timeout: Option<Duration>,
-        default: Duration,
-        received_at: rt::Instant,
-        request_bytes: usize,
-    ) -> Self {
-        let start = if client_timeout.is_some() { received_at } else { rt::now() };
-        Self {
-            caller: Caller::Anonymous,
-            deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
-            has_client_deadline: client_timeout.is_some(),
-            long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
-            request_bytes,
-            class: RequestClass::Essential,
-            outcome_by: None,
-            idempotency: None,
-            trace: None,
-        }
-    }
-
-    pub fn requester(&self) -> Requester<'_> {
-        Requester { caller: &self.caller, class: self.class, request_bytes: self.request_bytes }
-    }
-
-    /// The deadline, if the client set one.
-    fn client_deadline(&self) -> Option<Deadline> {
-        self.has_client_deadline.then_some(self.deadline)
-    }
 }
 
 impl RpcContext {
@@ -352,6 +299,7 @@ impl RpcMethod {
             call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
             call.deadline = call.deadline.min(call.long_deadline);
         }
+        call_record.timed_out_from = call.timed_out_from(*received_at);
         if let Some(tracer) = &self.context.inner.tracer {
             call.trace = tracer.begin(self.service, self.method, metadata.as_ref());
             call_record.trace.clone_from(&call.trace);
@@ -473,7 +421,18 @@ impl RpcMethod {
         let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
         let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
         let (rpc, caller) = (self.clone(), Caller::Anonymous);
-        CallRecord { rpc, id, subject, remote, caller, span, trace: None, started: rt::now(), is_finished: false }
+        CallRecord {
+            rpc,
+            id,
+            subject,
+            remote,
+            caller,
+            span,
+            trace: None,
+            started: rt::now(),
+            timed_out_from: None,
+            is_finished: false,
+        }
     }
 
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
@@ -497,15 +456,6 @@ pub fn requires_leader(metadata: &MetadataMap) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn upload_uses_up_the_clients_timeout_but_not_the_default() {
-        let (received_at, timeout) = (rt::now(), Duration::from_millis(5));
-        rt::sleep(timeout).await;
-        let uploaded_at = rt::now();
-        assert!(CallContext::new(Some(timeout), timeout, received_at, 0).deadline.is_expired());
-        assert!(CallContext::new(None, timeout, received_at, 0).deadline.instant() >= uploaded_at + timeout);
-    }
 
     #[test]
     fn only_the_value_true_requires_a_leader() {

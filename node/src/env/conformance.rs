@@ -100,7 +100,9 @@ fn removed_file_stays_readable_through_open_handles() {
     on_both_disks(|disk, dir| {
         let file = disk.open(&dir.join("f"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"still here", 0).unwrap();
+        assert!(file.has_name().unwrap());
         disk.remove_file(&dir.join("f")).unwrap();
+        assert!(!file.has_name().unwrap());
         disk.sync_dir(dir).unwrap();
         let mut bytes = [0; 10];
         file.read_exact_at(&mut bytes, 0).unwrap();

@@ -97,6 +97,11 @@ pub trait DiskFile: Debug + Send + Sync {
         Ok(self.len()? == 0)
     }
 
+    /// Whether a directory still has a link to the file. True if that is unknown.
+    fn has_name(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// Fills `buffer` or fails with `UnexpectedEof`.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 

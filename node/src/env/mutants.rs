@@ -129,6 +129,8 @@ mutants! {
         "the leader renews a lease whose revocation is committed, but not applied there" "scenario"
     PriorityIgnored "priority-ignored"
         "locks wait in the queue of ordinary writes" "scenario"
+    UnsentResponseNotCounted "unsent-response-not-counted"
+        "clients that stop reading can make a member hold any number of large responses" "scenario"
     // ---- watch ----
     WatchResumesLate "watch-resumes-late"
         "a resumed watch starts one revision too late" "watch"

@@ -64,6 +64,8 @@ pub struct GrpcMetrics {
     /// Calls and watch streams that another member took for this one.
     pub proxied: IntCounter,
     pub audit_lines_lost: IntCounter,
+    /// Calls that a switch has rejected, for the traffic samples. Not exported: `holdfast_requests_rejected_total` is.
+    pub switched_off: IntCounter,
 }
 
 /// Handles of one method, looked up once instead of for each request.
@@ -113,6 +115,7 @@ impl GrpcMetrics {
                 "holdfast_audit_lines_lost_total",
                 "Lines of the audit log that could not be written.",
             ),
+            switched_off: IntCounter::new("switched_off", "Not exported.").expect("a valid name"),
             sent_bytes: counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages sent to clients."),
             received_bytes: counter(
                 "etcd_network_client_grpc_received_bytes_total",

@@ -1,5 +1,6 @@
 //! The totals of the calls that the service levels count, for the console and for incident reports.
 
+use prometheus::IntCounter;
 use prometheus::core::Metric as _;
 
 use super::{GrpcMetrics, MethodMetrics, RpcKind};
@@ -10,7 +11,10 @@ const RESOURCE_EXHAUSTED: usize = 8;
 pub const SERVER_ERROR_CODES: [usize; 4] = [4, 13, 14, 15];
 
 /// Reads the same counters as a scrape.
-pub struct TrafficMeter(Vec<MethodMetrics>);
+pub struct TrafficMeter {
+    methods: Vec<MethodMetrics>,
+    switched_off: IntCounter,
+}
 
 /// Since the start.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,12 +28,13 @@ pub struct TrafficTotals {
 
 impl TrafficMeter {
     pub fn new(grpc: &GrpcMetrics) -> Self {
-        Self(METHODS.map(|method| grpc.method(RpcKind::Unary, "etcdserverpb.KV", method)).to_vec())
+        let methods = METHODS.map(|method| grpc.method(RpcKind::Unary, "etcdserverpb.KV", method)).to_vec();
+        Self { methods, switched_off: grpc.switched_off.clone() }
     }
 
     pub fn totals(&self) -> TrafficTotals {
-        let mut totals = TrafficTotals::default();
-        for method in &self.0 {
+        let mut totals = TrafficTotals { rejected: self.switched_off.get(), ..TrafficTotals::default() };
+        for method in &self.methods {
             let metric = method.seconds.metric();
             let histogram = metric.get_histogram();
             totals.requests += histogram.get_sample_count();

@@ -78,7 +78,7 @@ pub use node_state::NodeState;
 pub use problem::{Problem, Remedy};
 pub use proposal_queue::CommandBatch;
 pub use propose::NO_SPACE;
-pub use reads::{ReadKind, read_kind};
+pub use reads::{ReadKind, range_kind, read_kind};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};

@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::switch::Feature;
 
 use super::{Deadline, Ops, OpsError};
@@ -24,6 +25,13 @@ pub fn read_kind(request: impl Hash) -> ReadKind {
     let mut hasher = DefaultHasher::new();
     request.hash(&mut hasher);
     Some(hasher.finish())
+}
+
+/// Pages of one range differ only in their first key, and are of one kind. A range without a limit is no page, and may
+/// be the short end of one that other clients scan.
+pub fn range_kind(request: &RangeRequest) -> ReadKind {
+    let start = (request.limit <= 0).then_some(&request.key);
+    read_kind((start, &request.range_end, request.limit, request.sort_target, request.count_only))
 }
 
 impl Ops {
@@ -96,5 +104,19 @@ impl From<NotRun> for OpsError {
             NotRun::Busy(_) => OpsError::Overloaded,
             NotRun::Failed(error) => EngineError::Io(error).into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_key_counts_for_the_kind_only_without_a_limit() {
+        let kind = |key: &'static str, limit| {
+            range_kind(&RangeRequest { key: key.into(), range_end: "z".into(), limit, ..RangeRequest::default() })
+        };
+        assert_eq!(kind("a", 500), kind("y", 500));
+        assert_ne!(kind("a", 0), kind("y", 0));
     }
 }

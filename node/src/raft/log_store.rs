@@ -186,14 +186,17 @@ fn to_io(error: &impl std::error::Error) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// Removes purged segments, and preallocates the next one in small steps, until the log is dropped.
+/// Frees purged segments and preallocates the next one, in small steps, until the log is dropped.
 async fn run_preallocation(log: Weak<Wal>, halt: Halt) {
     let mut logged_error = None;
     loop {
         let Some(log) = log.upgrade() else { return };
         let prepared = rt::spawn_blocking(move || {
-            log.remove_purged_segments()?;
-            log.preallocate_next()
+            let is_reclaiming = log.reclaim_step()?;
+            log.preallocate_next().map(|step| match step {
+                PreallocationStep::Done if is_reclaiming => PreallocationStep::More,
+                step => step,
+            })
         })
         .await;
         let pause = match prepared {

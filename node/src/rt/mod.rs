@@ -41,8 +41,10 @@ use sim as backend;
 /// Faults in a node's environment.
 #[cfg(madsim)]
 pub mod nemesis {
-    pub use super::net::{LinkFaults, set_link_faults};
-    pub use super::sim::{bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled, set_row_read_time};
+    pub use super::net::{ClosedWindow, LinkFaults, set_link_faults};
+    pub use super::sim::{
+        bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled, set_response_bytes_max, set_row_read_time,
+    };
 }
 
 pub use backend::{
@@ -50,7 +52,8 @@ pub use backend::{
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
 pub use client_pool::{
-    HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, conversions, essential_reads, passwords, reads,
+    HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions, essential_reads,
+    passwords, reads, response_memory,
 };
 pub use injected::{
     InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk, wait_for_injected_scan,

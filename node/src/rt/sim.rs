@@ -48,6 +48,8 @@ struct NodeConditions {
     is_disk_stalled: bool,
     /// What each row costs a read of a client. `None`: reads take no time, and have no queues.
     row_read_time: Option<Duration>,
+    /// `None`: as on a real node.
+    response_bytes_max: Option<usize>,
 }
 
 impl Default for NodeConditions {
@@ -60,6 +62,7 @@ impl Default for NodeConditions {
             disk_latency_max: Duration::from_micros(1500),
             is_disk_stalled: false,
             row_read_time: None,
+            response_bytes_max: None,
         }
     }
 }
@@ -127,6 +130,15 @@ pub fn set_row_read_time(node: NodeId, time: Duration) {
 
 pub(super) fn row_read_time() -> Option<Duration> {
     current_conditions().row_read_time
+}
+
+/// Limits the memory for each kind of unsent responses on `node`. Call it before [`set_row_read_time`].
+pub fn set_response_bytes_max(node: NodeId, bytes: usize) {
+    update_conditions(node, |s| s.response_bytes_max = Some(bytes));
+}
+
+pub(super) fn response_bytes_max() -> Option<usize> {
+    current_conditions().response_bytes_max
 }
 
 /// Stops or resumes blocking work on `node`, mainly disk access.

@@ -23,9 +23,10 @@ use super::index_record::IndexRecord;
 use super::index_sync::BatchCounters;
 use super::meta::{Meta, MetaFiles};
 use super::preallocate::PreallocatedSegment;
+use super::reclaim::PurgedSegment;
 use super::segment::{Geometry, Segment};
 use super::{CorruptEntry, RawEntry, WalOptions};
-use crate::env::Disk;
+use crate::env::{Disk, DiskFile};
 use crate::types::{LogId, MemberId, Vote};
 
 /// Divisor: the part of a segment that [`Wal::has_reserve_for`] keeps free.
@@ -50,7 +51,9 @@ pub struct Wal {
     /// The last entry that a checkpoint covers.
     pub(super) covered: Mutex<Option<LogId>>,
     /// Files of purged entries, still to be removed.
-    pub(super) purged_segments: Mutex<Vec<PathBuf>>,
+    pub(super) purged_segments: Mutex<Vec<PurgedSegment>>,
+    /// Removed files whose blocks are not freed yet. Locked before `purged_segments`.
+    pub(super) unlinked_files: Mutex<VecDeque<Arc<dyn DiskFile>>>,
 }
 
 #[derive(Debug)]

@@ -96,6 +96,7 @@ mod log;
 mod meta;
 mod preallocate;
 mod read;
+mod reclaim;
 mod recovery;
 mod segment;
 mod term_run;

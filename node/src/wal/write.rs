@@ -10,6 +10,7 @@ use super::frame::{self, FRAME_HEAD_BYTES, FrameHead};
 use super::index_record::{INDEX_RECORD_BYTES, IndexRecord};
 use super::index_sync::sync_segment;
 use super::log::{PAYLOAD_BYTES_MAX, SegmentIndex, Wal, WalState, WalWriter};
+use super::reclaim::PurgedSegment;
 use super::segment::{Geometry, NEW_SUFFIX, PrecedingEntry, Segment, SegmentHeader, file_name};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::{Disk, OpenMode, mutant_active, sometimes};
@@ -322,10 +323,10 @@ impl Wal {
     /// Removes entries up to `upto`, which a snapshot covers and which may be past the end of the log.
     pub fn purge(&self, upto: LogId) -> Result<(), WalError> {
         self.purge_entries(upto)?;
-        self.run_write(|| self.remove_purged_segments())
+        self.run_write(|| self.reclaim_all())
     }
 
-    /// Like [`Wal::purge`], but leaves the files to [`Wal::remove_purged_segments`]: removing one takes up to 50 ms.
+    /// Like [`Wal::purge`], but leaves the files to [`Wal::reclaim_step`]: removing one takes up to 50 ms.
     pub fn purge_entries(&self, upto: LogId) -> Result<(), WalError> {
         let mut writer = self.writer.lock();
         self.run_write(|| {
@@ -346,25 +347,9 @@ impl Wal {
             writer.meta.start = Some(upto.index + 1);
             writer.meta.newest = newest;
             self.save_meta(&mut writer)?;
-            self.purged_segments.lock().extend(removed.into_iter().map(|segment| segment.segment.path.clone()));
+            self.purged_segments.lock().extend(removed.into_iter().map(|index| PurgedSegment::of(&index.segment)));
             Ok(())
         })
-    }
-
-    /// Removes the files of purged entries. After a crash, the next start removes them.
-    pub fn remove_purged_segments(&self) -> Result<(), WalError> {
-        let mut paths = self.purged_segments.lock();
-        if paths.is_empty() {
-            return Ok(());
-        }
-        let failed = WalError::io(&self.dir, "removal of purged segments");
-        while let Some(path) = paths.last() {
-            if self.disk.exists(path).map_err(&failed)? {
-                self.disk.remove_file(path).map_err(&failed)?;
-            }
-            paths.pop();
-        }
-        self.disk.sync_dir(&self.dir).map_err(&failed)
     }
 
     /// A purge must not wait for the space that it frees. Entries without space stay in memory, or are dropped if the

@@ -122,7 +122,8 @@ pub(crate) async fn incident(session: &Session, args: IncidentArgs) -> Result<()
         return Err(Failure::feature("the report is Markdown; `events -w json` has its events"));
     }
     let EventsResponse { events, silent_members, oldest_unix_ms, .. } = fetch(session, args.from, args.to).await?;
-    let to = args.to.unwrap_or_else(now_unix_s);
+    // The end is exclusive, and requests may have failed in the current second.
+    let to = args.to.unwrap_or_else(|| now_unix_s() + 1);
     let traffic = session.client.traffic(Duration::from_secs(to.saturating_sub(args.from)), Some(to)).await?;
     let incident = Incident { events: merged(events), silent_members, journal_begins_unix_ms: oldest_unix_ms, traffic };
     output::line(incident.markdown().trim_end())

@@ -20,6 +20,7 @@ mod cluster;
 mod cluster_options;
 mod corruption;
 mod disks;
+mod floods;
 mod limits;
 mod members;
 mod object_store;
@@ -42,9 +43,10 @@ pub use cluster::SimCluster;
 pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
+pub use floods::{overload, scan_flood, unread_responses};
 pub use overload::{
-    Keys, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot, overload,
-    renewal_beside_slow_apply, scan_flood,
+    Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
+    renewal_beside_slow_apply,
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
 pub use scenarios::{catch_up, failover};

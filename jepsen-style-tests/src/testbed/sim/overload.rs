@@ -1,10 +1,9 @@
-//! Scenarios of repeated writes, late writes and overload.
+//! Scenarios of repeated writes, late writes, and renewals beside slow ones.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{join_all, select, try_join_all};
+use futures::future::join_all;
 use holdfast_node::env::CrashPolicy;
 use holdfast_node::rt::{self, nemesis};
 use holdfast_node::types::FeatureLevel;
@@ -12,11 +11,13 @@ use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
 };
-use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, PRIORITY, REPLAYED, RETRY_AFTER_MS};
+use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED, PRIORITY, REPLAYED};
+use holdfast_proto::v1::TrafficRequest;
+use holdfast_proto::v1::operations_client::OperationsClient;
+use holdfast_proto::v3lockpb::LockRequest;
 use holdfast_proto::v3lockpb::lock_client::LockClient;
-use holdfast_proto::v3lockpb::{LockRequest, UnlockRequest};
 use madsim::rand::{Rng, thread_rng};
-use madsim::time::{Instant, sleep};
+use madsim::time::sleep;
 use tonic::{Code, Request, Status};
 
 use super::scenarios::{Acked, check_everything, put_many, put_without, read};
@@ -25,8 +26,6 @@ use crate::testbed::NodeIndex;
 
 const COUNTER: &str = "counter";
 const CLIENTS: u64 = 6;
-/// More than a short read may touch.
-const SCANNED_KEYS: usize = 1100;
 const FAULTS: usize = 8;
 /// Shorter than an election, so that many attempts are still under way when the next begins.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -219,20 +218,47 @@ pub async fn lock_with_short_deadline(trace: Trace) {
     let cluster = start(&trace).await;
     let node = thread_rng().gen_range(0..cluster.len());
     (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(200)));
+    let lease = grant(&cluster, node, 600).await;
     let locking = cluster.client().spawn(async move {
-        let grant = LeaseGrantRequest { ttl: 600, id: 0 };
-        let lease = LeaseClient::new(SimCluster::channel(node)).lease_grant(grant).await?.into_inner().id;
         let mut request = Request::new(LockRequest { name: "lock".into(), lease });
         request.set_timeout(Duration::from_millis(30));
-        Ok::<_, Status>(LockClient::new(SimCluster::channel(node)).lock(request).await.is_ok())
+        LockClient::new(SimCluster::channel(node)).lock(request).await.is_ok()
     });
-    let is_held = locking.await.expect("the client runs").expect("a lease");
+    let is_held = locking.await.expect("the client runs");
     sleep(Duration::from_secs(10)).await;
     assert_eq!(range(&cluster, "lock/", "lock0").await.count, i64::from(is_held));
 }
 
+/// A call that its client cancels just before the deadline counts as failed. One that it cancels early does not.
+pub async fn canceled_calls(trace: Trace) {
+    let cluster = start(&trace).await;
+    let node = cluster.wait_leader(None).await;
+    let count_errors = async move || {
+        let request = TrafficRequest { seconds: 3600, to_unix_s: rt::wall_unix_ms() / 1000 + 1 };
+        let traffic = OperationsClient::new(SimCluster::channel(node)).traffic(request).await.expect("an answer");
+        traffic.get_ref().members.iter().flat_map(|member| &member.samples).map(|sample| sample.errors).sum::<u64>()
+    };
+    (0..cluster.len()).for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), true));
+    for (canceled_after_ms, errors) in [(100, 0), (475, 1)] {
+        let mut request = Request::new(PutRequest { key: "key".into(), ..PutRequest::default() });
+        request.set_timeout(Duration::from_millis(500));
+        let call = cluster.client().spawn(async move { SimCluster::kv(node).put(request).await });
+        sleep(Duration::from_millis(canceled_after_ms)).await;
+        call.abort();
+        sleep(Duration::from_millis(10)).await;
+        let counted = cluster.client().spawn(async move { count_errors().await }).await.expect("the client runs");
+        assert_eq!(counted, errors, "canceled after {canceled_after_ms} ms");
+    }
+}
+
+pub(super) async fn grant(cluster: &SimCluster, node: NodeIndex, ttl: i64) -> i64 {
+    let request = LeaseGrantRequest { ttl, id: 0 };
+    let call = async move { LeaseClient::new(SimCluster::channel(node)).lease_grant(request).await };
+    cluster.client().spawn(call).await.expect("the client runs").expect("a quorum answers").into_inner().id
+}
+
 /// The TTL after a renewal. `None` if that takes longer than a few round trips.
-async fn renew(cluster: &SimCluster, node: NodeIndex, id: i64) -> Option<i64> {
+pub(super) async fn renew(cluster: &SimCluster, node: NodeIndex, id: i64) -> Option<i64> {
     let renewing = async move {
         let renewal = futures::stream::iter([LeaseKeepAliveRequest { id }]);
         let mut answers =
@@ -249,11 +275,7 @@ pub async fn renewal_beside_slow_apply(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     let follower = (leader + 1) % cluster.len();
     let leases = move || LeaseClient::new(SimCluster::channel(follower));
-    let grant = async || {
-        let grant = async move { leases().lease_grant(LeaseGrantRequest { ttl: 60, id: 0 }).await };
-        cluster.client().spawn(grant).await.expect("the client runs").expect("a quorum answers").into_inner().id
-    };
-    let id = grant().await;
+    let id = grant(&cluster, follower, 60).await;
     cluster.converge().await;
 
     nemesis::set_disk_stalled(cluster.machine_id(leader), true);
@@ -261,7 +283,7 @@ pub async fn renewal_beside_slow_apply(trace: Trace) {
     let urgent = [(PRIORITY, "p0".to_owned())];
     put(&cluster, follower, "key", &urgent, Duration::from_secs(1)).await.expect("the followers are a quorum");
     assert_eq!(renew(&cluster, leader, id).await, Some(60), "the renewal waited for the put");
-    grant().await;
+    grant(&cluster, follower, 60).await;
     assert_eq!(renew(&cluster, leader, id).await, Some(60), "the renewal waited for another lease");
     let revoke = cluster.client().spawn(async move { leases().lease_revoke(LeaseRevokeRequest { id }).await });
     revoke.await.expect("the client runs").expect("the followers are a quorum");
@@ -269,171 +291,4 @@ pub async fn renewal_beside_slow_apply(trace: Trace) {
     nemesis::set_disk_stalled(cluster.machine_id(leader), false);
     cluster.converge().await;
     assert_eq!(renew(&cluster, leader, id).await, Some(0));
-}
-
-/// The p99 of the time to take and release a lock, until `end`.
-async fn lock_latency(cluster: &SimCluster, node: NodeIndex, end: Instant) -> Duration {
-    let locking = cluster.client().spawn(async move {
-        let grant = LeaseGrantRequest { ttl: 60, id: 0 };
-        let lease = LeaseClient::new(SimCluster::channel(node)).lease_grant(grant).await?.into_inner().id;
-        let (mut locks, mut times) = (LockClient::new(SimCluster::channel(node)), Vec::new());
-        while Instant::now() < end {
-            let begun = Instant::now();
-            let key = locks.lock(LockRequest { name: "lock".into(), lease }).await?.into_inner().key;
-            locks.unlock(UnlockRequest { key }).await?;
-            times.push(begun.elapsed());
-        }
-        times.sort();
-        Ok::<_, Status>(times[times.len() * 99 / 100])
-    });
-    locking.await.expect("the client runs").expect("locks are served")
-}
-
-/// Sends puts at a fixed rate, whether or not they are answered.
-async fn flood(
-    cluster: &SimCluster,
-    node: NodeIndex,
-    interval: Duration,
-    count: u32,
-) -> Vec<Result<PutResult, Status>> {
-    let send = async |number: u32| {
-        sleep(interval * number).await;
-        put(cluster, node, &format!("load/{number:05}"), &[], Duration::from_secs(2)).await
-    };
-    join_all((0..count).map(send)).await
-}
-
-/// Up to ten times the writes that slow disks allow: the surplus is rejected and not executed, the rest is served,
-/// locks and renewals stay fast, and the leader stays.
-pub async fn overload(trace: Trace) {
-    // In 8 s, the random disks alone move the measured capacity by a tenth.
-    const FLOOD: Duration = Duration::from_secs(30);
-    let cluster = start(&trace).await;
-    let leader = cluster.wait_leader(None).await;
-    let node = thread_rng().gen_range(0..cluster.len());
-    (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(40)));
-    let term = || cluster.server(leader).map(|server| server.ops().status().term);
-    let (first_term, factor) = (term(), [1, 2, 5, 10][thread_rng().gen_range(0..4)]);
-    let unloaded = lock_latency(&cluster, node, Instant::now() + Duration::from_secs(5)).await;
-    let counted = std::cell::Cell::new(0);
-    let write = async |_| {
-        while put(&cluster, node, "capacity", &[], FLOOD).await.is_ok() {
-            counted.set(counted.get() + 1);
-        }
-    };
-    // Beside the locks, as in the flood: their entries take syncs too.
-    select(pin!(join_all((0..8).map(write))), pin!(lock_latency(&cluster, node, Instant::now() + FLOOD))).await;
-    let served_alone: u32 = counted.get();
-    sleep(Duration::from_secs(1)).await;
-
-    let loaded = async {
-        // The lease is granted before the flood begins.
-        let locks = lock_latency(&cluster, node, Instant::now() + FLOOD);
-        let writes = async {
-            sleep(Duration::from_millis(300)).await;
-            flood(&cluster, node, FLOOD / (factor * served_alone), factor * served_alone).await
-        };
-        futures::join!(locks, writes, keep_lease(&cluster, node, Instant::now() + FLOOD))
-    };
-    let (loaded, results, ()) = loaded.await;
-    let served = results.iter().filter(|result| result.is_ok()).count();
-    trace.log(format!("{served} of {} served, {served_alone} alone; locks {loaded:?}, {unloaded:?}", results.len()));
-    assert!(served >= served_alone as usize * 9 / 10, "goodput fell: {served} of {served_alone}");
-    assert!(loaded <= unloaded * 2, "locks waited behind writes: {loaded:?}, alone {unloaded:?}");
-    assert_eq!(term(), first_term, "the leader changed");
-
-    let stored: BTreeSet<_> = range(&cluster, "load/", "load0").await.kvs.into_iter().map(|kv| kv.key).collect();
-    let is_rejected = |status: &Status| status.metadata().contains_key(RETRY_AFTER_MS);
-    let rejected = results.iter().enumerate().filter(|(_, result)| result.as_ref().is_err_and(is_rejected));
-    let rejected: Vec<String> = rejected.map(|(number, _)| format!("load/{number:05}")).collect();
-    assert!(rejected.len() >= (results.len() - served) * 8 / 10, "only {} writes were rejected early", rejected.len());
-    assert!(rejected.iter().all(|key| !stored.contains(key.as_bytes())), "a rejected write was executed");
-    put(&cluster, node, "after", &[], Duration::from_secs(1)).await.expect("writes are served after the flood");
-}
-
-/// Reads all keys of [`scan_flood`].
-async fn scan(cluster: &SimCluster, node: NodeIndex) -> Result<(), Status> {
-    let mut request =
-        Request::new(RangeRequest { key: "data/".into(), range_end: "data0".into(), ..Default::default() });
-    request.set_timeout(Duration::from_secs(30));
-    let call = cluster.client().spawn(async move { SimCluster::kv(node).range(request).await });
-    assert_eq!(call.await.expect("the client runs")?.into_inner().kvs.len(), SCANNED_KEYS);
-    Ok(())
-}
-
-/// 600 clients repeat scans that take seconds: the members keep serving them, the surplus is rejected long before its
-/// timeout, and locks, renewals and short reads stay fast.
-pub async fn scan_flood(trace: Trace) {
-    const FLOOD: Duration = Duration::from_secs(15);
-    let cluster = start(&trace).await;
-    let (leader, node) = (cluster.wait_leader(None).await, thread_rng().gen_range(0..cluster.len()));
-    for key in 0..SCANNED_KEYS {
-        put(&cluster, leader, &format!("data/{key}"), &[], FLOOD).await.expect("a healthy cluster answers");
-    }
-    cluster.converge().await;
-    let row_time = Duration::from_micros(thread_rng().gen_range(500..1500));
-    (0..cluster.len()).for_each(|node| nemesis::set_row_read_time(cluster.machine_id(node), row_time));
-    let term = || cluster.server(leader).map(|server| server.ops().status().term);
-    let (first_term, unloaded) = (term(), lock_latency(&cluster, node, Instant::now() + FLOOD / 5).await);
-    let scan_each = async || {
-        let begun = Instant::now();
-        try_join_all((0..cluster.len()).map(|node| scan(&cluster, node))).await.expect("a single scan is served");
-        begun.elapsed()
-    };
-    // From the first scan, each member learns that these reads are long.
-    scan_each().await;
-    let (scan_time, end, served) = (scan_each().await, Instant::now() + FLOOD, std::cell::Cell::new(0));
-    let late = std::cell::Cell::new(0);
-    let scanner = async |number: usize| {
-        sleep(Duration::from_millis(number as u64)).await;
-        while Instant::now() < end {
-            let sent = Instant::now();
-            match scan(&cluster, number % cluster.len()).await {
-                Ok(()) => served.set(served.get() + usize::from(Instant::now() < end + scan_time)),
-                Err(status) => {
-                    assert!(status.metadata().contains_key(RETRY_AFTER_MS), "{status}");
-                    late.set(late.get() + usize::from(sent.elapsed() > FLOOD * 2 / 3));
-                    sleep(Duration::from_millis(thread_rng().gen_range(1000..3000))).await;
-                }
-            }
-        }
-    };
-    let (_, loaded, (), ()) = futures::join!(
-        join_all((0..600).map(scanner)),
-        lock_latency(&cluster, node, end),
-        keep_lease(&cluster, node, end),
-        read_few_keys(&cluster, end)
-    );
-    // Whole scans of each member, with 5 % for the gaps between them.
-    let (served, capacity) =
-        (served.get(), (FLOOD + scan_time).div_duration_f64(scan_time * 21 / 20).floor() * cluster.len() as f64);
-    trace.log(format!("{served} of {capacity:.1} scans of {scan_time:?}; locks {loaded:?}, {unloaded:?}"));
-    // A queue of up to four reads is judged only when the running one ends.
-    assert!(late.get() <= 4 * cluster.len(), "{} scans were rejected late", late.get());
-    assert!(served as f64 >= 0.9 * capacity, "goodput fell: {served} of {capacity:.1}");
-    assert!(loaded <= unloaded * 2, "locks waited behind scans: {loaded:?}, alone {unloaded:?}");
-    assert_eq!(term(), first_term, "the leader changed");
-    assert!(scan_each().await < scan_time * 2, "scans are slow after the flood");
-}
-
-/// Renews a short lease until `end`. Panics if that is slow.
-async fn keep_lease(cluster: &SimCluster, node: NodeIndex, end: Instant) {
-    let grant = async move {
-        LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { ttl: 3, id: 0 }).await
-    };
-    let id = cluster.client().spawn(grant).await.expect("the client runs").expect("a lease").into_inner().id;
-    while Instant::now() < end {
-        assert_eq!(renew(cluster, node, id).await, Some(3), "a renewal waited behind the load");
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Reads the last two keys of the scanned range until `end`. Panics if that is slow.
-async fn read_few_keys(cluster: &SimCluster, end: Instant) {
-    while Instant::now() < end {
-        let sent = Instant::now();
-        assert_eq!(range(cluster, "data/998", "data0").await.count, 2);
-        assert!(sent.elapsed() < Duration::from_millis(200), "a short read waited behind scans");
-        sleep(Duration::from_millis(100)).await;
-    }
 }

@@ -22,7 +22,7 @@ pub enum Subject {
     Key(Bytes),
 }
 
-/// Records metrics, log and audit lines when a call ends. A dropped record counts as canceled by the client.
+/// Records metrics, log and audit lines when a call ends. A dropped record counts as canceled, or as timed out.
 pub struct CallRecord {
     pub(super) rpc: RpcMethod,
     /// Request ID for log lines.
@@ -33,6 +33,8 @@ pub struct CallRecord {
     pub(super) span: tracing::Span,
     pub(super) trace: Option<rt::Trace>,
     pub(super) started: rt::Instant,
+    /// A client that leaves from then on has timed out.
+    pub(super) timed_out_from: Option<rt::Instant>,
     pub(super) is_finished: bool,
 }
 
@@ -49,6 +51,8 @@ impl CallRecord {
             self.span.in_scope(|| self.log(status));
             if grpc_status::is_overloaded(status) {
                 self.sample_overload();
+            } else if grpc_status::is_switched_off(status) {
+                self.rpc.context.inner.grpc_metrics.switched_off.inc();
             }
         }
         self.audit(code, error);
@@ -112,7 +116,9 @@ impl CallRecord {
 impl Drop for CallRecord {
     fn drop(&mut self) {
         if !self.is_finished {
-            self.rpc.metrics.finish(Code::Cancelled as i32, rt::elapsed_since(self.started).as_secs_f64());
+            let has_timed_out = self.timed_out_from.is_some_and(|from| from <= rt::now());
+            let code = if has_timed_out { Code::DeadlineExceeded } else { Code::Cancelled };
+            self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
         }
     }
 }

@@ -237,6 +237,12 @@ impl DiskFile for FaultyFile {
         Ok(medium.file(self.inode).cache.len() as u64)
     }
 
+    fn has_name(&self) -> io::Result<bool> {
+        let medium = self.medium.lock();
+        self.check(&medium)?;
+        Ok(medium.names.values().any(|inode| *inode == self.inode))
+    }
+
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let medium = self.medium.lock();
         self.check(&medium)?;

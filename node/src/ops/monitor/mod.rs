@@ -46,11 +46,12 @@ impl Monitor {
     /// Without a `journal`, as in the simulator, there are no events and no tasks.
     pub fn start(ops: &Ops, journal: Option<Journal>, meter: TrafficMeter) -> Self {
         let has_tasks = journal.is_some();
-        let (journal, (samples, cursors)) = (journal.unwrap_or_else(|| Journal::new("")), Default::default());
-        let inner = Inner { ops: ops.clone(), journal, started_unix_ms: rt::wall_unix_ms(), samples, cursors };
+        let (journal, started_unix_ms) = (journal.unwrap_or_else(|| Journal::new("")), rt::wall_unix_ms());
+        let samples = Mutex::new(Samples::new(meter, started_unix_ms / 1000));
+        let inner = Inner { ops: ops.clone(), journal, started_unix_ms, samples, cursors: Mutex::default() };
         let monitor = Self { inner: Arc::new(inner) };
         if has_tasks {
-            ops.halt().supervise("traffic-samples", traffic::run(monitor.clone(), meter));
+            ops.halt().supervise("traffic-samples", traffic::run(monitor.clone()));
             ops.halt().supervise("journal-exchange", monitor.clone().run_exchange());
             ops.halt().supervise("journal-rotation", monitor.clone().run_rotation());
         }

@@ -15,25 +15,58 @@ const SAMPLES_MAX: usize = 24 * 3600;
 const STEPS_MAX: u64 = 300;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-#[derive(Default)]
-pub(super) struct Samples(VecDeque<TrafficSample>);
+pub(super) struct Samples {
+    meter: TrafficMeter,
+    finished: VecDeque<TrafficSample>,
+    /// The second that is being counted, and the totals at its start.
+    current: (u64, TrafficTotals),
+    /// In that second.
+    leaderless: Duration,
+}
 
 pub fn step_s(period: &Range<u64>) -> u64 {
     period.end.saturating_sub(period.start).div_ceil(STEPS_MAX).max(1)
 }
 
 impl Samples {
-    fn push(&mut self, sample: TrafficSample) {
-        if self.0.len() == SAMPLES_MAX {
-            self.0.pop_front();
-        }
-        self.0.push_back(sample);
+    pub(super) fn new(meter: TrafficMeter, unix_s: u64) -> Self {
+        Self { current: (unix_s, meter.totals()), meter, finished: VecDeque::new(), leaderless: Duration::ZERO }
     }
 
-    /// Steps are aligned with the start of the period.
+    fn push(&mut self, sample: TrafficSample) {
+        if self.finished.len() == SAMPLES_MAX {
+            self.finished.pop_front();
+        }
+        self.finished.push_back(sample);
+    }
+
+    /// Finishes the current sample if its second is over.
+    fn advance_to(&mut self, unix_s: u64) {
+        if unix_s != self.current.0 {
+            let now = self.meter.totals();
+            self.push(self.current_sample(&now));
+            (self.current, self.leaderless) = ((unix_s, now), Duration::ZERO);
+        }
+    }
+
+    fn current_sample(&self, now: &TrafficTotals) -> TrafficSample {
+        let (unix_s, before) = &self.current;
+        TrafficSample {
+            unix_s: *unix_s,
+            requests: now.requests - before.requests,
+            errors: now.errors - before.errors,
+            rejected: now.rejected - before.rejected,
+            p99_us: (now.p99_since(before) * 1e6) as u32,
+            leaderless_ms: self.leaderless.as_millis() as u32,
+        }
+    }
+
+    /// Steps are aligned with the start of the period. The unfinished sample counts too, so that a report right after
+    /// an incident has its last requests.
     pub(super) fn of_period(&self, period: &Range<u64>) -> Vec<TrafficSample> {
         let (step_s, mut steps) = (step_s(period), BTreeMap::new());
-        let recent = self.0.iter().rev().take_while(|sample| sample.unix_s >= period.start);
+        let current = self.current_sample(&self.meter.totals());
+        let recent = self.finished.iter().chain([&current]).rev().take_while(|sample| sample.unix_s >= period.start);
         for sample in recent.filter(|sample| sample.unix_s < period.end) {
             let unix_s = sample.unix_s - (sample.unix_s - period.start) % step_s;
             let step = steps.entry(unix_s).or_insert(TrafficSample { unix_s, ..TrafficSample::default() });
@@ -47,19 +80,7 @@ impl Samples {
     }
 }
 
-fn sample(unix_s: u64, before: &TrafficTotals, now: &TrafficTotals, leaderless: Duration) -> TrafficSample {
-    TrafficSample {
-        unix_s,
-        requests: now.requests - before.requests,
-        errors: now.errors - before.errors,
-        rejected: now.rejected - before.rejected,
-        p99_us: (now.p99_since(before) * 1e6) as u32,
-        leaderless_ms: leaderless.as_millis() as u32,
-    }
-}
-
-pub(super) async fn run(monitor: Monitor, meter: TrafficMeter) {
-    let (mut unix_s, mut before, mut leaderless) = (rt::wall_unix_ms() / 1000, meter.totals(), Duration::ZERO);
+pub(super) async fn run(monitor: Monitor) {
     // A start is no outage.
     let mut had_leader = false;
     loop {
@@ -69,25 +90,33 @@ pub(super) async fn run(monitor: Monitor, meter: TrafficMeter) {
         }
         let has_leader = monitor.ops().replica().live_leader().is_some();
         had_leader |= has_leader;
+        let mut samples = monitor.inner.samples.lock();
         if had_leader && !has_leader {
-            leaderless += LEADER_POLL_INTERVAL;
+            samples.leaderless += LEADER_POLL_INTERVAL;
         }
-        let now_s = rt::wall_unix_ms() / 1000;
-        if now_s != unix_s {
-            let now = meter.totals();
-            monitor.inner.samples.lock().push(sample(unix_s, &before, &now, std::mem::take(&mut leaderless)));
-            (unix_s, before) = (now_s, now);
-        }
+        samples.advance_to(rt::wall_unix_ms() / 1000);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metrics::{Metrics, NodeLabels, RpcKind};
+
+    #[test]
+    fn request_counts_once_before_and_after_its_sample_is_finished() {
+        let grpc = Metrics::new(&NodeLabels::default()).grpc;
+        let mut samples = Samples::new(TrafficMeter::new(&grpc), 42);
+        grpc.method(RpcKind::Unary, "etcdserverpb.KV", "Put").finish(tonic::Code::Unavailable as i32, 4.0);
+        let errors = |samples: &Samples, end| samples.of_period(&(0..end)).iter().map(|step| step.errors).sum::<u64>();
+        assert_eq!([42, 43, 44].map(|end| errors(&samples, end)), [0, 1, 1]);
+        samples.advance_to(43);
+        assert_eq!([42, 43, 44].map(|end| errors(&samples, end)), [0, 1, 1]);
+    }
 
     #[test]
     fn long_period_has_sums_and_the_worst_latency() {
-        let mut samples = Samples::default();
+        let mut samples = Samples::new(TrafficMeter::new(&Metrics::new(&NodeLabels::default()).grpc), u64::MAX);
         for unix_s in 0..SAMPLES_MAX as u64 + 1000 {
             samples.push(TrafficSample { unix_s, requests: 2, p99_us: unix_s as u32, ..TrafficSample::default() });
         }

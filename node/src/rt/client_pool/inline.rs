@@ -1,18 +1,43 @@
 //! The pool of a simulated node: work runs inline, after a simulated delay. Reads are stopped early, so that the
 //! simulator covers repeated ones. After `nemesis::set_row_read_time`, reads wait in queues (`tasks.rs`).
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use madsim::task::NodeId;
+
+use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::tasks::TaskPool;
 use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::rt::spawn_blocking;
+use crate::rt::{self, spawn_blocking};
 
 const ROWS_MAX: [u64; 3] = [16, 256, u64::MAX];
+
+thread_local! {
+    /// The responses own their memory, so that it is free after a crash of their node.
+    static MEMORY: RefCell<BTreeMap<(NodeId, ResponseKind), Weak<ResponseMemory>>> = RefCell::default();
+}
 
 pub struct ClientPool {
     name: &'static str,
 }
 
-/// Memory is not limited.
-pub struct HeldBytes;
+pub(super) fn response_bytes_max() -> usize {
+    rt::sim::response_bytes_max().unwrap_or(RESPONSE_BYTES_MAX)
+}
+
+pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
+    if let (ResponseKind::LongRead, Some(pool)) = (kind, TaskPool::current(reads().name)) {
+        return Arc::clone(&pool.memory);
+    }
+    MEMORY.with_borrow_mut(|all| {
+        let known = all.entry((madsim::plugin::node(), kind)).or_default();
+        let memory = known.upgrade().unwrap_or_else(|| ResponseMemory::new(response_bytes_max(), || ()));
+        *known = Arc::downgrade(&memory);
+        memory
+    })
+}
 
 pub fn reads() -> &'static ClientPool {
     &ClientPool { name: "reads" }
@@ -60,16 +85,9 @@ impl ClientPool {
         spawn_blocking(step).await.map_err(NotRun::Failed)
     }
 
-    pub fn hold(&self, _bytes: usize) -> HeldBytes {
-        HeldBytes
-    }
-
     pub fn may_send_slowly(&self) -> bool {
-        TaskPool::current(self.name).is_some_and(|pool| pool.queues.lock().is_congested())
-    }
-
-    pub fn is_memory_full(&self) -> bool {
-        false
+        TaskPool::current(self.name)
+            .is_some_and(|pool| !pool.memory.is_half_full() && pool.queues.lock().is_congested())
     }
 }
 

@@ -31,6 +31,7 @@ use crate::types::{Priority, RequestClass};
 
 #[cfg(madsim)]
 mod inline;
+mod memory;
 mod scheduler;
 mod submit;
 #[cfg(madsim)]
@@ -45,7 +46,8 @@ use inline as backend;
 #[cfg(not(madsim))]
 use threads as backend;
 
-pub use backend::{HeldBytes, conversions, essential_reads, passwords, reads};
+pub use backend::{conversions, essential_reads, passwords, reads, response_memory};
+pub use memory::{HeldBytes, ResponseKind};
 
 /// Rows between two pauses.
 const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };

@@ -218,6 +218,12 @@ impl Scheduler {
         }
     }
 
+    /// As if all jobs of the queue had waited this much longer.
+    #[cfg(all(test, not(madsim)))]
+    pub fn age(&mut self, queue: usize, time: Duration) {
+        self.queues[queue].waiting.iter_mut().for_each(|job| job.queued_at -= time);
+    }
+
     /// Returns false if too much such work is waiting.
     fn has_space(&mut self, queue: usize) -> bool {
         let queues = &mut self.queues[if queue <= SHORT { queue..queue + 1 } else { Group::Background.queues() }];

@@ -11,6 +11,8 @@ use madsim::task::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::inline::response_bytes_max;
+use super::memory::ResponseMemory;
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, Scheduler};
 use super::submit::submit;
 use super::{NotRun, PAUSE_ROWS, ReadAttempt, ReadInfo};
@@ -25,8 +27,9 @@ pub struct TaskPool {
     name: &'static str,
     row_time: Duration,
     pub queues: Mutex<Scheduler>,
+    pub memory: Arc<ResponseMemory>,
     /// By [`Group`].
-    changed: [Notify; 2],
+    changed: [Arc<Notify>; 2],
 }
 
 impl TaskPool {
@@ -34,7 +37,10 @@ impl TaskPool {
     pub fn current(name: &'static str) -> Option<Arc<Self>> {
         let (row_time, key) = (rt::sim::row_read_time()?, (madsim::plugin::node(), name));
         POOLS.with_borrow(|pools| pools.get(&key)?.upgrade()).or_else(|| {
-            let pool = Arc::new(Self { name, row_time, queues: Mutex::default(), changed: Default::default() });
+            let changed: [Arc<Notify>; 2] = Default::default();
+            let background = Arc::clone(&changed[Group::Background as usize]);
+            let memory = ResponseMemory::new(response_bytes_max(), move || background.notify_one());
+            let pool = Arc::new(Self { name, row_time, queues: Mutex::default(), memory, changed });
             for group in [Group::Foreground, Group::Background] {
                 rt::spawn(Arc::clone(&pool).run_group(group));
             }
@@ -65,13 +71,22 @@ impl TaskPool {
         result
     }
 
+    fn take(&self, group: Group, paused: Option<usize>) -> Option<Job> {
+        let job = self.queues.lock().take(group, paused, self.memory.is_full());
+        if group == Group::Foreground {
+            // A read that waited may have moved to a longer queue.
+            self.changed[Group::Background as usize].notify_one();
+        }
+        job
+    }
+
     async fn wait_for_rows(&self, rows: u64) {
         rt::sleep(self.row_time.mul_f64(rows as f64)).await;
     }
 
     async fn run_group(self: Arc<Self>, group: Group) {
         loop {
-            match self.update(|queues| queues.take(group, None, false)) {
+            match self.take(group, None) {
                 Some(job) => self.run(job).await,
                 None => self.changed[group as usize].notified().await,
             }
@@ -86,7 +101,7 @@ impl TaskPool {
         for _ in 0..rows / PAUSE_ROWS {
             self.wait_for_rows(PAUSE_ROWS).await;
             self.update(|queues| queues.record_pause(queue, PAUSE_ROWS));
-            while let Some(shorter) = self.update(|queues| queues.take(Group::of(queue), Some(queue), false)) {
+            while let Some(shorter) = self.take(Group::of(queue), Some(queue)) {
                 Box::pin(self.run(shorter)).await;
             }
         }

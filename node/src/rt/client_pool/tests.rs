@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use super::memory::RESPONSE_BYTES_MAX;
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
-use super::threads::{ClientPool, HELD_BYTES_MAX};
+use super::threads::ClientPool;
 use super::{NotRun, ReadAttempt, ReadInfo};
 use crate::rt;
 use crate::types::{Priority, RequestClass};
@@ -174,7 +175,7 @@ async fn repeated_reads_start_in_the_queue_of_their_kind() {
 #[tokio::test]
 async fn only_short_reads_start_while_responses_fill_the_memory() {
     let pool = pool();
-    let held = pool.hold(HELD_BYTES_MAX);
+    let held = pool.memory().hold(RESPONSE_BYTES_MAX);
     let read = |rows: u64| {
         pool.read(info(None, Duration::from_secs(5)), move |attempt| (0..rows).all(|_| attempt.count_rows(1).is_ok()))
     };
@@ -228,6 +229,15 @@ fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {
 }
 
 #[test]
+fn late_reads_are_rejected_a_few_at_a_time() {
+    let mut queues = Scheduler::default();
+    (0..1000).for_each(|_| assert!(queues.push(Job { queue: WHOLE, ..read_job(Priority::P1, false) })));
+    queues.age(WHOLE, Duration::from_secs(6));
+    queues.record_pause(WHOLE, 1);
+    assert_eq!(queues.waiting(Group::Background), 996);
+}
+
+#[test]
 fn p0_does_not_starve_p1() {
     let mut queues = Scheduler::default();
     assert!(queues.push(read_job(Priority::P1, false)));
@@ -269,7 +279,7 @@ fn only_overloaded_long_reads_slow_the_sending_of_responses() {
     assert!(!pool.may_send_slowly());
     pool.overload(WHOLE);
     assert!(pool.may_send_slowly());
-    let _unsent = pool.hold(HELD_BYTES_MAX / 2);
+    let _unsent = pool.memory().hold(RESPONSE_BYTES_MAX / 2);
     assert!(!pool.may_send_slowly(), "slow responses would use up the memory");
 }
 

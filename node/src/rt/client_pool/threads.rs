@@ -4,19 +4,17 @@
 #![allow(clippy::disallowed_methods)]
 
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock, Weak};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
 use super::submit::submit;
 use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::rt::{self, ThreadPriority};
 use crate::types::Priority;
-
-/// Size of finished responses that are not sent yet. Beyond it, only short reads start.
-pub(super) const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// What a step counts for the share of its queue.
 const STEP_ROWS: u64 = 1 << 12;
@@ -28,6 +26,9 @@ static READS: LazyLock<ClientPool> =
 static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1, None));
 static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS, None));
 static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max(), None));
+static SHORT_READ_MEMORY: LazyLock<Arc<ResponseMemory>> =
+    LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
+static WRITE_MEMORY: LazyLock<Arc<ResponseMemory>> = LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
 
 fn threads_max() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1))
@@ -53,6 +54,14 @@ pub fn conversions() -> &'static ClientPool {
     &CONVERSIONS
 }
 
+pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
+    match kind {
+        ResponseKind::LongRead => READS.memory(),
+        ResponseKind::ShortRead => Arc::clone(&SHORT_READ_MEMORY),
+        ResponseKind::Write => Arc::clone(&WRITE_MEMORY),
+    }
+}
+
 pub struct ClientPool {
     shared: Arc<Shared>,
 }
@@ -66,7 +75,8 @@ struct Shared {
     state: Mutex<State>,
     /// By [`Group`]. Notified when a thread may find work.
     changed: [Condvar; 2],
-    held_bytes: AtomicUsize,
+    /// While it is full, only short reads start.
+    memory: Arc<ResponseMemory>,
 }
 
 #[derive(Default)]
@@ -83,17 +93,22 @@ struct Threads {
     busy: usize,
 }
 
-/// Counts as memory of responses until it is dropped.
-pub struct HeldBytes {
-    shared: Arc<Shared>,
-    bytes: usize,
-}
-
 impl ClientPool {
     /// Starts threads when they are needed.
     pub(super) fn new(name: &'static str, threads_max: usize, background_priority: Option<ThreadPriority>) -> Self {
-        let (state, changed, held_bytes) = (Mutex::default(), Default::default(), AtomicUsize::new(0));
-        Self { shared: Arc::new(Shared { name, threads_max, background_priority, state, changed, held_bytes }) }
+        let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
+            let shared = Weak::clone(shared);
+            let memory = ResponseMemory::new(RESPONSE_BYTES_MAX, move || {
+                if let Some(shared) = shared.upgrade() {
+                    // Locked, so that no thread misses it between its check and its wait.
+                    let _state = shared.state.lock();
+                    shared.changed[Group::Background as usize].notify_all();
+                }
+            });
+            let (state, changed) = Default::default();
+            Shared { name, threads_max, background_priority, state, changed, memory }
+        });
+        Self { shared }
     }
 
     /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
@@ -122,38 +137,20 @@ impl ClientPool {
         result.ok_or(NotRun::Busy(Priority::P2))
     }
 
-    /// Counts a response of this size until the result is dropped.
-    pub fn hold(&self, bytes: usize) -> HeldBytes {
-        self.shared.held_bytes.fetch_add(bytes, Ordering::Relaxed);
-        HeldBytes { shared: Arc::clone(&self.shared), bytes }
+    pub(super) fn memory(&self) -> Arc<ResponseMemory> {
+        Arc::clone(&self.shared.memory)
     }
 
     /// Whether a slower sending of responses costs no throughput: the threads are overloaded, and memory is not short.
     pub fn may_send_slowly(&self) -> bool {
         // An async thread must not wait for one of low priority at each piece.
-        self.shared.held_bytes.load(Ordering::Relaxed) < HELD_BYTES_MAX / 2
+        !self.shared.memory.is_half_full()
             && self.shared.state.try_lock().is_some_and(|state| state.queues.is_congested())
     }
 
     #[cfg(test)]
     pub(super) fn overload(&self, queue: usize) {
         self.shared.state.lock().queues.overload(queue, std::time::Duration::from_millis(100));
-    }
-
-    /// Whether the responses that are held take all memory that they may.
-    pub fn is_memory_full(&self) -> bool {
-        self.shared.is_memory_full()
-    }
-}
-
-impl Drop for HeldBytes {
-    fn drop(&mut self) {
-        let before = self.shared.held_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        if before >= HELD_BYTES_MAX && before - self.bytes < HELD_BYTES_MAX {
-            // Locked, so that no thread misses it between its check and its wait.
-            let _state = self.shared.state.lock();
-            self.shared.changed[Group::Background as usize].notify_all();
-        }
     }
 }
 
@@ -167,10 +164,6 @@ impl Drop for ClientPool {
 }
 
 impl Shared {
-    fn is_memory_full(&self) -> bool {
-        self.held_bytes.load(Ordering::Relaxed) >= HELD_BYTES_MAX
-    }
-
     /// Returns false if the job is rejected.
     fn push(self: &Arc<Self>, job: Job) -> Result<bool, NotRun> {
         let mut state = self.state.lock();
@@ -213,7 +206,7 @@ impl Shared {
         }
         let mut state = self.state.lock();
         loop {
-            let next = state.queues.take(group, None, self.is_memory_full());
+            let next = state.queues.take(group, None, self.memory.is_full());
             if group == Group::Foreground {
                 // The last read, or one that waited, may have moved to a longer queue.
                 self.wake_background(&mut state);
@@ -251,6 +244,6 @@ impl Shared {
     }
 
     fn take_shorter(&self, queue: usize) -> Option<Job> {
-        self.state.lock().queues.take(Group::of(queue), Some(queue), self.is_memory_full())
+        self.state.lock().queues.take(Group::of(queue), Some(queue), self.memory.is_full())
     }
 }

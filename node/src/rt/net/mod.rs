@@ -166,4 +166,6 @@ mod simulated;
 #[cfg(madsim)]
 pub use link_faults::{LinkFaults, set_link_faults};
 #[cfg(madsim)]
+pub use simulated::ClosedWindow;
+#[cfg(madsim)]
 pub use simulated::{BoundListener, Connections, Resolver, bind, connect, connect_for, serve, set_call_under_way};

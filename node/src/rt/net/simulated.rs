@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use http::uri::PathAndQuery;
 use http_body_util::{BodyExt, StreamBody};
 use madsim::net::{Endpoint, Receiver, Sender};
 use rand::RngExt;
@@ -28,9 +29,14 @@ use crate::rt;
 /// How long a duplicate call waits for its response.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// In the extensions of a request: the client reads the head of the response, and then nothing. Other calls have
+/// no flow control.
+#[derive(Clone, Copy)]
+pub struct ClosedWindow;
+
 /// A message on a simulated connection.
 enum Frame {
-    RequestHead { path: http::uri::PathAndQuery, headers: http::HeaderMap, link_kind: LinkKind },
+    RequestHead { path: PathAndQuery, headers: http::HeaderMap, link_kind: LinkKind, is_window_closed: bool },
     ResponseHead(http::HeaderMap),
     Data(Bytes),
     Trailers(http::HeaderMap),
@@ -161,7 +167,8 @@ impl Link {
         let sender = Arc::new(sender);
         let path = parts.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a request without a path"))?;
         let link_kind = if faults.is_some() { LinkKind::Faulty } else { LinkKind::Reliable };
-        let head = Frame::RequestHead { path, headers: parts.headers, link_kind };
+        let is_window_closed = parts.extensions.get::<ClosedWindow>().is_some();
+        let head = Frame::RequestHead { path, headers: parts.headers, link_kind, is_window_closed };
         send(&sender, head, faults).await.map_err(unavailable)?;
         let upload = madsim::task::spawn(send_body(body, Arc::clone(&sender), faults)).cancel_on_drop();
         let Frame::ResponseHead(headers) = receive(&mut receiver).await? else {
@@ -242,7 +249,9 @@ pub async fn bind(address: SocketAddr, _tls: Option<ServerTls>) -> io::Result<Bo
 }
 
 async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
-    let Ok(Frame::RequestHead { path, headers, link_kind }) = receive(&mut receiver).await else { return };
+    let Ok(Frame::RequestHead { path, headers, link_kind, is_window_closed }) = receive(&mut receiver).await else {
+        return;
+    };
     let faults = if link_kind == LinkKind::Faulty { link_faults::for_response() } else { None };
     let mut request = http::Request::new(receive_body(receiver, ()));
     *request.method_mut() = http::Method::POST;
@@ -256,7 +265,9 @@ async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
         if send(&sender, Frame::ResponseHead(parts.headers), faults).await.is_err() {
             return;
         }
-        send_body(body, Arc::clone(&sender), faults).await;
+        if !is_window_closed {
+            send_body(body, Arc::clone(&sender), faults).await;
+        }
         // Keep the stream open until the peer has read it.
         sender.closed().await;
     };

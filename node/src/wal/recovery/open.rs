@@ -80,6 +80,7 @@ impl Wal {
             committed: Committed::open(disk.as_ref(), dir),
             covered: Mutex::new(None),
             purged_segments: Mutex::default(),
+            unlinked_files: Mutex::default(),
         };
         let (vote, purged, first, last) = (log.vote(), log.purged(), log.first(), log.last());
         let corrupt_entries = log.corrupt_entries();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::fixture::{Part, WalFixture};
 use super::*;
-use crate::env::{CrashPolicy, Disk, OpenMode, RealDisk};
+use crate::env::{CrashPolicy, Disk, DiskFile, OpenMode, RealDisk};
 use crate::types::Vote;
 use crate::wal::meta::META_NAMES;
 use crate::wal::{PreallocationStep, WalError, WalReadError};
@@ -143,6 +143,84 @@ fn reserve_is_the_space_already_allocated() {
     assert!(log.has_reserve_for(8, 20), "the disk would not give it back after a restart");
 }
 
+/// A log with this many purged segments, and a handle of its own for each of their files.
+fn with_purged_segments(disk: &FaultyDisk, count: u64) -> (Wal, Vec<Arc<dyn DiskFile>>) {
+    let log = voted(disk);
+    log.append(&run_of(0, 8 * count + 1, 20)).unwrap();
+    log.sync().unwrap();
+    log.purge_entries(LogId { term: 1, index: 8 * count - 1 }).unwrap();
+    let files: Vec<_> =
+        log.purged_segments.lock().iter().map(|it| disk.open(&it.path, OpenMode::Read).unwrap()).collect();
+    assert_eq!(files.len() as u64, count);
+    (log, files)
+}
+
+#[test]
+fn purged_segment_is_removed_at_once_and_freed_in_steps() {
+    let disk = FaultyDisk::new(1);
+    let (log, files) = with_purged_segments(&disk, 1);
+    let mut lengths = vec![files[0].len().unwrap()];
+    while log.reclaim_step().unwrap() {
+        assert!(!files[0].has_name().unwrap());
+        lengths.push(files[0].len().unwrap());
+    }
+    lengths.push(0);
+    assert!(lengths.windows(2).all(|pair| pair[0] - pair[1] <= lengths[0] / 50), "{lengths:?}");
+}
+
+#[test]
+fn purged_segments_are_freed_at_once_if_there_are_many_or_space_is_short() {
+    let disk = FaultyDisk::new(1);
+    let (log, _) = with_purged_segments(&disk, 40);
+    let before = disk.used_bytes();
+    assert!(log.reclaim_step().unwrap());
+    assert!((before / 4..before / 2).contains(&disk.used_bytes()), "{} of {before}", disk.used_bytes());
+    disk.set_free_bytes(Path::new(DIR), 500 << 20);
+    assert!(!log.reclaim_step().unwrap());
+    assert!(disk.used_bytes() < before / 8);
+}
+
+#[test]
+fn purged_segment_stays_whole_for_a_reader_or_under_another_name() {
+    let disk = FaultyDisk::new(1);
+    let log = voted(&disk);
+    log.append(&run_of(0, 9, 20)).unwrap();
+    log.sync().unwrap();
+    let read = Arc::clone(&log.shared.read().segments[0].segment);
+    let length = read.file.len().unwrap();
+    assert!(!crate::wal::reclaim::shrink(read.file.as_ref(), 1).unwrap());
+    log.purge_entries(LogId { term: 1, index: 7 }).unwrap();
+    while log.reclaim_step().unwrap() {}
+    assert_eq!((read.file.has_name().unwrap(), read.file.len().unwrap()), (false, length));
+}
+
+#[test]
+fn failed_step_or_purge_for_space_frees_the_rest() {
+    let interruptions: [fn(&FaultyDisk, &Wal); 2] =
+        [|disk, _| disk.fail_next_sync(), |_, log| log.purge(LogId { term: 1, index: 7 }).unwrap()];
+    for interrupt in interruptions {
+        let disk = FaultyDisk::new(1);
+        let (log, _) = with_purged_segments(&disk, 1);
+        assert!(log.reclaim_step().unwrap());
+        interrupt(&disk, &log);
+        assert!(!log.reclaim_step().unwrap());
+    }
+}
+
+#[test]
+fn power_loss_between_steps_leaves_no_short_segment() {
+    for changes in 0..8 {
+        let disk = FaultyDisk::new(changes);
+        let (log, files) = with_purged_segments(&disk, 1);
+        let (path, length) = (log.purged_segments.lock()[0].path.clone(), files[0].len().unwrap());
+        disk.power_off_after(changes);
+        while log.reclaim_step().unwrap_or(false) {}
+        disk.crash(CrashPolicy::LoseUnsynced);
+        assert!(disk.open(&path, OpenMode::Read).ok().is_none_or(|file| file.len().unwrap() == length));
+        assert_eq!(open(&disk).unwrap().0.read(8..9, usize::MAX).unwrap(), run_of(8, 9, 20));
+    }
+}
+
 #[test]
 fn unfinished_spare_becomes_a_segment_only_if_it_is_new() {
     let (disk, spare) = (FaultyDisk::new(1), Path::new(DIR).join("spare"));
@@ -256,7 +334,7 @@ fn files_of_purged_entries_are_removed_later_or_at_the_next_start() {
     let crashed = disk.copy(1);
     crashed.crash(CrashPolicy::LoseUnsynced);
     assert_eq!(open(&crashed).unwrap().0.read(20..99, usize::MAX).unwrap(), run_of(20, 30, 20));
-    log.remove_purged_segments().unwrap();
+    log.reclaim_step().unwrap();
     assert!(segments(&disk) < before);
     assert_eq!(segments(&crashed), segments(&disk));
     assert_eq!(log.read(20..99, usize::MAX).unwrap(), run_of(20, 30, 20));

@@ -13,6 +13,8 @@ use super::go;
 /// Warnings in the section "What happened". The timeline has all.
 const FINDINGS_MAX: usize = 10;
 const BRIEF_MS: u64 = 3000;
+/// Requests that are affected this close to an end of the period may be so beyond it.
+const EDGE_MS: u64 = 1000;
 const READY: &str = "ready to serve client requests";
 
 pub(crate) struct Incident {
@@ -62,6 +64,11 @@ fn ends(event: &Event, warning: &Event) -> bool {
     let has_same_id = field(warning, "peer_id").is_some_and(|id| field(event, "peer_id") == Some(id));
     peer(warning).is_some_and(|name| is_back(name) || is_reached(name))
         || event.kind == "network" && (has_same_id || is_reached(&warning.member))
+}
+
+fn is_repetition(event: &Event, first: &Event) -> bool {
+    event.message == first.message
+        && ["peer_name", "switch"].iter().all(|name| field(event, name) == field(first, name))
 }
 
 fn is_warning(event: &Event) -> bool {
@@ -129,26 +136,34 @@ impl Incident {
         let warned = faults.first().map(|(warning, _)| *warning);
         let begins = affected.iter().map(|it| it.start).chain(warned.map(|event| event.unix_ms));
         let Some(began) = begins.min() else {
-            rows.push("| Duration | no lasting warning and no failed request in this period |".to_owned());
+            let requests = if steps.is_empty() { "" } else { " and no failed request" };
+            rows.push(format!("| Duration | no lasting warning{requests} in this period |"));
             return rows;
         };
         let detection = match (warned, &affected) {
-            (None, _) => "no member has recorded a warning".to_owned(),
+            (None, _) => "no member has recorded a warning in this period".to_owned(),
             (Some(first), Some(affected)) if affected.start < first.unix_ms => {
                 format!("at most {} after requests were first affected", duration(first.unix_ms - affected.start))
             }
             (Some(first), Some(affected)) => {
-                format!("{} before the first request failed", duration(affected.start - first.unix_ms))
+                format!("{} before requests were first affected", duration(affected.start - first.unix_ms))
             }
-            (Some(_), None) => "a member has warned, and no request was affected".to_owned(),
+            (Some(_), None) if steps.is_empty() => "a member has warned; the effect on requests is unknown".to_owned(),
+            (Some(_), None) => "a member has warned, and no counted request was affected".to_owned(),
         };
         let recovered = faults.iter().try_fold(0, |latest: u64, (_, end)| Some(latest.max((*end)?)));
         let ended = recovered.map(|at| at.max(affected.as_ref().map_or(0, |it| it.end)));
+        let is_ongoing = affected.as_ref().is_some_and(|it| it.end + EDGE_MS >= self.traffic.to_unix_s * 1000);
         let lasted = match ended {
+            Some(ended) if is_ongoing => {
+                format!("{}, until {} or later; see `holdfastctl status`", duration(ended - began), utc_text(ended))
+            }
             Some(ended) => format!("{}, until {}", duration(ended - began), utc_text(ended)),
             None => "no event of this period marks its end; see `holdfastctl status`".to_owned(),
         };
-        rows.push(format!("| Began | {} |", utc_text(began)));
+        let may_be_earlier = began < self.traffic.from_unix_s * 1000 + EDGE_MS;
+        let earlier = if may_be_earlier { " or earlier; repeat with an earlier `--from`" } else { "" };
+        rows.push(format!("| Began | {}{earlier} |", utc_text(began)));
         rows.push(format!("| Detection | {detection} |"));
         rows.push(format!("| Duration | {lasted} |"));
         rows.extend(
@@ -161,7 +176,7 @@ impl Incident {
     fn findings(&self, steps: &[TrafficSample]) -> Vec<String> {
         let mut first: Vec<(&Event, usize)> = Vec::new();
         for (event, _) in self.faults(self.impact(steps).as_ref()) {
-            match first.iter_mut().find(|(other, _)| other.message == event.message && peer(other) == peer(event)) {
+            match first.iter_mut().find(|(other, _)| is_repetition(event, other)) {
                 Some((_, times)) => *times += 1,
                 None => first.push((event, 1)),
             }
@@ -205,8 +220,12 @@ impl Incident {
         });
         let begins = self.journal_begins_unix_ms;
         let journal = (begins > from_ms).then(|| format!("- The journal begins at {}.", utc_text(begins)));
-        let always = "- Members keep their traffic for a day, and count only the requests that reach them.".to_owned();
-        silent.chain(late).chain(journal).chain([always]).collect()
+        let always = [
+            "- Members keep their traffic for a day, and count only the requests that reach them.",
+            "- A request that its client gives up counts as failed only if it had a gRPC timeout.",
+            "- Latencies are estimated from a histogram, and may be off by a factor of two.",
+        ];
+        silent.chain(late).chain(journal).chain(always.map(str::to_owned)).collect()
     }
 
     pub(crate) fn markdown(&self) -> String {
@@ -249,6 +268,10 @@ mod tests {
     use super::*;
 
     fn report(events: &[(u64, &str, &str)]) -> String {
+        incident(events).markdown()
+    }
+
+    fn incident(events: &[(u64, &str, &str)]) -> Incident {
         let sample = |unix_s, errors, leaderless_ms| TrafficSample {
             unix_s,
             requests: 50,
@@ -266,7 +289,35 @@ mod tests {
             Event { unix_ms: *unix_ms, level, kind, message, ..Event::default() }
         });
         let traffic = TrafficResponse { from_unix_s: 9, to_unix_s: 20, step_s: 1, members, header: None };
-        Incident { events: events.collect(), silent_members: Vec::new(), journal_begins_unix_ms: 0, traffic }.markdown()
+        Incident { events: events.collect(), silent_members: Vec::new(), journal_begins_unix_ms: 0, traffic }
+    }
+
+    #[test]
+    fn impact_at_the_ends_of_the_period_may_go_beyond_them() {
+        let mut incident = incident(&[]);
+        let is_open = |incident: &Incident| ["or earlier", "or later"].map(|it| incident.markdown().contains(it));
+        assert_eq!(is_open(&incident), [false, false]);
+        (incident.traffic.from_unix_s, incident.traffic.to_unix_s) = (11, 13);
+        assert_eq!(is_open(&incident), [true, true]);
+    }
+
+    #[test]
+    fn report_without_traffic_claims_nothing_about_requests() {
+        for events in [&[][..], &[(11_400, "warn", "network")]] {
+            let mut incident = incident(events);
+            incident.traffic.members.clear();
+            let text = incident.markdown();
+            assert!(!text.contains("was affected") && !text.contains("no failed request"), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_switch_is_a_finding() {
+        let mut incident = incident(&[(11_000, "warn", "switch"), (11_400, "warn", "switch")]);
+        for (event, value) in incident.events.iter_mut().zip(["watch-history", "prefix batch/"]) {
+            event.fields.push(EventField { name: "switch".to_owned(), value: value.to_owned() });
+        }
+        assert_eq!(incident.findings(&[]).len(), 2);
     }
 
     #[test]
