@@ -18,4 +18,4 @@ for program in etcd=server etcdctl=etcdctl etcdutl=etcdutl; do
     go build -o "$peers/${program%=*}" "go.etcd.io/etcd/${program#*=}/v3" 2>"$peers/build.log" ||
         skip "$(tail -1 "$peers/build.log")"
 done
-"$peers/etcd" --version | head -1
+"$peers/etcd" --version | sed -n 1p

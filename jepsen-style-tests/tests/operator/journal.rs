@@ -41,7 +41,7 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
     let load = Load::start(&cluster, "load/", 2, 100);
     load.wait_writes(50).await;
     (1..3).for_each(|node| cluster.kill9(node));
-    cluster.wait_for_log(0, "Connection refused").await;
+    cluster.wait_for_log(0, "leader lost").await;
     ctl(&cluster, &["put", "key", "value"], 1).await;
     (1..3).for_each(|node| cluster.spawn(node));
     load.wait_writes(50).await;

@@ -17,6 +17,8 @@ pub(super) struct Streams {
 struct GeneratedStream {
     number: usize,
     created: usize,
+    /// Of watchers that began in compacted history. etcd keeps such an id until the client cancels it too.
+    compacted_ids: Vec<i64>,
 }
 
 impl Generator {
@@ -24,7 +26,7 @@ impl Generator {
         if self.streams.open.is_empty() || (self.streams.open.len() < STREAMS_MAX && self.rng.percent(8)) {
             let number = self.streams.next;
             self.streams.next += 1;
-            self.streams.open.push(GeneratedStream { number, created: 0 });
+            self.streams.open.push(GeneratedStream { number, created: 0, compacted_ids: Vec::new() });
             return WatchStep::Open { stream: number };
         }
         let at = self.rng.index(self.streams.open.len());
@@ -58,6 +60,9 @@ impl Generator {
             2 => self.rng.between_i64(100, 106),
             _ => i64::MAX,
         };
+        let compacted_ids = &mut self.streams.open[at].compacted_ids;
+        let watch_id = if compacted_ids.contains(&watch_id) { 0 } else { watch_id };
+        compacted_ids.extend((1..self.compacted).contains(&start_revision).then_some(watch_id));
         let request = pb::WatchCreateRequest {
             key,
             range_end,
