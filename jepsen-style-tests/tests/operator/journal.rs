@@ -50,7 +50,13 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
     }
     load.stop().await;
 
-    let report = ctl(&cluster, &["incident", "--from=2m"], 0).await;
+    // Writes may work before each member has noticed that its peers are back.
+    let report = until(WAIT_TIMEOUT, "the end of the incident", || async {
+        let report = ctl(&cluster, &["incident", "--from=2m"], 0).await;
+        if report.contains(", until ") { Ok(report) } else { Err(report) }
+    })
+    .await;
+    assert!(!report.contains("another member answers there"), "{report}");
     let summary = ["requests failed", "without a leader", "| Detection |", "| Duration |", ", until "];
     expect_in_order(&report, &[&summary[..], &["**peer unreachable**", "xychart-beta", "ready to serve"]].concat());
     assert!(!report.contains("| Impact | 0 of") && !report.contains("; 0s without"), "{report}");

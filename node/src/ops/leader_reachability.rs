@@ -84,6 +84,11 @@ async fn log_unreachable_leader(ops: &Ops, known: &mut Option<MemberId>) {
     let question = with_timeout(HelloRequest::default(), Deadline::after_ms(ANSWER_TIMEOUT_MS));
     let error = match rt::timeout(Duration::from_millis(ANSWER_TIMEOUT_MS), client.hello(question)).await {
         Ok(Err(status)) => status.message().to_owned(),
+        // The leader has just come back, and the next probe will notice.
+        Ok(Ok(answer)) if answer.get_ref().member_id == leader.0 => {
+            *known = None;
+            return;
+        }
         Ok(Ok(_)) => "another member answers there".to_owned(),
         Err(_elapsed) => "no answer".to_owned(),
     };

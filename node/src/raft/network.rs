@@ -425,6 +425,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             return Err(broken("election in progress"));
         }
         let mut client = self.client(Purpose::Vote)?;
+        self.reachability.begin_term(convert::vote(&request.vote).term);
         let answer = self.call(Purpose::Vote, option.hard_ttl(), client.pre_vote(self.vote_request(&request))).await?;
         vote_response(answer)
     }

@@ -27,7 +27,7 @@ pub struct PeerReachability {
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
-    /// Of this member's last candidacy.
+    /// Of this member's last candidacy or pre-vote.
     term: Arc<AtomicU64>,
 }
 
