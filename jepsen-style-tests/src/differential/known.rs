@@ -76,10 +76,11 @@ pub const KNOWN: [KnownDifference; 16] = [
     },
     KnownDifference {
         name: "two errors in a lease request",
-        reason: "a too large TTL while there is no space: etcd checks the space first",
+        reason: "a too large TTL during the alarm NOSPACE or CORRUPT: etcd checks the alarms first",
         is: |difference| {
+            let alarms = ["etcdserver: mvcc: database space exceeded", "etcdserver: corrupt cluster"];
             matches!(&difference.step, DiffStep::Request(Request::LeaseGrant(_)))
-                && is_rejected_with(&difference.etcd, "etcdserver: mvcc: database space exceeded")
+                && alarms.iter().any(|text| is_rejected_with(&difference.etcd, text))
                 && is_rejected_with(&difference.holdfast, "etcdserver: too large lease TTL")
         },
     },
