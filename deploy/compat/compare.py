@@ -4,7 +4,8 @@
     deploy/compat/compare.py OLD NEW... -- --workload put --clients 256 --value-bytes 256 --seconds 20
 
 Runs one benchmark for each build. They take turns of 100 ms, while the others are stopped, so that all see the same
-machine. Rates and CPU times are comparable; latencies and memory are not. BENCH_BIN names the load generator.
+machine. Rates and CPU times are comparable; latencies, memory and the effect of the allocator's purge delay are not.
+BENCH_BIN names the load generator.
 """
 
 import contextlib
@@ -25,9 +26,9 @@ BUILDS_MAX = 5
 START_S = 2.5
 
 
-def start(build, builds, report, arguments):
+def start(build, report, arguments):
     # Timers go on while a cluster is stopped. In a script, because the benchmark passes on no settings.
-    timers = f"HOLDFAST_HEARTBEAT_INTERVAL=600 HOLDFAST_ELECTION_TIMEOUT=4000 MIMALLOC_PURGE_DELAY={1000 * builds}"
+    timers = "HOLDFAST_HEARTBEAT_INTERVAL=600 HOLDFAST_ELECTION_TIMEOUT=4000"
     server = report.with_suffix(".sh")
     server.write_text(f'#!/bin/sh\nexec env {timers} {shlex.quote(os.path.abspath(build))} "$@"\n')
     server.chmod(0o700)
@@ -76,7 +77,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory() as folder:
         reports = [Path(folder, f"{number}.json") for number in range(len(builds))]
-        benches = [start(build, len(builds), report, arguments) for build, report in zip(builds, reports)]
+        benches = [start(build, report, arguments) for build, report in zip(builds, reports)]
         try:
             take_turns(benches)
         finally:

@@ -3,11 +3,6 @@
 #[cfg(not(madsim))]
 mod cli;
 
-/// A server allocates on every request and thread; mimalloc takes a third of the time of the C library's allocator.
-#[cfg(not(madsim))]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
     cli::run()

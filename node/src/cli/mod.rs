@@ -5,13 +5,14 @@
 //! ```text
 //!    0   stopped on request
 //!    1   startup failed: port in use, data directory unusable, not a member, ...
-//!    2   invalid command line, environment or configuration file
+//!    2   invalid command line, environment or configuration file; unsupported processor
 //!   70   the node halted: a failed fsync, corrupt state, ... (docs/OPERATIONS.md)
 //!  141   standard output was closed
 //! ```
 //!
 //! A supervisor should restart the program after 70 and after a signal, but not after 2, which would repeat.
 
+mod allocator;
 mod dev;
 mod etcd;
 mod event_layer;
@@ -19,6 +20,8 @@ mod logging;
 mod manual;
 mod notify;
 mod print;
+#[cfg(all(target_arch = "x86_64", target_os = "linux", target_env = "gnu"))]
+mod processor;
 mod restore;
 mod serve;
 mod signals;
@@ -42,6 +45,7 @@ pub const EXIT_START_FAILED: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 
 pub fn run() -> ExitCode {
+    allocator::shorten_purge_delay();
     disable_huge_pages();
     make_files_private();
     // If this fails, fewer client connections are allowed; the log has the number.

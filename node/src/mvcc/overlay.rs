@@ -205,6 +205,21 @@ mod tests {
         assert_eq!(overlay.into_batch().ops().len(), 2, "an undone row is not written at all");
     }
 
+    /// A small command may rewrite a large row, such as a role, and an entry may have hundreds of them.
+    #[test]
+    fn batch_has_only_the_last_change_of_a_row() {
+        let empty = crate::mvcc::tests::engine();
+        let view = empty.view();
+        let mut overlay = Overlay::new(&*view);
+        for row in ["a=1", "a=2", "a=3"] {
+            overlay.savepoint();
+            put(&mut overlay, row);
+        }
+        let mut expected = Batch::default();
+        expected.put(Column::Current, "a", "3");
+        assert_eq!(overlay.into_batch(), expected);
+    }
+
     /// Compares with an engine that contains the same random changes.
     #[test]
     fn seeking_scan_sees_pending_changes() {

@@ -5,6 +5,9 @@ use std::ops::Range;
 
 use super::RawEntry;
 
+/// [`EntryCache::shrink`] keeps this many, so that apply finds large entries here too.
+const KEPT_ENTRIES_MIN: usize = 16;
+
 /// Contiguous entries, limited in bytes; the oldest are dropped first.
 #[derive(Debug)]
 pub(super) struct EntryCache {
@@ -25,6 +28,13 @@ impl EntryCache {
         self.bytes += entry.payload.len();
         self.entries.push_back(entry);
         while self.bytes > self.bytes_max {
+            self.drop_first();
+        }
+    }
+
+    /// Drops the oldest entries beyond an eighth of the limit.
+    pub fn shrink(&mut self) {
+        while self.bytes > self.bytes_max / 8 && self.entries.len() > KEPT_ENTRIES_MIN {
             self.drop_first();
         }
     }
@@ -80,6 +90,16 @@ mod tests {
         assert_eq!((held(&cache), cache.bytes), (vec![3, 4, 5], 90));
         cache.push(entry(6, 500));
         assert_eq!((held(&cache), cache.bytes), (vec![], 0), "what is larger than the cache is not kept");
+    }
+
+    #[test]
+    fn shrinking_keeps_an_eighth_or_the_last_entries() {
+        for (entry_bytes, kept) in [(10, 100), (100, KEPT_ENTRIES_MIN), (1000, 8)] {
+            let mut cache = EntryCache::new(8000);
+            (0..1000).for_each(|index| cache.push(entry(index, entry_bytes)));
+            cache.shrink();
+            assert_eq!((cache.entries.len(), cache.get(999).is_some()), (kept, true));
+        }
     }
 
     #[test]

@@ -159,6 +159,10 @@ impl Wal {
             shared.pending_bytes -= entry.payload.len();
             shared.cache.push(entry);
         }
+        // A follower replicates nothing, and each of its entries keeps a receive buffer of twice the size in memory.
+        if shared.vote.is_some_and(|vote| vote.node != self.member.0) {
+            shared.cache.shrink();
+        }
         if let Some(active) = shared.segments.last_mut() {
             active.entries.extend(records);
             active.cursor = cursor;
