@@ -182,6 +182,16 @@ func as(name, password string) func(*clientv3.Config) {
 	return func(config *clientv3.Config) { config.Username, config.Password = name, password }
 }
 
+// awaitApplied returns once all members of a client have applied its writes. The client spreads its calls over them,
+// and a watch or a serializable read sees only what its own member has applied.
+func awaitApplied(ctx context.Context, client *clientv3.Client) {
+	for _, endpoint := range client.Endpoints() {
+		member := must(clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop()}))
+		must(member.Get(ctx, "any"))
+		_ = member.Close()
+	}
+}
+
 // awaitLeader returns the number of the leader, once all running members agree on it and a read succeeds.
 func (c *cluster) awaitLeader(client *clientv3.Client) int {
 	c.t.Helper()

@@ -38,6 +38,7 @@ func TestKV(t *testing.T) {
 		"B by revisions":     {clientv3.WithPrefix(), clientv3.WithMinModRev(3), clientv3.WithMaxCreateRev(3)},
 		"C limit and filter": {clientv3.WithPrefix(), clientv3.WithMinModRev(4), clientv3.WithLimit(1)},
 	}
+	awaitApplied(ctx, c)
 	for _, name := range sorted(gets) {
 		a.to("get " + name)(c.Get(ctx, "a/", gets[name]...))
 		a.to("stream " + name)(streamed(ctx, c, "a/", gets[name]...))

@@ -78,6 +78,7 @@ func TestWatch(t *testing.T) {
 	a.events(later, 1)
 
 	a.to("compact")(c.Compact(ctx, 5))
+	awaitApplied(ctx, c)
 	a.log("watched from compacted history:")
 	a.end(c.Watch(ctx, "k", clientv3.WithRev(3)))
 	canceled, cancel := context.WithCancel(ctx)
@@ -95,9 +96,11 @@ func TestWatchProgress(t *testing.T) {
 	for range 5 {
 		must(c.Put(ctx, "elsewhere", "v"))
 	}
+	awaitApplied(ctx, c)
 	a.done("request progress", c.RequestProgress(ctx))
 	a.progress(onRequest)
 	must(c.Put(ctx, "k", "v"))
+	awaitApplied(ctx, c)
 	a.done("request progress", c.RequestProgress(ctx))
 	a.events(onRequest, 1)
 	a.progress(onRequest)
@@ -107,6 +110,7 @@ func TestWatchProgress(t *testing.T) {
 	a.progress(timed)
 	a.log("as a new watch of the past:")
 	must(c.Put(ctx, "elsewhere", "v"))
+	awaitApplied(ctx, c)
 	a.progress(c.Watch(ctx, "quiet", clientv3.WithProgressNotify(), clientv3.WithRev(2)))
 }
 
