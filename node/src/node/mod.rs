@@ -125,6 +125,8 @@ async fn open_member(
     resolved.bootstrap_record.watch_log(Arc::clone(&opened.log));
     if resolved.ran_before {
         rejoin::confirm_with_peers(settings, dial, &resolved, &peers, &opened).await?;
+    } else {
+        peers.set_addresses(resolved.joined_addresses.clone());
     }
     Ok((resolved, opened, peers))
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bootstrap::join::{Joined, join};
 use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
 use super::identity::{IdentityError, NodeIdentity};
@@ -53,6 +54,8 @@ pub struct ResolvedIdentity {
     pub ran_before: bool,
     /// It starts together with the other initial members.
     pub bootstraps_cluster: bool,
+    /// The peer URLs of all members, if this one has just joined them.
+    pub joined_addresses: BTreeMap<u64, Vec<String>>,
 }
 
 /// Locks the directories for this process before anything in them is read or repaired. The locks are held until the
@@ -169,11 +172,14 @@ pub async fn resolve_identity(
             ..new_resolved_identity(settings, identity, bootstrap_record)
         });
     }
-    let (identity, bootstrap_record, bootstraps_cluster) = match settings.initial_cluster_state {
+    let resolved = match settings.initial_cluster_state {
         ClusterState::Existing => {
-            let identity = bootstrap::join(settings, tls).await?;
+            let Joined { identity, addresses } = join(settings, tls).await?;
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
-            (identity, bootstrap_record, false)
+            ResolvedIdentity {
+                joined_addresses: addresses,
+                ..new_resolved_identity(settings, identity, bootstrap_record)
+            }
         }
         ClusterState::New => {
             let identity = bootstrap::initial_member_identity(settings);
@@ -182,14 +188,14 @@ pub async fn resolve_identity(
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
             router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
             let initial_member = InitialMember::new(settings, &bootstrap_record, &identity);
-            let is_new = wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, status).await?;
+            let bootstraps_cluster = wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, status).await?;
             status.clear();
-            (identity, bootstrap_record, is_new)
+            ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }
         }
     };
-    let (disk, data_dir, to_store) = (Arc::clone(&io.disk), settings.data_dir.clone(), identity.clone());
+    let (disk, data_dir, to_store) = (Arc::clone(&io.disk), settings.data_dir.clone(), resolved.identity.clone());
     spawn_disk_work(move || Ok(to_store.store(disk.as_ref(), &data_dir)?)).await?;
-    Ok(ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) })
+    Ok(resolved)
 }
 
 fn new_resolved_identity(
@@ -198,7 +204,14 @@ fn new_resolved_identity(
     bootstrap_record: Arc<BootstrapRecord>,
 ) -> ResolvedIdentity {
     let first_members = bootstrap::first_members(settings, &identity);
-    ResolvedIdentity { identity, first_members, bootstrap_record, ran_before: false, bootstraps_cluster: false }
+    ResolvedIdentity {
+        identity,
+        first_members,
+        bootstrap_record,
+        ran_before: false,
+        bootstraps_cluster: false,
+        joined_addresses: BTreeMap::new(),
+    }
 }
 
 /// Reads the bootstrap record of this node. An initial member that starts for the first time passes `drawn`.

@@ -13,6 +13,7 @@ use holdfast_proto::peer;
 use super::{Deadline, Ops};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
+use crate::types::MemberId;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,9 +58,8 @@ impl Ops {
         let on_disk = Some(peer::Acknowledged { member: self.member_id().0, ..Default::default() });
         let question = peer::HelloRequest { on_disk, ..Default::default() };
         let deadline = Deadline::after_ms(ANSWER_TIMEOUT_MS);
-        let members = self.members();
-        let others = members.members.iter().filter(|view| view.id != self.member_id());
-        let answers = others.map(|view| self.query_member(view.id, question, deadline));
+        // Not the members in the log: a member that was removed before its first entry has none.
+        let answers = self.peers().others().into_iter().map(|id| self.query_member(MemberId(id), question, deadline));
         join_all(answers).await.into_iter().flatten().collect()
     }
 }

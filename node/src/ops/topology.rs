@@ -54,12 +54,14 @@ pub struct Topology {
 impl Ops {
     /// Answers a status request. Also records the incarnation of an initial member.
     pub async fn answer_hello(&self, request: peer::HelloRequest) -> peer::HelloResponse {
+        // Read before the list, because a joining member trusts the list with the highest index.
+        let applied_index = self.replica().applied().index;
         // A joining member adopts its ID from this list, so it must be final. An initial member is rejected for any
         // trace in the log.
         let members =
             if request.initial_member_id == 0 { self.applied_members().unwrap_or_default() } else { self.members() };
         self.record_pause_permission(&request);
-        let mut answer = self.hello(&members);
+        let mut answer = peer::HelloResponse { applied_index, ..self.hello(&members) };
         if let Some(on_disk) = request.on_disk {
             answer.acknowledged = self.peers().acknowledged().compare(&on_disk);
             answer.removed = self.has_removed(MemberId(on_disk.member));

@@ -1,8 +1,9 @@
 //! Determines the identity of a new node: an initial member of a new cluster, or a member added to an existing one.
 //!
 //! Initial members compute all IDs from `--initial-cluster`, so they agree without communication. `wait.rs` decides
-//! when such a member may start.
+//! when such a member may start. An added member gets its ID from the others (`join.rs`).
 
+pub(super) mod join;
 pub(super) mod wait;
 
 use std::collections::BTreeMap;
@@ -15,17 +16,11 @@ use tonic::Response;
 use crate::node::settings::{ClusterState, Settings};
 use crate::raft::{Member, peer_client};
 use crate::rt;
-use crate::types::{
-    ClusterId, FeatureLevel, MemberId, MemberRole, UnsupportedLevel, derive_cluster_id, derive_member_id,
-};
+use crate::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, derive_cluster_id, derive_member_id};
 
-use super::StartError;
 use super::identity::NodeIdentity;
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Number of attempts of a joining node to reach a member.
-const JOIN_ATTEMPTS: u32 = 10;
-const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
@@ -111,45 +106,6 @@ pub fn initial_member_identity(settings: &Settings) -> NodeIdentity {
 /// Rejects this version if the cluster of the responding member has a higher feature level.
 pub fn check_feature_level(settings: &Settings, answer: &HelloResponse) -> Result<(), UnsupportedLevel> {
     UnsupportedLevel::check(FeatureLevel(answer.feature_level), settings.feature_level, &answer.version)
-}
-
-/// Requests this node's identity from the members of an existing cluster.
-pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<NodeIdentity, StartError> {
-    let own_urls = &settings.advertise_peer_urls;
-    let mut error = BootstrapError::NoPeerReachable { urls: other_urls(settings) };
-    for _ in 0..JOIN_ATTEMPTS {
-        let answers: Vec<_> =
-            query_peers(settings, tls, HelloRequest::default()).await.into_iter().map(|(_, hello)| hello).collect();
-        if let [first, rest @ ..] = answers.as_slice() {
-            if let Some(other) = rest.iter().find(|other| other.cluster_id != first.cluster_id) {
-                let (first, second) = (ClusterId(first.cluster_id), ClusterId(other.cluster_id));
-                return Err(BootstrapError::ConflictingClusters { first, second }.into());
-            }
-            answers.iter().try_for_each(|answer| check_feature_level(settings, answer))?;
-            // Earlier versions take every member for one with data, and may return until the upgrade is finished.
-            let level = answers.iter().map(|answer| answer.feature_level).max().unwrap_or(0);
-            if settings.role != MemberRole::Data && level < FeatureLevel::MEMBER_ROLES.0 {
-                error = BootstrapError::RolesUnsupported { level };
-                rt::sleep(JOIN_RETRY_INTERVAL).await;
-                continue;
-            }
-            let cluster = ClusterId(first.cluster_id);
-            let known = answers.iter().flat_map(|hello| &hello.members);
-            let here: Vec<_> = known.filter(|one| one.peer_urls.iter().any(|url| own_urls.contains(url))).collect();
-            // The member that this one replaces has the same URLs, and an answer may be older than another.
-            let has_started = |id: u64| here.iter().any(|one| one.id == id && !one.client_urls.is_empty());
-            if let Some(member) = here.iter().map(|one| one.id).min_by_key(|id| has_started(*id)) {
-                let (name, has_started, member) = (settings.name.clone(), has_started(member), MemberId(member));
-                if has_started {
-                    return Err(BootstrapError::AlreadyBootstrapped { name, member }.into());
-                }
-                return Ok(NodeIdentity { cluster, member, name });
-            }
-            error = BootstrapError::NotAMember { cluster, urls: own_urls.clone() };
-        }
-        rt::sleep(JOIN_RETRY_INTERVAL).await;
-    }
-    Err(error.into())
 }
 
 /// Of the other members in `--initial-cluster`, and of those when this member last ran.

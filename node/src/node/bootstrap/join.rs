@@ -1,0 +1,76 @@
+//! Finds the ID of a member that was added to a running cluster, by its peer URLs.
+//!
+//! The node stores that ID for good. A lagging member may still list an earlier member with the same URLs, so only the
+//! newest list counts, and the node waits some seconds for the answer of a leader.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_proto::peer::{HelloRequest, HelloResponse, MemberInfo};
+
+use super::{BootstrapError, check_feature_level, other_urls, query_peers};
+use crate::node::StartError;
+use crate::node::identity::NodeIdentity;
+use crate::node::settings::Settings;
+use crate::rt;
+use crate::types::{ClusterId, FeatureLevel, MemberId, MemberRole};
+
+const ATTEMPTS: u32 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Joined {
+    pub identity: NodeIdentity,
+    /// The peer URLs of all members.
+    pub addresses: BTreeMap<u64, Vec<String>>,
+}
+
+/// Requests this node's identity from the members of an existing cluster.
+pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<Joined, StartError> {
+    let mut outcome = Err(BootstrapError::NoPeerReachable { urls: other_urls(settings) });
+    let mut newest: Option<HelloResponse> = None;
+    for _ in 0..ATTEMPTS {
+        let mut has_leader_answered = false;
+        for (_url, answer) in query_peers(settings, tls, HelloRequest::default()).await {
+            if let Some(first) = newest.as_ref().filter(|first| first.cluster_id != answer.cluster_id) {
+                let (first, second) = (ClusterId(first.cluster_id), ClusterId(answer.cluster_id));
+                return Err(BootstrapError::ConflictingClusters { first, second }.into());
+            }
+            check_feature_level(settings, &answer)?;
+            has_leader_answered |= answer.leader == answer.member_id;
+            newest = newest.into_iter().chain([answer]).max_by_key(recency);
+        }
+        if let Some(newest) = &newest {
+            outcome = identify(settings, newest);
+        }
+        if has_leader_answered && matches!(outcome, Ok(_) | Err(BootstrapError::AlreadyBootstrapped { .. })) {
+            break;
+        }
+        rt::sleep(RETRY_INTERVAL).await;
+    }
+    // Also without a leader: `--initial-cluster` may not list it.
+    Ok(outcome?)
+}
+
+/// A member that is starting, or cannot read its state, lists no members.
+fn recency(answer: &HelloResponse) -> (bool, u64) {
+    (!answer.members.is_empty(), answer.applied_index)
+}
+
+fn identify(settings: &Settings, answer: &HelloResponse) -> Result<Joined, BootstrapError> {
+    // Earlier versions take every member for one with data, and may return until the upgrade is finished.
+    if settings.role != MemberRole::Data && answer.feature_level < FeatureLevel::MEMBER_ROLES.0 {
+        return Err(BootstrapError::RolesUnsupported { level: answer.feature_level });
+    }
+    let (cluster, urls) = (ClusterId(answer.cluster_id), &settings.advertise_peer_urls);
+    let has_started = |member: &&MemberInfo| !member.client_urls.is_empty();
+    // The member that this one replaces has the same URLs.
+    let here = answer.members.iter().filter(|member| member.peer_urls.iter().any(|url| urls.contains(url)));
+    let found =
+        here.min_by_key(has_started).ok_or_else(|| BootstrapError::NotAMember { cluster, urls: urls.clone() })?;
+    let (name, member) = (settings.name.clone(), MemberId(found.id));
+    if has_started(&found) {
+        return Err(BootstrapError::AlreadyBootstrapped { name, member });
+    }
+    let addresses = answer.members.iter().map(|member| (member.id, member.peer_urls.clone())).collect();
+    Ok(Joined { identity: NodeIdentity { cluster, member, name }, addresses })
+}
