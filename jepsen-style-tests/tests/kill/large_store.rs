@@ -71,7 +71,7 @@ fn mib(bytes: u64) -> u64 {
 
 /// For all copies, temporary duplicates during compactions and checkpoints, and other programs.
 fn has_free_space(cluster: &ProcessCluster) -> bool {
-    let needed = u64::try_from(megabytes()).expect("a small number") * 1024 * 1024 * 4;
+    let needed = u64::try_from(megabytes()).expect("a small number") * 1024 * 1024 * (cluster.len() as u64 + 1);
     let df = std::process::Command::new("df").args(["--output=avail", "-B1"]).arg(cluster.folder()).output();
     let out = df.map(|ran| String::from_utf8_lossy(&ran.stdout).into_owned()).unwrap_or_default();
     let free: u64 = out.lines().last().and_then(|line| line.trim().parse().ok()).unwrap_or(0);
@@ -115,7 +115,9 @@ async fn restarted(cluster: &mut ProcessCluster, index: usize) {
 }
 
 pub async fn restart_and_new_member() {
-    let spec = ProcessClusterSpec::from_env(3).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
+    let members = setting("HOLDFAST_BIG_MEMBERS", 3);
+    assert!(members >= 2, "HOLDFAST_BIG_MEMBERS={members}: a transfer needs two members");
+    let spec = ProcessClusterSpec::from_env(members).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
     // With the defaults and such large requests, the log alone would be as large as the store.
     let spec = spec.flag("--snapshot-count", 500).flag("--snapshot-catchup-entries", 100);
     let mut cluster = ProcessCluster::start(&spec).await;
@@ -125,12 +127,14 @@ pub async fn restart_and_new_member() {
     filled(&cluster).await;
     let load = Load::start(&cluster, PREFIX, setting("HOLDFAST_BIG_WRITERS", 2), VALUE_BYTES);
     load.wait_writes(BREATH).await;
-    let leader = cluster.wait_leader(None).await;
-    let (victim, emptied) = ((leader + 1) % 3, (leader + 2) % 3);
-    restarted(&mut cluster, victim).await;
+    let follower = (cluster.wait_leader(None).await + 1) % members;
+    restarted(&mut cluster, follower).await;
 
-    cluster.kill9(emptied);
+    let leader = cluster.wait_leader(None).await;
+    let emptied = (leader + members - 1) % members;
+    // In this order, because one of two members is no quorum.
     cluster.remove_member(emptied).await;
+    cluster.kill9(emptied);
     cluster.wipe(emptied);
     cluster.add_member(emptied, JoinAs::Voter).await;
     let first_index = cluster.status(leader).await.expect("the leader answers").raft_index;

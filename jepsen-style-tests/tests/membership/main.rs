@@ -11,6 +11,7 @@ mod leader_transfer;
 mod links;
 mod paused;
 mod scale_out;
+mod snapshots;
 
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
-use holdfast_client::{Access, Client, Error, Login, Options, PermittedKeys};
+use holdfast_client::{Access, Client, Error, JoinAs, Login, Options, PermittedKeys};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
@@ -220,4 +220,27 @@ async fn audit(cluster: &ProcessCluster, token: &str) {
             assert!(!lines.contains(secret), "node {node} logged {secret}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_missed_auth_enable_accepts_no_anonymous_membership_change() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied_peers(1)).await;
+    let leader = cluster.wait_leader(None).await;
+    let (follower, client) = ((leader + 1) % 3, cluster.client_of(leader, WAIT_TIMEOUT));
+    client.user_add("root", Some(ROOTS_PASSWORD)).await.expect("user root");
+    client.user_grant_role("root", "root").await.expect("role root");
+    // It gets no more entries, but can still forward calls.
+    cluster.links().close_ports(follower);
+    client.auth_enable().await.expect("enabled");
+    let anonymous = cluster.client_of(follower, WAIT_TIMEOUT);
+    let catch_up = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        cluster.links().open_ports(follower);
+    };
+    let (added, ()) = tokio::join!(anonymous.member_add(["http://127.0.0.1:9"], JoinAs::Learner), catch_up);
+    let error = added.expect_err("only root may").to_string();
+    assert!(error.contains("user name is empty"), "{error}");
+    let root = login(&cluster, "root", ROOTS_PASSWORD);
+    let list = || async { root.member_list().await.map_err(|error| error.to_string()) };
+    assert_eq!(until(WAIT_TIMEOUT, "list of members", list).await.members.len(), 3);
 }

@@ -52,7 +52,7 @@ impl ClusterService {
         } else {
             MemberChange::AddVoter(id, member.clone())
         };
-        let members = ops.change_members(change, call.deadline).await?;
+        let members = self.change_members(change, &call).await?;
         let added = MemberEntry { id, member, is_voter: !request.is_learner };
         // This member may not have applied the change yet.
         let mut listed = members_to_wire(&members);
@@ -69,7 +69,7 @@ impl ClusterService {
         call: CallContext,
     ) -> Result<MemberRemoveResponse, Status> {
         let change = MemberChange::Remove(MemberId(request.id));
-        let members = self.context.ops().change_members(change, call.deadline).await?;
+        let members = self.change_members(change, &call).await?;
         let mut members = members_to_wire(&members);
         members.retain(|member| member.id != request.id);
         Ok(MemberRemoveResponse { header: self.header(), members })
@@ -86,7 +86,7 @@ impl ClusterService {
         let peer_urls = parse_peer_urls(request.peer_ur_ls)
             .map_err(|bad| if is_member { bad } else { grpc_status::member_not_found() })?;
         let change = MemberChange::UpdatePeerUrls(MemberId(request.id), peer_urls.clone());
-        let members = self.context.ops().change_members(change, call.deadline).await?;
+        let members = self.change_members(change, &call).await?;
         let mut members = members_to_wire(&members);
         if let Some(updated) = members.iter_mut().find(|member| member.id == request.id) {
             updated.peer_ur_ls = peer_urls;
@@ -110,7 +110,7 @@ impl ClusterService {
     ) -> Result<MemberPromoteResponse, Status> {
         let change = MemberChange::Promote(MemberId(request.id));
         let raft = self.context.raft_metrics();
-        match self.context.ops().change_members(change, call.deadline).await {
+        match self.change_members(change, &call).await {
             Ok(members) => {
                 raft.learner_promote_succeeded.inc();
                 let mut members = members_to_wire(&members);
@@ -121,9 +121,16 @@ impl ClusterService {
             }
             Err(error) => {
                 raft.learner_promote_failed.inc();
-                Err(error.into())
+                Err(error)
             }
         }
+    }
+
+    /// Apply does not check the caller of a membership change, unlike that of a write. So the barrier does, with the
+    /// current users and roles.
+    async fn change_members(&self, change: MemberChange, call: &CallContext) -> Result<MemberList, Status> {
+        self.context.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
+        Ok(self.context.ops().change_members(change, call.deadline).await?)
     }
 
     fn header(&self) -> Option<ResponseHeader> {

@@ -62,7 +62,8 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         | NodeState::SpacePaused
         | NodeState::DiskFull => false,
     };
-    if is_whole && ops.replica().live_leader().is_some() { ServingStatus::Serving } else { ServingStatus::NotServing }
+    let is_serving = is_whole && !ops.is_joining() && ops.replica().live_leader().is_some();
+    if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn health_response(status: ServingStatus) -> HealthCheckResponse {

@@ -13,9 +13,9 @@ use super::grpc_status;
 use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
-use super::rpc::{CallContext, RpcContext};
+use super::rpc::{CallContext, RequiredRole, RpcContext};
 use crate::admission::Tenants;
-use crate::auth::{self, RequiredAccess};
+use crate::auth::{self, Caller, RequiredAccess};
 use crate::metrics::RejectionReason;
 use crate::ops::{OpsError, WriteDeadlines};
 use crate::rt;
@@ -159,7 +159,17 @@ impl RpcContext {
                 self.raft_metrics().read_indexes_failed.inc();
                 Status::from(self.ops().count_rejection(error, call.class.priority()))
             },
-        )
+        )?;
+        if !self.ops().auth_cache().is_enabled() {
+            return Ok(());
+        }
+        // The entries that were missing may have enabled authentication, or revoked the role.
+        let need = match (call.required_role, &call.caller) {
+            (RequiredRole::Root, _) => RequiredAccess::Root,
+            (RequiredRole::User, Caller::Anonymous) => RequiredAccess::User,
+            (RequiredRole::User | RequiredRole::Nothing, _) => return Ok(()),
+        };
+        self.authenticator().authorize_locally(&call.caller, &[need])
     }
 
     /// The same before [`crate::ops::Ops::read`]. Rejects the read at once if that would.

@@ -295,6 +295,7 @@ impl RpcMethod {
         let RequestHead { metadata, extensions, received_at } = head;
         let mut call_record = self.start(subject, proxy::client_address(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
+        call.required_role = self.required_role;
         if let Some(deadline_ms) = proxy::client_deadline_ms(extensions) {
             call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
             call.deadline = call.deadline.min(call.long_deadline);
@@ -306,7 +307,7 @@ impl RpcMethod {
         }
         self.record_request_bytes(call.request_bytes);
         let credentials = Credentials::from_request(metadata, extensions);
-        let checked = self.check_member_policy(learner_policy).and_then(|()| self.require_leader_now(metadata));
+        let checked = self.check_member_policy(learner_policy).await.and_then(|()| self.require_leader_now(metadata));
         let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
             Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
             // Boxed, because its future is larger than all the rest of a call.
@@ -345,7 +346,7 @@ impl RpcMethod {
         let mut call_record = self.start(Subject::None, remote);
         let credentials = Credentials::from_request(metadata, extensions);
         shutdown::delay_if_removed(self.context.ops()).await;
-        let admitted = self.check_member_policy(self.learner_policy).and_then(|()| {
+        let admitted = self.check_member_policy(self.learner_policy).await.and_then(|()| {
             if requires_leader(metadata) { self.context.inner.leader_monitor.require_leader() } else { Ok(()) }
         });
         let identified = match admitted {
@@ -387,7 +388,7 @@ impl RpcMethod {
                 // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
                 let ops = self.context.ops();
                 if ops.auth_cache().is_enabled() && !Box::pin(ops.upstreams()).await.is_empty() {
-                    self.context.read_barrier(&call).await?;
+                    self.context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
                 }
                 authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?;
             }

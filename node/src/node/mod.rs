@@ -375,6 +375,8 @@ async fn build(
     let saving = raft::run_saving(to_save, Arc::clone(&io.disk), settings.data_dir.clone());
     io.halt.supervise_job("acknowledged-positions", saving);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
+    let membership = crate::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
+    let has_published = ops::has_published(&raft::MemberList::at_start(&opened.log, membership), peers.member_id());
     let replica = Replica::start(raft::ReplicaDeps {
         purge_hold: purge_hold.clone(),
         peers: peers.clone(),
@@ -406,6 +408,7 @@ async fn build(
         timing: settings.timing.clone(),
         auto_compaction: settings.auto_compaction,
         learners: settings.learners,
+        has_joined: resolved.bootstraps_cluster || has_published,
         corrupt_entries: opened.corrupt_entries,
         pending_parts: applier.pending_parts.clone(),
         bootstrap_record: Arc::clone(&resolved.bootstrap_record),

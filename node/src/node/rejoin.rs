@@ -85,9 +85,6 @@ pub async fn confirm_with_peers(
                     .map_err(|what| StartError::BootstrappedTwice { dir: settings.data_dir.clone(), what })?;
                 continue;
             }
-            if members.members.is_empty() {
-                answer.members.iter().for_each(|member| peers.set_address(member.id, &member.peer_urls));
-            }
             answers.insert(answer.member_id, answer);
         }
         Ok::<_, StartError>(())
@@ -95,6 +92,9 @@ pub async fn confirm_with_peers(
     // Missing answers do not prevent the start.
     let started = rt::now();
     let result = rt::timeout(TIMEOUT, querying).await.unwrap_or(Ok(()));
+    if members.members.is_empty() {
+        bootstrap::learn_addresses(peers, answers.values());
+    }
     let (answered, took_ms) = (answers.len(), rt::elapsed_since(started).as_millis());
     tracing::info!(queried = urls.len(), answered, took_ms, "data directory compared with peers");
     match went_back {

@@ -133,11 +133,8 @@ async fn fetch_from_any(
     let mut attempts = Attempts::default();
     loop {
         // Also finds members whose addresses are no longer in the log.
-        for (_, answer) in bootstrap::query_peers(settings, peers.tls(), HelloRequest::default()).await {
-            if answer.cluster_id == peers.cluster().0 {
-                answer.members.iter().for_each(|member| peers.set_address(member.id, &member.peer_urls));
-            }
-        }
+        let answers = bootstrap::query_peers(settings, peers.tls(), HelloRequest::default()).await;
+        bootstrap::learn_addresses(peers, answers.iter().map(|(_url, answer)| answer));
         if peers.others().is_empty() && bootstrap::other_urls(settings).is_empty() {
             return None;
         }

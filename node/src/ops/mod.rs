@@ -26,6 +26,7 @@ mod error;
 mod feature_level;
 mod forwarded;
 mod internal_watch;
+mod joining;
 mod leader_call;
 mod leader_log;
 mod leader_preference;
@@ -69,6 +70,7 @@ pub use deadline::{Deadline, WriteDeadlines};
 pub use disk_space::{SpaceLevel, SpaceStatus, start_reserve};
 pub use error::OpsError;
 pub use internal_watch::InternalWatch;
+pub use joining::has_published;
 pub use leader_transfer::LEADER_CAPABLE_STATES;
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};
@@ -153,6 +155,8 @@ pub struct OpsDeps {
     pub timing: Timing,
     pub auto_compaction: AutoCompaction,
     pub learners: LearnerPromotion,
+    /// False if this member may have to catch up before it serves, see [`Ops::is_joining`].
+    pub has_joined: bool,
     pub zone: String,
     pub placement: Placement,
     pub corrupt_entries: CorruptEntries,
@@ -212,6 +216,8 @@ struct Inner {
     gc_trigger: compaction::GcTrigger,
     lease_promotion: leases::LeasePromotion,
     lease_writes: lease_writes::LeaseWrites,
+    /// Saves [`Ops::is_joining`] a read for each request.
+    has_joined: AtomicBool,
     removal: removal::Removal,
     audit: audit::AuditState,
     apply_lag: apply_lag::ApplyLag,
@@ -263,6 +269,7 @@ impl Ops {
             lease_writes: lease_writes::LeaseWrites::default(),
             gc_trigger,
             lease_promotion: leases::LeasePromotion::default(),
+            has_joined: AtomicBool::new(deps.has_joined),
             removal: removal::Removal::default(),
             audit: audit::AuditState::new(deps.markers),
             apply_lag: apply_lag::ApplyLag::default(),

@@ -340,6 +340,7 @@ fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) 
 fn member_warnings(rows: &[TopologyMember], damage: &[String]) -> Vec<Problem> {
     let of_member = |(row, damage): (&TopologyMember, &String)| {
         let Member { name, zone, .. } = &row.entry.member;
+        let name = if name.is_empty() { &row.entry.id.to_string() } else { name };
         let zone = if zone.is_empty() { "none" } else { zone };
         let health = health_warning(row, rows);
         let remedy = health.as_ref().map_or(Remedy::STATE_CORRUPT, |(_, remedy)| *remedy);
@@ -375,10 +376,10 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         ),
         // The member that it replaces has a warning.
         MemberHealth::Unreachable if rows.iter().any(|old| row.entry.replaces(&old.entry)) => return None,
-        // Members publish their name when they start.
+        // Members publish their name when they start, or after their first snapshot.
         MemberHealth::Unreachable if name.is_empty() => {
             let urls = row.entry.member.peer_urls.join(", ");
-            let advice = "start it with an empty data directory and --initial-cluster-state existing";
+            let advice = "start it with --initial-cluster-state existing, the first time with an empty data directory";
             (format!("member not started: {member}, {urls}; {advice}"), Remedy::MEMBERSHIP)
         }
         MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (

@@ -68,6 +68,8 @@ struct Inner {
     /// Locked while a checkpoint is made or a snapshot installed, so that the newest checkpoint never goes back.
     changing: Mutex<FileDigests>,
     list: Mutex<List>,
+    /// A verification for a peer goes on after its call has ended, and must not pile up.
+    verifying: Arc<tokio::sync::Mutex<()>>,
     /// See [`Checkpoints::make`].
     is_started: AtomicBool,
 }
@@ -123,6 +125,7 @@ impl Checkpoints {
             log_keepers: Arc::default(),
             changing: Mutex::default(),
             list: Mutex::default(),
+            verifying: Arc::default(),
             is_started: AtomicBool::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -198,8 +201,8 @@ impl Checkpoints {
         rt::spawn_blocking(move || inner.renew()).await?
     }
 
-    /// Replaces the state by a snapshot from the leader.
-    pub async fn install(&self, snapshot: SnapshotFiles, applier: Arc<Applier>) -> io::Result<()> {
+    /// Replaces the state by a snapshot from the leader. False if a repair has brought a newer state.
+    pub async fn install(&self, snapshot: Snapshot, applier: Arc<Applier>) -> io::Result<bool> {
         let inner = Arc::clone(&self.inner);
         rt::spawn_blocking(move || inner.install(&snapshot, &applier)).await?
     }
@@ -208,7 +211,9 @@ impl Checkpoints {
     /// verified first: a checkpoint shares its files with the state, and damage must not spread.
     pub async fn whole(&self, index: u64) -> io::Result<(Snapshot, Vec<Bytes>)> {
         let inner = Arc::clone(&self.inner);
+        let verifying = Arc::clone(&inner.verifying).lock_owned().await;
         let check = move || {
+            let _verifying = verifying;
             if inner.peers.is_witness() {
                 return Err(io::Error::other("a witness has no data"));
             }
@@ -301,7 +306,7 @@ impl Inner {
         };
         // Earlier entries wait for the archive, and have their own limit.
         let oldest = log.covered().map_or(0, |covered| covered.index.saturating_sub(self.catch_up_entries));
-        let is_within_limits = log.stored_bytes() < KEPT_LOG_BYTES_MAX
+        let is_within_limits = log.stored_bytes_from(oldest) < KEPT_LOG_BYTES_MAX
             && last.index.saturating_sub(first.index.max(oldest)) < KEPT_LOG_ENTRIES_MAX
             && log.free_bytes().is_ok_and(|free| free >= KEPT_LOG_FREE_BYTES_MIN);
         if !is_within_limits {
@@ -397,16 +402,24 @@ impl Inner {
         }
     }
 
-    fn install(&self, received: &SnapshotFiles, applier: &Applier) -> io::Result<()> {
+    fn install(&self, snapshot: &Snapshot, applier: &Applier) -> io::Result<bool> {
         let mut digests = self.changing.lock();
         let _state_lock = applier.state_lock.lock();
+        let (index, received) = (snapshot.meta.last_log_id.map(|id| id.index), &snapshot.snapshot);
+        // Under the locks, because a repair may have held them.
+        if index.is_some_and(|index| index < applier.applied.borrow_watched().index) {
+            tracing::info!(index, reason = "state is newer", "snapshot install skipped");
+            return Ok(false);
+        }
+        tracing::info!(event = "repair", index, dir = %received.dir.display(), "snapshot install started");
         sometimes!(SnapshotInstalled);
         let installed = FileDigests::of_installed(&received.files, received.digest_all()?);
         self.store.set_unconfirmed(true)?;
         self.store.install(&received.dir).map_err(io::Error::other)?;
         *digests = installed;
         self.list.lock().is_outdated = true;
-        applier.reload_derived_state()
+        applier.reload_derived_state()?;
+        Ok(true)
     }
 
     fn replace_damaged(&self, whole: &SnapshotFiles, applier: &Applier) -> io::Result<()> {
@@ -531,6 +544,7 @@ mod tests {
             receivers: Receivers::default(),
             changing: Mutex::default(),
             list: Mutex::default(),
+            verifying: Arc::default(),
             is_started: AtomicBool::default(),
         }
     }

@@ -445,6 +445,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             sent = sending => sent.map_err(|error| {
                 if rt::NotConnected::is_cause_of(&error) {
                     self.peers.record_failure(self.target, Purpose::Snapshot);
+                } else {
+                    self.reachability.snapshot_failed(self.target, &self.peers.name_or_id(self.target), &error);
                 }
                 StreamingError::Unreachable(Unreachable::new(&error))
             }),

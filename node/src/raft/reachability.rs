@@ -27,6 +27,7 @@ pub struct PeerReachability {
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
+    failed_snapshots: rt::KeyedLogLimit<u64>,
     /// Of this member's last candidacy or pre-vote.
     term: Arc<AtomicU64>,
 }
@@ -68,6 +69,21 @@ impl PeerReachability {
                 error = why,
                 doc = "docs/OPERATIONS.md#peer-unreachable",
                 "peer unreachable"
+            );
+        }
+    }
+
+    /// Records that a member rejected a snapshot, or that its transfer broke off.
+    pub fn snapshot_failed(&self, member: u64, peer_name: &str, status: &tonic::Status) {
+        // By code, because the messages contain sizes that change.
+        if self.failed_snapshots.admit(member, status.code().description(), rt::now()).is_some() {
+            tracing::warn!(
+                event = "repair",
+                peer_id = %MemberId(member),
+                peer_name,
+                error = status.message(),
+                doc = "docs/OPERATIONS.md#member-lagging",
+                "snapshot transfer failed, retrying"
             );
         }
     }

@@ -50,9 +50,14 @@ impl Receivers {
     /// Call before a snapshot is offered to a member.
     pub fn begin(&self, member: u64) -> Transfer {
         let mut members = self.members.lock();
-        // openraft offers snapshots to members that are down, too.
-        if !matches!(members.get(&member), Some(ReceiverState::Silent)) {
-            members.insert(member, ReceiverState::Offered);
+        match members.get(&member) {
+            // openraft offers snapshots to members that are down, too.
+            Some(ReceiverState::Silent) => {}
+            // Offers fail while a receiver restarts, and it needs the same files afterwards.
+            Some(ReceiverState::CatchingUp { since, .. }) if rt::elapsed_since(*since) < PROGRESS_TIMEOUT => {}
+            _ => {
+                members.insert(member, ReceiverState::Offered);
+            }
         }
         Transfer { receivers: self.clone(), member }
     }
@@ -121,6 +126,17 @@ mod tests {
         assert!(!receivers.need_log(100, |_| 0), "it did not answer the last offer");
         transfer.answered();
         assert!(receivers.need_log(100, |_| 0));
+    }
+
+    #[test]
+    fn log_is_kept_during_a_short_outage_of_the_receiver() {
+        let receivers = Receivers::default();
+        receivers.begin(2).answered();
+        drop(receivers.begin(2));
+        assert!(receivers.need_log(100, |_| 0));
+        receivers.members.lock().insert(2, ReceiverState::CatchingUp { last: 0, since: rt::now() - PROGRESS_TIMEOUT });
+        drop(receivers.begin(2));
+        assert!(!receivers.need_log(100, |_| 0));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::checkpoints::Checkpoints;
+use super::checkpoints::{Checkpoints, Snapshot};
 use super::entry_admission::{self, EntryAdmission};
 use super::fsync_monitor::FsyncMonitor;
 use super::peers::PeerPool;
@@ -84,6 +84,13 @@ impl RaftService {
 
     fn vote(&self) -> OpenraftVote {
         self.raft.server_metrics().borrow_watched().vote
+    }
+
+    /// Whether the offered position is durable here, and openraft would ignore the snapshot. A repaired state alone may
+    /// be ahead of the log.
+    fn covers(&self, own_checkpoint: &Snapshot, offer: &peer::SnapshotOffer) -> bool {
+        let committed = self.raft.metrics().borrow_watched().local_committed;
+        offer.last_log.map(convert::log_id_from_wire) <= committed.min(own_checkpoint.meta.last_log_id)
     }
 
     fn vote_request(&self, message: peer::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
@@ -271,11 +278,11 @@ impl RaftApi for RaftService {
     ) -> Result<Response<peer::SnapshotMissing>, Status> {
         let offer = request.into_inner();
         self.admit(offer.envelope.as_ref())?;
+        let vote = convert::vote_from_wire(offer.vote).map_err(invalid_message)?;
         // A deposed leader must not replace its successor's snapshot.
-        if let Some(higher) = higher_vote(&convert::vote_from_wire(offer.vote).map_err(invalid_message)?, &self.vote())
-        {
+        if let Some(higher) = higher_vote(&vote, &self.vote()) {
             sometimes!(StaleSnapshotRejected);
-            return Ok(Response::new(peer::SnapshotMissing { higher_vote: Some(higher), ..Default::default() }));
+            return Ok(Response::new(peer::SnapshotMissing { vote: Some(higher), ..Default::default() }));
         }
         match (offer.is_for_witness, self.peers.is_witness()) {
             (true, false) => return Err(Status::failed_precondition("snapshot of a witness: it has no data")),
@@ -286,7 +293,13 @@ impl RaftApi for RaftService {
         }
         self.admission.admit_snapshot().await?;
         // Optional: saves sending files that exist here.
-        let own_checkpoint = self.raft.get_snapshot().await.ok().flatten().map(|snapshot| snapshot.snapshot);
+        let own_checkpoint = self.raft.get_snapshot().await.ok().flatten();
+        // The leader repeats its offer if the answer to an install was lost, and a second copy may not fit on the disk.
+        if vote == self.vote() && own_checkpoint.as_ref().is_some_and(|own| self.covers(own, &offer)) {
+            tracing::info!(reason = "already installed", "snapshot transfer skipped");
+            return Ok(Response::new(peer::SnapshotMissing { vote: offer.vote, ..Default::default() }));
+        }
+        let own_checkpoint = own_checkpoint.map(|own| own.snapshot);
         let snapshot_receiver = self.snapshot_receiver.clone();
         let accepted = rt::spawn_blocking(move || {
             let transfer = snapshot_receiver.accept_offer(offer, own_checkpoint.as_ref())?;

@@ -10,7 +10,7 @@ use super::checkpoints::{self, Checkpoints};
 use super::entry_admission::EntryAdmission;
 use super::log_store::LogStore;
 use super::network::PeerNetwork;
-use super::snapshot::SnapshotReceiver;
+use super::snapshot::{SnapshotReceiver, remove_abandoned};
 use super::snapshot_fallback::{self, SnapshotFallback};
 use super::state_machine::StateMachineAdapter;
 use super::state_repair::StateRepair;
@@ -168,6 +168,7 @@ impl Replica {
         let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
+        halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
         let repair = StateRepair {
             flusher,
             applier: deps.applier,

@@ -15,7 +15,6 @@ use super::types::{OpenraftLogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::{Applier, CommitIndex};
 use crate::metrics::DiskMetrics;
 use crate::rt;
-use crate::rt::watch::WatchSender as _;
 use crate::types::LogId;
 
 /// No checkpoints are made while the state is further behind the committed entries: it would soon need another one.
@@ -100,17 +99,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFiles) -> io::Result<()> {
-        let index = meta.last_log_id.as_ref().map(|id| id.index);
-        if index.is_some_and(|index| index < self.applier.applied.borrow_watched().index) {
-            // This member's state was repaired with one that is newer than the leader's checkpoint.
-            tracing::info!(index, reason = "state is newer", "snapshot install skipped");
+        let installing = self.checkpoints.install(Snapshot { meta: meta.clone(), snapshot }, Arc::clone(&self.applier));
+        if !self.halt_on_error("snapshot install failed", installing.await)? {
             return Ok(());
         }
-        tracing::info!(event = "repair", index, dir = %snapshot.dir.display(), "snapshot install started");
-        self.halt_on_error(
-            "snapshot install failed",
-            self.checkpoints.install(snapshot, Arc::clone(&self.applier)).await,
-        )?;
         // Entries after the snapshot may be waiting behind a corrupt one that it covers.
         self.committed.recheck();
         // openraft purges the log up to here, so this member needs its own snapshot to send.

@@ -238,7 +238,12 @@ impl Wal {
 
     /// Size of the entries on disk, with headers.
     pub fn stored_bytes(&self) -> u64 {
-        self.shared.read().segments.iter().map(|segment| segment.cursor).sum()
+        self.stored_bytes_from(0)
+    }
+
+    /// The same without the segments that end before the entry at `index`.
+    pub fn stored_bytes_from(&self, index: u64) -> u64 {
+        self.shared.read().segments.iter().filter(|segment| segment.end() > index).map(|segment| segment.cursor).sum()
     }
 
     /// The number of segment files, without the spare.

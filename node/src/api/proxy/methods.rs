@@ -32,7 +32,12 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         | ("etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke")
         | ("holdfast.v1.GuardedKv", _) => MethodKind::Write,
         (
-            "etcdserverpb.KV" | "etcdserverpb.Auth" | "v3lockpb.Lock" | "v3electionpb.Election" | "holdfast.v1.Policy",
+            "etcdserverpb.KV"
+            | "etcdserverpb.Auth"
+            | "etcdserverpb.Cluster"
+            | "v3lockpb.Lock"
+            | "v3electionpb.Election"
+            | "holdfast.v1.Policy",
             _,
         ) => MethodKind::Compound,
         _ => return None,
@@ -52,9 +57,9 @@ mod tests {
 
     #[test]
     fn all_calls_about_data_are_passed_on() {
-        let local = ["Maintenance", "Cluster", "Topology", "Upgrade", "Audit", "Backup", "Health", "Operations"];
+        let local = ["Maintenance", "Topology", "Upgrade", "Audit", "Backup", "Health", "Operations"];
         for service in DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap().services() {
-            for method in service.methods().filter(|method| !["MemberList", "FindRevision"].contains(&method.name())) {
+            for method in service.methods().filter(|method| method.name() != "FindRevision") {
                 let path = format!("/{}/{}", service.full_name(), method.name());
                 let is_local = method.is_client_streaming() || local.contains(&service.name());
                 assert_eq!(kind_of(&path).is_none(), is_local, "{path}");

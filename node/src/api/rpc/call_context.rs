@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::RequiredRole;
 use super::idempotency::KeyedCall;
 use crate::auth::Caller;
 use crate::ops::{Deadline, Requester};
@@ -18,6 +19,8 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug)]
 pub struct CallContext {
     pub caller: Caller,
+    /// Checked again after a read barrier.
+    pub required_role: RequiredRole,
     pub deadline: Deadline,
     /// False if the deadline is the default.
     pub has_client_deadline: bool,
@@ -43,6 +46,7 @@ impl CallContext {
         let start = if client_timeout.is_some() { received_at } else { rt::now() };
         Self {
             caller: Caller::Anonymous,
+            required_role: RequiredRole::Nothing,
             deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
             has_client_deadline: client_timeout.is_some(),
             long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),

@@ -9,6 +9,7 @@ use crate::api::{grpc_status, operations};
 use crate::rt::{self, InjectedFault};
 
 const WITNESS: &str = "holdfast: this member is a witness and has no data; use the endpoint of another";
+const JOINING: &str = "holdfast: this member is joining and has no data yet; use the endpoint of another";
 const CUT_OFF: &str = "holdfast: this member is cut off for a game day; use the endpoint of another";
 const CUT_OFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -24,15 +25,21 @@ impl RpcMethod {
         grpc_status::outcome_unknown()
     }
 
-    pub(super) fn check_member_policy(&self, learner_policy: LearnerPolicy) -> Result<(), Status> {
+    pub(super) async fn check_member_policy(&self, learner_policy: LearnerPolicy) -> Result<(), Status> {
         let ops = self.context.ops();
         // Status, Topology and Health.
         let is_monitoring = self.required_role == RequiredRole::Nothing && self.learner_policy == LearnerPolicy::Served;
         let is_for_operators = || is_monitoring || self.service == operations::SERVICE || self.method == "Authenticate";
+        let needs_state = !is_monitoring || self.method == "Topology";
+        if needs_state {
+            ops.hold_while_joining().await;
+        }
         let rejection = if ops.is_removed() && !is_monitoring {
             grpc_status::removed()
         } else if ops.is_witness() && !is_for_operators() {
             Status::unavailable(WITNESS)
+        } else if needs_state && ops.is_joining() && !ops.is_removed() {
+            Status::unavailable(JOINING)
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
             Status::unavailable(CUT_OFF)
         } else if learner_policy == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {

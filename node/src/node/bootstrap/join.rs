@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_proto::peer::{HelloRequest, HelloResponse, MemberInfo};
 
-use super::{BootstrapError, check_feature_level, other_urls, query_peers};
+use super::{BootstrapError, check_feature_level, other_urls, query_peers, recency};
 use crate::node::StartError;
 use crate::node::identity::NodeIdentity;
 use crate::node::settings::Settings;
@@ -28,32 +28,34 @@ pub struct Joined {
 pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<Joined, StartError> {
     let mut outcome = Err(BootstrapError::NoPeerReachable { urls: other_urls(settings) });
     let mut newest: Option<HelloResponse> = None;
+    let mut with_leader = settings.clone();
     for _ in 0..ATTEMPTS {
         let mut has_leader_answered = false;
-        for (_url, answer) in query_peers(settings, tls, HelloRequest::default()).await {
+        for (_url, answer) in query_peers(&with_leader, tls, HelloRequest::default()).await {
             if let Some(first) = newest.as_ref().filter(|first| first.cluster_id != answer.cluster_id) {
                 let (first, second) = (ClusterId(first.cluster_id), ClusterId(answer.cluster_id));
                 return Err(BootstrapError::ConflictingClusters { first, second }.into());
             }
             check_feature_level(settings, &answer)?;
-            has_leader_answered |= answer.leader == answer.member_id;
+            has_leader_answered |= answer.leader == answer.member_id && !answer.members.is_empty();
             newest = newest.into_iter().chain([answer]).max_by_key(recency);
         }
         if let Some(newest) = &newest {
             outcome = identify(settings, newest);
+            with_leader.known_peer_urls = settings.known_peer_urls.iter().chain(leader_urls(newest)).cloned().collect();
         }
         if has_leader_answered && matches!(outcome, Ok(_) | Err(BootstrapError::AlreadyBootstrapped { .. })) {
             break;
         }
         rt::sleep(RETRY_INTERVAL).await;
     }
-    // Also without a leader: `--initial-cluster` may not list it.
+    // A member also starts during an outage, as in etcd. If its ID is outdated, it reports its removal later.
     Ok(outcome?)
 }
 
-/// A member that is starting, or cannot read its state, lists no members.
-fn recency(answer: &HelloResponse) -> (bool, u64) {
-    (!answer.members.is_empty(), answer.applied_index)
+/// `--initial-cluster` need not list the leader.
+fn leader_urls(answer: &HelloResponse) -> impl Iterator<Item = &String> {
+    answer.members.iter().filter(|member| member.id == answer.leader).flat_map(|leader| &leader.peer_urls)
 }
 
 fn identify(settings: &Settings, answer: &HelloResponse) -> Result<Joined, BootstrapError> {

@@ -14,7 +14,7 @@ use holdfast_proto::peer::{HelloRequest, HelloResponse};
 use tonic::Response;
 
 use crate::node::settings::{ClusterState, Settings};
-use crate::raft::{Member, peer_client};
+use crate::raft::{Member, PeerPool, peer_client};
 use crate::rt;
 use crate::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, derive_cluster_id, derive_member_id};
 
@@ -106,6 +106,20 @@ pub fn initial_member_identity(settings: &Settings) -> NodeIdentity {
 /// Rejects this version if the cluster of the responding member has a higher feature level.
 pub fn check_feature_level(settings: &Settings, answer: &HelloResponse) -> Result<(), UnsupportedLevel> {
     UnsupportedLevel::check(FeatureLevel(answer.feature_level), settings.feature_level, &answer.version)
+}
+
+/// Orders answers by the age of their list of members, oldest first. A member that is starting, or cannot read its
+/// state, lists none.
+fn recency(answer: &HelloResponse) -> (bool, u64) {
+    (!answer.members.is_empty(), answer.applied_index)
+}
+
+/// Adds the peer URLs in the newest list of members of this cluster.
+pub fn learn_addresses<'a>(peers: &PeerPool, answers: impl Iterator<Item = &'a HelloResponse>) {
+    let newest = answers.filter(|answer| answer.cluster_id == peers.cluster().0).max_by_key(|answer| recency(answer));
+    for member in newest.iter().flat_map(|answer| &answer.members) {
+        peers.set_address(member.id, &member.peer_urls);
+    }
 }
 
 /// Of the other members in `--initial-cluster`, and of those when this member last ran.

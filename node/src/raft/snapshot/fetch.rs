@@ -68,8 +68,11 @@ pub async fn fetch(
     // The channel has capacity for both requests.
     let _sent = requests.try_send(peer::SnapshotRequest { step: Some(Step::Wanted(wanted)) });
     let queued = futures::stream::unfold(queued, |mut queued| async { Some((queued.recv().await?, queued)) });
-    let opened = within(ANSWER_TIMEOUT, "snapshot offer", client.fetch_snapshot(queued)).await??;
-    let mut parts = opened.into_inner();
+    let opened = within(ANSWER_TIMEOUT, "snapshot offer", client.fetch_snapshot(queued)).await;
+    if !matches!(opened, Ok(Ok(_))) {
+        peers.record_failure(member, Purpose::Snapshot);
+    }
+    let mut parts = opened??.into_inner();
     let offer = loop {
         match within(ANSWER_TIMEOUT, "snapshot offer", parts.message()).await??.and_then(|part| part.part) {
             Some(Part::Offer(offer)) => break offer,
@@ -131,6 +134,23 @@ pub fn serve(
             while let Some(chunk) = chunks.next().await {
                 yield peer::SnapshotPart { part: Some(Part::Chunk(chunk)) };
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::FaultyDisk;
+
+    #[tokio::test]
+    async fn next_attempt_uses_the_new_url_of_a_member_that_has_moved() {
+        let (peers, urls) = (PeerPool::in_memory(), ["http://127.0.0.1:1".to_owned(), "http://127.0.0.1:2".to_owned()]);
+        urls.chunks(1).for_each(|url| peers.set_address(2, url));
+        let receiver = SnapshotReceiver::open(Arc::new(FaultyDisk::new(1)), "/incoming".into()).unwrap();
+        for url in urls {
+            assert_eq!(peers.url_of(2, Purpose::Snapshot), Some(url));
+            fetch(&peers, 2, 0, &receiver, &RepairMetrics::default()).await.unwrap_err();
         }
     }
 }

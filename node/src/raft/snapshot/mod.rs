@@ -10,6 +10,7 @@
 //!
 //! A member whose state is damaged fetches a snapshot from any other member, with the same messages (fetch.rs).
 
+mod abandoned;
 mod attempts;
 mod fetch;
 mod receive;
@@ -27,6 +28,7 @@ use super::file_digests::FileDigests;
 use crate::env::{Disk, OpenMode};
 use crate::storage::{CheckpointFile, Store};
 
+pub use abandoned::remove_abandoned;
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
 pub use receive::{IncomingSnapshot, SnapshotReceiver};

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -72,6 +73,8 @@ pub struct SnapshotReceiver {
     verified: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// When the leader last sent an offer or a chunk.
     leader_sent_at: Arc<Mutex<Option<rt::Instant>>>,
+    /// Whether any peer has sent an offer or a chunk since the last [`Self::remove_idle_transfers`].
+    has_received: Arc<AtomicBool>,
 }
 
 impl SnapshotReceiver {
@@ -83,8 +86,8 @@ impl SnapshotReceiver {
                 disk.remove_dir_all(&root.join(name))?;
             }
         }
-        let (offer_lock, installing, verified, leader_sent_at) = Default::default();
-        Ok(Self { disk, root, offer_lock, installing, verified, leader_sent_at })
+        let (offer_lock, installing, verified, leader_sent_at, has_received) = Default::default();
+        Ok(Self { disk, root, offer_lock, installing, verified, leader_sent_at, has_received })
     }
 
     pub fn record_leader_progress(&self) {
@@ -103,6 +106,7 @@ impl SnapshotReceiver {
         own_checkpoint: Option<&SnapshotFiles>,
     ) -> io::Result<IncomingSnapshot> {
         let _one_at_a_time = self.offer_lock.lock();
+        self.has_received.store(true, Ordering::Relaxed);
         let vote = convert::vote_from_wire(offer.vote)?;
         let membership = offer.membership.clone().ok_or_else(|| invalid("snapshot offer without members"))?;
         let meta = SnapshotMeta {
@@ -133,14 +137,31 @@ impl SnapshotReceiver {
             if other != id && !other.starts_with(INSTALLING_PREFIX) {
                 let other = self.root.join(other);
                 self.reuse_transferred_files(&other, &files, &dir)?;
-                self.disk.remove_dir_all(&other)?;
-                self.verified.lock().retain(|path| !path.starts_with(&other));
+                self.remove_transfer(&other)?;
             }
         }
         if let Some(own_checkpoint) = own_checkpoint {
             self.reuse_own_files(own_checkpoint, &files, &dir)?;
         }
         Ok(IncomingSnapshot { id, vote, meta, files, dir })
+    }
+
+    /// Removes incomplete transfers, unless something has arrived since the last call.
+    pub(super) fn remove_idle_transfers(&self) -> io::Result<()> {
+        let _no_offer = self.offer_lock.lock();
+        if self.has_received.swap(false, Ordering::Relaxed) || !self.disk.exists(&self.root)? {
+            return Ok(());
+        }
+        for transfer_id in self.disk.list(&self.root)?.into_iter().filter(|name| !name.starts_with(INSTALLING_PREFIX)) {
+            self.remove_transfer(&self.root.join(&transfer_id))?;
+            tracing::info!(transfer_id, "abandoned snapshot removed");
+        }
+        Ok(())
+    }
+
+    fn remove_transfer(&self, dir: &Path) -> io::Result<()> {
+        self.verified.lock().retain(|path| !path.starts_with(dir));
+        self.disk.remove_dir_all(dir)
     }
 
     /// Creates an empty file.
@@ -264,6 +285,7 @@ impl SnapshotReceiver {
 
     /// Writes one chunk at its offset.
     pub fn write(&self, transfer: &IncomingSnapshot, chunk: &peer::SnapshotChunk) -> io::Result<()> {
+        self.has_received.store(true, Ordering::Relaxed);
         if chunk.transfer_id != transfer.id {
             return Err(invalid(format!(
                 "snapshot chunk of another transfer: {}, expected {}",
@@ -430,6 +452,19 @@ mod tests {
         snapshot_receiver.write(&transfer, &chunk).unwrap();
         let files = snapshot_receiver.finish(&transfer).unwrap();
         (transfer, files)
+    }
+
+    #[test]
+    fn only_idle_incomplete_transfers_are_removed() {
+        let disk = FaultyDisk::new(1);
+        let snapshot_receiver = SnapshotReceiver::open(Arc::new(disk.clone()), "/incoming".into()).unwrap();
+        let (_, complete) = receive(&snapshot_receiver, 10, b"first");
+        let incomplete = snapshot_receiver.accept_offer(offer(20, b"second"), None).unwrap();
+        for is_kept in [true, false] {
+            snapshot_receiver.remove_idle_transfers().unwrap();
+            assert_eq!(disk.exists(&incomplete.dir).unwrap(), is_kept);
+            assert!(disk.exists(&complete.dir).unwrap());
+        }
     }
 
     #[test]

@@ -89,8 +89,8 @@ async fn send(
         return Ok(None);
     }
     transfer.answered();
-    if let Some(higher) = missing.higher_vote {
-        let vote = convert::vote_from_wire(Some(higher)).map_err(|error| Status::internal(error.to_string()))?;
+    if missing.vote.is_some() {
+        let vote = convert::vote_from_wire(missing.vote).map_err(|error| Status::internal(error.to_string()))?;
         return Ok(Some(SnapshotResponse::new(vote)));
     }
     // Only now, because it reads all files, and openraft offers each checkpoint to members that are down, too.
@@ -98,7 +98,7 @@ async fn send(
     rt::spawn_blocking(move || to_verify.verify_checksums()).await?;
     data.check_whole()?;
     let bytes = missing_bytes(&data, &missing);
-    let (peer_id, transfer_id) = (MemberId(envelope.to_member), &missing.transfer_id);
+    let (peer_id, transfer_id, started) = (MemberId(envelope.to_member), missing.transfer_id.clone(), rt::now());
     tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
     let left = Arc::new(AtomicU64::new(bytes));
     let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
@@ -111,6 +111,8 @@ async fn send(
             return Err(status);
         }
     };
+    let took_ms = rt::elapsed_since(started).as_millis();
+    tracing::info!(%peer_id, peer_name, transfer_id, took_ms, "snapshot transfer finished");
     let vote = convert::vote_from_wire(installed.vote).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Some(SnapshotResponse::new(vote)))
 }

@@ -34,6 +34,14 @@ fn entry_larger_than_a_segment_gets_its_own_segment() {
 }
 
 #[test]
+fn size_from_an_entry_omits_earlier_segments() {
+    let log = voted(&FaultyDisk::new(1));
+    log.append(&run_of(0, 3, 5000)).unwrap();
+    log.sync().unwrap();
+    assert_eq!([0, 1, 2, 3].map(|index| log.stored_bytes_from(index) / 5000), [3, 2, 1, 0]);
+}
+
+#[test]
 fn bounded_read_returns_at_least_one_entry() {
     let disk = FaultyDisk::new(1);
     let log = voted(&disk);

@@ -1,0 +1,41 @@
+//! Snapshots that a leader offers to its followers.
+
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use holdfast_node::rt;
+use holdfast_proto::peer::raft_client::RaftClient;
+use holdfast_proto::peer::{Envelope, LogId, Membership, SnapshotFile, SnapshotOffer, Vote};
+use tonic::Code;
+
+/// The leader repeats an offer if the answer to its install was lost.
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_that_a_member_has_already_needs_no_disk_space() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 10)).await;
+    let client = cluster.client();
+    let offer = async |index: u64| {
+        let leader = cluster.wait_leader(None).await;
+        let follower = (leader + 1) % cluster.len();
+        let header = cluster.status(leader).await.expect("a status").header.expect("a header");
+        let (cluster_id, from_member, to_member) =
+            (header.cluster_id, header.member_id, cluster.member_id(follower).await);
+        let vote = Some(Vote { term: header.raft_term, node: from_member, committed: true });
+        let offer = SnapshotOffer {
+            envelope: Some(Envelope { cluster_id, from_member, to_member, ..Envelope::default() }),
+            vote,
+            last_log: Some(LogId { term: header.raft_term, index }),
+            membership: Some(Membership::default()),
+            files: vec![SnapshotFile { name: "huge".to_owned(), length: 1 << 60, ..SnapshotFile::default() }],
+            ..SnapshotOffer::default()
+        };
+        let channel = rt::connect(&cluster.peer_url(follower), &rt::PeerTls::default()).expect("a well-formed URL");
+        let answer = RaftClient::new(channel).offer_snapshot(offer).await;
+        answer.map(|answer| answer.into_inner().vote == vote).map_err(|status| status.code())
+    };
+    for (index, expected) in [(10, Ok(true)), (1_000_000, Err(Code::ResourceExhausted))] {
+        until(WAIT_TIMEOUT, "answer to the offer", || async {
+            client.put("key", "x").await.map_err(|error| error.to_string())?;
+            let answer = offer(index).await;
+            if answer == expected { Ok(()) } else { Err(format!("entry {index}: {answer:?}")) }
+        })
+        .await;
+    }
+}

@@ -1,0 +1,46 @@
+//! A member that starts later than its cluster serves no data until it has caught up.
+//!
+//! Before that, its state is empty or of any age: keys are missing, and authentication may not be enabled yet. An added
+//! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
+//! its client URLs.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Ops;
+use crate::raft::MemberList;
+use crate::types::MemberId;
+use crate::{rt, state};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// For this long after the start, requests wait: most members join at once, and etcd's clients repeat no write.
+const HOLD_TIME: Duration = Duration::from_secs(5);
+
+/// Whether `member` has published its attributes in this list.
+pub fn has_published(members: &MemberList, member: MemberId) -> bool {
+    members.get(member).is_some_and(|entry| !entry.member.client_urls.is_empty())
+}
+
+impl Ops {
+    /// Whether this member has yet to catch up for the first time.
+    pub fn is_joining(&self) -> bool {
+        // Damage may hide that it has joined, and has its own errors.
+        if self.inner.has_joined.load(Ordering::Relaxed) || !self.inner.corrupt_entries.is_empty() {
+            return false;
+        }
+        let Ok(applied) = state::membership(self.store().engine().view().as_ref()) else { return false };
+        let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
+        let (id, is_initial) = (self.member_id(), self.bootstrap_record().incarnation().0 != 0);
+        let has_joined = if is_initial { has_published(&members, id) } else { members.get(id).is_some() };
+        self.inner.has_joined.fetch_or(has_joined, Ordering::Relaxed);
+        !has_joined
+    }
+
+    /// Delays a request while this member is joining, in its first seconds only.
+    pub async fn hold_while_joining(&self) {
+        while self.is_joining() && self.lease_now() < HOLD_TIME {
+            // Boxed, because the future of every call contains this one.
+            Box::pin(rt::sleep(POLL_INTERVAL)).await;
+        }
+    }
+}
