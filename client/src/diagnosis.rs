@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 10] = [
+const CAUSES: [[&str; 4]; 11] = [
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
@@ -30,6 +30,7 @@ const CAUSES: [[&str; 4]; 10] = [
     ["lookup", "name lookup failed", "getent hosts <host>", "docs/OPERATIONS.md#name-lookup-failed"],
     [NO_LOGIN, "it runs, but the login did not finish, as in an election", "holdfastctl status", STATUS],
     [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
+    [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
     ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/OPERATIONS.md#not-ready"],
     ["no response", SILENT, "systemctl status holdfast", MEMBER_DOWN],
     ["time", SILENT, "systemctl status holdfast", MEMBER_DOWN],
@@ -38,11 +39,13 @@ const OTHER_CAUSE: [&str; 4] =
     ["", "connection failed; check the address, and http or https", "curl -v <address>/livez", MEMBER_DOWN];
 const SILENT: &str = "frozen, cut off, or its machine is down";
 const LEARNER: &str = "not supported for learner";
+const JOINING: &str = "this member is joining";
 const CUT_OFF: [&str; 3] = [
     "it answers this client, but not its peers",
     "journalctl -u holdfast | grep 'peer '",
     "docs/OPERATIONS.md#peer-unreachable",
 ];
+const LAGGING: &str = "docs/OPERATIONS.md#member-lagging";
 const MEMBER_DOWN: &str = "docs/OPERATIONS.md#member-down";
 const STATUS: &str = "docs/OPERATIONS.md#status-commands";
 const RENEWAL: &str = "docs/OPERATIONS.md#renewing-certificates";
@@ -172,7 +175,9 @@ impl Replies {
 /// Not a rejection, a login or a late answer, which a member that works may have too.
 fn is_connection_failure(status: &Status) -> bool {
     let [words, cause, ..] = cause_of(status);
-    retry::classify(status) != FailureKind::Rejected && ![NO_LOGIN, LEARNER].contains(&words) && cause != SILENT
+    retry::classify(status) != FailureKind::Rejected
+        && ![NO_LOGIN, LEARNER, JOINING].contains(&words)
+        && cause != SILENT
 }
 
 fn cause_of(status: &Status) -> [&'static str; 4] {

@@ -92,6 +92,11 @@ async fn check_rejects_until_caught_up(mut cluster: ProcessCluster, late: NodeIn
         }
     })
     .await;
+    until(WAIT_TIMEOUT, "diagnosis of the new member", || async {
+        let problems = format!("{:?}", client.diagnose().await);
+        if problems.contains("it runs, and is catching up") { Ok(()) } else { Err(problems) }
+    })
+    .await;
     cluster.links().open_ports(late);
     cluster.wait_caught_up(late).await;
     assert_eq!(until(WAIT_TIMEOUT, "a read", read).await.count, 1);
