@@ -29,6 +29,8 @@ impl Ops {
             return false;
         }
         let Ok(applied) = state::membership(self.store().engine().view().as_ref()) else { return false };
+        // Apply publishes its index last. Before that, the cached authentication settings may be older than the state.
+        let applied = applied.filter(|(at, _)| at.index <= self.replica().applied().index);
         let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
         let (id, is_initial) = (self.member_id(), self.bootstrap_record().incarnation().0 != 0);
         let has_joined = if is_initial { has_published(&members, id) } else { members.get(id).is_some() };
