@@ -69,8 +69,7 @@ impl Check {
             }
             Check::Published => {
                 let agreed = ops.applied_members().map_err(|error| error.to_string())?;
-                let is_known =
-                    agreed.get(ops.member_id()).is_some_and(|this_member| !this_member.member.client_urls.is_empty());
+                let is_known = agreed.has_published(ops.member_id());
                 if is_known { Ok(()) } else { Err("client URLs not published yet".to_owned()) }
             }
             Check::Disk => check_disk(&ops.node_state(), &ops.space()),

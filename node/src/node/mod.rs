@@ -376,7 +376,7 @@ async fn build(
     io.halt.supervise_job("acknowledged-positions", saving);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let membership = crate::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
-    let has_published = ops::has_published(&raft::MemberList::at_start(&opened.log, membership), peers.member_id());
+    let has_published = raft::MemberList::at_start(&opened.log, membership).has_published(peers.member_id());
     let replica = Replica::start(raft::ReplicaDeps {
         purge_hold: purge_hold.clone(),
         peers: peers.clone(),

@@ -9,17 +9,11 @@ use std::time::Duration;
 
 use super::Ops;
 use crate::raft::MemberList;
-use crate::types::MemberId;
 use crate::{rt, state};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// For this long after the start, requests wait: most members join at once, and etcd's clients repeat no write.
 const HOLD_TIME: Duration = Duration::from_secs(5);
-
-/// Whether `member` has published its attributes in this list.
-pub fn has_published(members: &MemberList, member: MemberId) -> bool {
-    members.get(member).is_some_and(|entry| !entry.member.client_urls.is_empty())
-}
 
 impl Ops {
     /// Whether this member has yet to catch up for the first time.
@@ -33,7 +27,7 @@ impl Ops {
         let applied = applied.filter(|(at, _)| at.index <= self.replica().applied().index);
         let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
         let (id, is_initial) = (self.member_id(), self.bootstrap_record().incarnation().0 != 0);
-        let has_joined = if is_initial { has_published(&members, id) } else { members.get(id).is_some() };
+        let has_joined = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
         self.inner.has_joined.fetch_or(has_joined, Ordering::Relaxed);
         !has_joined
     }

@@ -70,7 +70,6 @@ pub use deadline::{Deadline, WriteDeadlines};
 pub use disk_space::{SpaceLevel, SpaceStatus, start_reserve};
 pub use error::OpsError;
 pub use internal_watch::InternalWatch;
-pub use joining::has_published;
 pub use leader_transfer::LEADER_CAPABLE_STATES;
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};

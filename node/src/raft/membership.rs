@@ -104,6 +104,11 @@ impl MemberList {
         self.members.iter().find(|member| member.id == id)
     }
 
+    /// Whether the member has published its attributes in this list.
+    pub fn has_published(&self, id: MemberId) -> bool {
+        self.get(id).is_some_and(|entry| !entry.member.client_urls.is_empty())
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &MemberEntry> {
         self.members.iter().filter(|member| member.is_voter)
     }
