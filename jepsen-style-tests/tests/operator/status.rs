@@ -1,10 +1,13 @@
 //! `holdfastctl status` names the cause of an incident and the next command, and the first alert agrees. The tests of
 //! full disks, damaged states and expired certificates check it too.
 
-use holdfast_client::{Client, Login, Options};
+use std::time::Duration;
+
+use holdfast_client::{Client, JoinAs, Login, Options};
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, expect_first_alert, expect_status,
 };
+use rand::Rng;
 
 pub fn endpoints(cluster: &ProcessCluster, nodes: &[usize]) -> Vec<String> {
     let urls: Vec<String> = nodes.iter().map(|node| cluster.endpoint(*node)).collect();
@@ -62,4 +65,47 @@ async fn login_during_an_election_does_not_make_members_look_frozen() {
     cluster.pause(leader);
     let problems = root.expect("endpoints").diagnose().await.expect("a diagnosis").problems;
     assert!(problems.iter().filter(|problem| problem.text.contains("frozen")).count() <= 1, "{problems:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_that_receives_a_snapshot_does_not_count_for_writes() {
+    let spec = ProcessClusterSpec::holdfast(3).proxied_peers(1);
+    let mut cluster =
+        ProcessCluster::start(&spec.flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 1)).await;
+    let leader = cluster.wait_leader(None).await;
+    let (receiver, other, all) = ((leader + 1) % 3, (leader + 2) % 3, endpoints(&cluster, &[0, 1, 2]));
+    cluster.kill9(receiver);
+    let (client, mut value) = (cluster.client_of(leader, Duration::from_secs(30)), vec![0; 200_000]);
+    for key in 0..300 {
+        rand::rng().fill_bytes(&mut value);
+        // The small values follow, so that the checkpoint has the large ones.
+        client.put(key.to_string(), if key < 150 { value.clone() } else { Vec::new() }).await.expect("a put");
+    }
+    cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::throttled(500_000));
+    cluster.spawn(receiver);
+    expect_status(&all, 10, &["Writes:    yes", "one more failure stops writes", "receiving a snapshot"]).await;
+
+    cluster.kill9(other);
+    expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", "MB sent"]).await;
+
+    cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::default());
+    expect_status(&all, 10, &["Writes:    yes", "Problems:  1"]).await;
+    client.put("after", "").await.expect("a put");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_member_does_not_report_earlier_membership_changes() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    let replaced = (cluster.wait_leader(None).await + 1) % 3;
+    // So that the first members and the removal do not arrive in one append.
+    for _ in 0..20 {
+        cluster.client().put("key", vec![0; 1_000_000]).await.expect("a put");
+    }
+    cluster.kill9(replaced);
+    cluster.remove_member(replaced).await;
+    cluster.wipe(replaced);
+    cluster.add_member(replaced, JoinAs::Voter).await;
+    cluster.spawn(replaced);
+    cluster.wait_caught_up_within(replaced, Duration::from_secs(60)).await;
+    assert!(!cluster.log_text(replaced).contains("removed member"));
 }

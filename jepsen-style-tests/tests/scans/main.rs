@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use bytes::Buf as _;
 use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::RangeRequest;
-use holdfast_client::{Put, Txn};
+use holdfast_client::proto::etcdserverpb::response_op::Response;
+use holdfast_client::{Get, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
 use prost::Message as _;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -171,4 +172,26 @@ async fn scans_of_all_keys_cost_no_leadership_and_delay_no_writes() {
     assert!(keeper.remaining() > Duration::ZERO, "the lease was lost");
     assert!(p99 < PUT_P99_MAX, "puts took {p99:?}");
     assert!(answered > 0, "no scan was answered, so nothing was tested");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ranges_of_a_write_do_not_hold_up_later_writes() {
+    let keys = number("HOLDFAST_SCAN_KEYS", 15_000);
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
+    fill(&cluster, keys).await;
+    let client = cluster.client_of(cluster.wait_leader(None).await, Duration::from_secs(60));
+    let count = || Get::new("key/").prefix().count_only();
+    let txn = client.txn().then(count()).then(Put::new("key/first", ""));
+    let txn = tokio::spawn(std::iter::repeat_with(count).take(100).fold(txn, Txn::then).into_future());
+
+    while client.get("key/first").await.expect("a get").count == 0 && !txn.is_finished() {}
+    client.put("key/later", "").await.expect("a put");
+    assert!(!txn.is_finished(), "the put waited for the ranges");
+
+    let responses = txn.await.expect("no panic").expect("a transaction").responses;
+    let counts = responses.into_iter().filter_map(|op| match op.response {
+        Some(Response::ResponseRange(range)) => Some(range.count as usize),
+        _ => None,
+    });
+    assert_eq!(counts.collect::<Vec<_>>(), [vec![keys], vec![keys + 1; 100]].concat());
 }

@@ -34,6 +34,7 @@ export interface Topology {
     members?: Member[];
     zones?: Zone[];
     availability?: "AVAILABLE" | "READ_ONLY" | "NO_LEADER" | "NO_QUORUM";
+    has_read_quorum?: boolean;
     tolerates_any_zone_loss?: boolean;
     voters?: number;
     voters_up?: number;

@@ -31,7 +31,8 @@ function survives(topology: Topology) {
 
 export function Verdict({ topology }: { topology: Topology }) {
     const [tone, text] = verdict(topology);
-    const canRead = topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY";
+    const canRead =
+        topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY" || topology.has_read_quorum;
     const leader = topology.members?.find((member) => member.role === "LEADER");
     const facts = {
         Writes: topology.availability === "AVAILABLE" ? "yes" : "no",

@@ -25,6 +25,7 @@ mod auth;
 mod authenticator;
 mod backup;
 mod cluster;
+mod deferred_ranges;
 mod direct;
 mod fencing;
 mod grpc_status;

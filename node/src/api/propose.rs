@@ -9,6 +9,7 @@ use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
 
+use super::deferred_ranges::complete_txn;
 use super::grpc_status;
 use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
@@ -73,7 +74,12 @@ impl RpcContext {
                 self.raft_metrics().proposals_failed.inc();
                 Status::from(error)
             })?;
-        tenants.unwrap_or_default().count_response(|| outcome.encoded_len());
+        let tenants = tenants.unwrap_or_default();
+        if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
+            let response = Box::pin(complete_txn(self, txn, tenants, call)).await?;
+            return answer_of(Outcome::Txn(response)).ok_or_else(grpc_status::unexpected_outcome);
+        }
+        tenants.count_response(|| outcome.encoded_len());
         if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
             self.ops().state_metrics().admission.replays.inc();
             keyed.replay.get_or_init(|| outcome.replay());

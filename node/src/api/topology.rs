@@ -94,6 +94,7 @@ impl TopologyService {
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
             feature_level: ops.feature_level()?.0,
+            has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: ops.placement().leader_zones.clone(),
             standby_delay_s: ops.placement().standby_delay.as_secs(),
@@ -123,7 +124,9 @@ fn availability_to_wire(availability: ops::Availability) -> Availability {
         ops::Availability::ReadOnly(_) => Availability::ReadOnly,
         ops::Availability::NoLeader => Availability::NoLeader,
         // Older clients would take an unknown value for a working cluster.
-        ops::Availability::NoSpace | ops::Availability::NoQuorum => Availability::NoQuorum,
+        ops::Availability::NoSpace | ops::Availability::CatchingUp | ops::Availability::NoQuorum => {
+            Availability::NoQuorum
+        }
     }
 }
 
@@ -196,6 +199,7 @@ mod tests {
                 version: String::new(),
                 applied_index: 0,
                 lag_entries: 0,
+                catch_up: None,
             })
         };
         assert_eq!(

@@ -58,10 +58,7 @@ impl HashPass {
     /// `at` 0 means the newest revision.
     pub fn begin(view: &dyn View, at: Revision) -> Result<Self, ReadError> {
         let bounds = RevisionBounds::load(view)?;
-        let at = match bounds.resolve(at)? {
-            AsOf::Newest => bounds.revision,
-            AsOf::Revision(at) => at,
-        };
+        let at = if bounds.resolve(at)? == AsOf::Newest { bounds.revision } else { at };
         Ok(Self::start(at, bounds.oldest()))
     }
 

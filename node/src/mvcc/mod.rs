@@ -52,7 +52,7 @@ pub use history::{HistoryChunk, history, history_of_key, scan_events};
 pub use import::import_event;
 pub use overlay::Overlay;
 pub use pages::PageCounts;
-pub use range::{RangeLimits, range, range_up_to, range_within};
+pub use range::{RangeLimits, range, range_up_to};
 pub use range_chunks::RangeChunks;
 pub use revision_bounds::{RevisionBounds, compacted, revision};
 pub use rows::{EventKind, EventRevision, KeyMeta};

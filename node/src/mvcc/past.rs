@@ -1,4 +1,4 @@
-//! Scans the keys of a range at an older revision R.
+//! Scans the keys of a range at an older point R of history: after a revision, or between two of its events.
 //!
 //! The cost depends on the range and the changes since R, not on the length of history:
 //!
@@ -19,7 +19,7 @@ use super::rows::{
 };
 use super::scan::{VisitKey, scan_current, try_scan, try_seek_scan};
 use crate::storage::{Column, EngineError, Scan, ScanStep, View};
-use crate::types::{KeyRange, RangeEnd, Revision};
+use crate::types::{KeyRange, RangeEnd};
 
 /// When to switch strategies. The result does not depend on it.
 #[derive(Clone, Copy, Debug)]
@@ -42,38 +42,38 @@ impl Thresholds {
     };
 }
 
-/// Changed keys with their version at the revision, `None` if they did not exist.
+/// Changed keys with their version at R, `None` if they did not exist.
 type Changed = BTreeMap<Bytes, Option<EventRevision>>;
 
-/// Visits the keys that existed at `revision`, in order, until `visit` breaks.
+/// Visits the keys that existed before this event, in order, until `visit` breaks.
 pub(super) fn scan_keys_at<E: From<EngineError>>(
     view: &dyn View,
     keys: &KeyRange,
-    revision: Revision,
+    before: EventRevision,
     visit: &mut VisitKey<'_, E>,
 ) -> Result<(), E> {
-    scan_keys_at_with(Thresholds::DEFAULT, view, keys, revision, visit)
+    scan_keys_at_with(Thresholds::DEFAULT, view, keys, before, visit)
 }
 
 pub(super) fn scan_keys_at_with<E: From<EngineError>>(
     thresholds: Thresholds,
     view: &dyn View,
     keys: &KeyRange,
-    revision: Revision,
+    before: EventRevision,
     visit: &mut VisitKey<'_, E>,
 ) -> Result<(), E> {
     if keys.end == RangeEnd::Single {
-        if let Some(meta) = newest_at(view, &encode_key(&keys.start), revision)?.and_then(live_meta) {
+        if let Some(meta) = newest_at(view, &encode_key(&keys.start), before)?.and_then(live_meta) {
             let _ = visit(&keys.start, meta)?;
         }
         return Ok(());
     }
-    let Some(rest) = scan_versions(&thresholds, view, keys, revision, visit)? else { return Ok(()) };
-    match changed_after(&thresholds, view, &rest, revision)? {
+    let Some(rest) = scan_versions(&thresholds, view, keys, before, visit)? else { return Ok(()) };
+    match changed_after(&thresholds, view, &rest, before)? {
         Some(changed) => scan_reverting(view, &rest, changed, visit),
         None => {
             let to_the_end = Thresholds { keys_before_check: usize::MAX, ..thresholds };
-            scan_versions(&to_the_end, view, &rest, revision, visit).map(drop)
+            scan_versions(&to_the_end, view, &rest, before, visit).map(drop)
         }
     }
 }
@@ -82,9 +82,9 @@ fn live_meta(row: VersionRow) -> Option<KeyMeta> {
     (row.kind == EventKind::Put).then_some(row.meta)
 }
 
-/// The newest event of a key at or before `revision`.
-fn newest_at(view: &dyn View, escaped: &[u8], revision: Revision) -> Result<Option<VersionRow>, EngineError> {
-    let behind = [escaped, &EventRevision::start_of(revision.next()).encode()].concat();
+/// The newest event of a key that precedes `before`.
+fn newest_at(view: &dyn View, escaped: &[u8], before: EventRevision) -> Result<Option<VersionRow>, EngineError> {
+    let behind = [escaped, &before.encode()].concat();
     let mut newest = None;
     let scan = Scan { from: escaped, to: Some(&behind), backwards: true };
     try_scan::<EngineError>(view, Column::Versions, scan, &mut |row_key, row| {
@@ -99,7 +99,7 @@ fn scan_versions<E: From<EngineError>>(
     thresholds: &Thresholds,
     view: &dyn View,
     keys: &KeyRange,
-    revision: Revision,
+    before: EventRevision,
     visit: &mut VisitKey<'_, E>,
 ) -> Result<Option<KeyRange>, E> {
     let (from, to) = (encode_key(&keys.start), encoded_end(&keys.end));
@@ -121,7 +121,7 @@ fn scan_versions<E: From<EngineError>>(
         }
         key.rows += 1;
         let row = VersionRow::decode(row_key, row)?;
-        let is_after = row.meta.mod_rev.main > revision;
+        let is_after = row.meta.mod_rev >= before;
         if !is_after {
             key.newest = Some(row);
         }
@@ -129,7 +129,7 @@ fn scan_versions<E: From<EngineError>>(
             return Ok(ScanStep::Next);
         }
         if !is_after {
-            key.newest = newest_at(view, escaped, revision)?;
+            key.newest = newest_at(view, escaped, before)?;
         }
         Ok(ScanStep::Seek(versions_end(escaped)))
     })?;
@@ -141,7 +141,7 @@ fn scan_versions<E: From<EngineError>>(
 struct ScannedKey {
     encoded: Vec<u8>,
     rows: usize,
-    /// At or before the revision.
+    /// At or before R.
     newest: Option<VersionRow>,
 }
 
@@ -174,10 +174,10 @@ fn changed_after(
     thresholds: &Thresholds,
     view: &dyn View,
     keys: &KeyRange,
-    revision: Revision,
+    before: EventRevision,
 ) -> Result<Option<Changed>, EngineError> {
     let (mut changed, mut events, mut bytes) = (Changed::new(), 0, 0);
-    let first = EventRevision::start_of(revision.next()).encode();
+    let first = before.encode();
     let scan = Scan { from: &first, to: None, backwards: false };
     let mut is_too_much = false;
     try_scan::<EngineError>(view, Column::History, scan, &mut |rev_key, row| {
@@ -187,7 +187,7 @@ fn changed_after(
             return Ok(ControlFlow::Break(()));
         }
         let row = HistoryRow::decode(rev_key, row)?;
-        // The first event after the revision replaced the version to restore.
+        // The first event after R replaced the version to restore.
         if keys.contains(row.key) && !changed.contains_key(row.key) {
             changed.insert(Bytes::copy_from_slice(row.key), row.prev);
         }

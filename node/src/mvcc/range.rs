@@ -7,26 +7,15 @@ use holdfast_proto::mvccpb;
 
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
-use super::scan::scan_keys;
+use super::scan::{AsOf, scan_keys};
 use super::select::{KeySelector, MatchingKey, SelectedKeys};
 use super::value::read_value;
 use crate::storage::View;
 use crate::types::{KeyRange, Revision};
 
-/// Sets only the revision in the header.
+/// Sets only the revision in the header. Reads values only for the returned keys, and only if requested.
 pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
-    range_within(view, &RevisionBounds::load(view)?, request)
-}
-
-/// For transactions, where `bounds` is newer than that of `view`.
-///
-/// Reads values only for the returned keys, and only if requested.
-pub fn range_within(
-    view: &dyn View,
-    bounds: &RevisionBounds,
-    request: &RangeRequest,
-) -> Result<RangeResponse, ReadError> {
-    select(view, bounds, request, i64::MAX)
+    select(view, &RevisionBounds::load(view)?, request, i64::MAX)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,10 +26,10 @@ pub struct RangeLimits {
     pub keys_max: i64,
 }
 
-/// Like [`range_within`], but `None` beyond the limits. Reads little more than they allow.
+/// For transactions: reads at `at`, and sets no header. `None` beyond the limits. Reads little more than they allow.
 pub fn range_up_to(
     view: &dyn View,
-    bounds: &RevisionBounds,
+    at: AsOf,
     request: &RangeRequest,
     RangeLimits { bytes_max, keys_max }: RangeLimits,
 ) -> Result<Option<RangeResponse>, ReadError> {
@@ -50,7 +39,7 @@ pub fn range_up_to(
         Ok(_) | Err(_) => request.limit,
     };
     let request = RangeRequest { limit, ..request.clone() };
-    let selected = select_keys(view, bounds, &request, keys_max.saturating_add(1))?;
+    let selected = select_keys(view, at, &request, keys_max.saturating_add(1))?;
     if selected.count as i64 > keys_max {
         return Ok(None);
     }
@@ -63,7 +52,7 @@ pub fn range_up_to(
         }
         kvs.push(kv);
     }
-    Ok(Some(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 }))
+    Ok(Some(RangeResponse { header: None, kvs, more: selected.more, count: selected.count as i64 }))
 }
 
 /// The response if the range ended after `keys_max` keys.
@@ -73,7 +62,7 @@ pub(super) fn select(
     request: &RangeRequest,
     keys_max: i64,
 ) -> Result<RangeResponse, ReadError> {
-    let selected = select_keys(view, bounds, request, keys_max)?;
+    let selected = select_keys(view, bounds.resolve(Revision(request.revision))?, request, keys_max)?;
     let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate)).collect::<Result<_, _>>()?;
     Ok(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 })
 }
@@ -82,13 +71,7 @@ fn header(bounds: &RevisionBounds) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() })
 }
 
-fn select_keys(
-    view: &dyn View,
-    bounds: &RevisionBounds,
-    request: &RangeRequest,
-    keys_max: i64,
-) -> Result<SelectedKeys, ReadError> {
-    let at = bounds.resolve(Revision(request.revision))?;
+fn select_keys(view: &dyn View, at: AsOf, request: &RangeRequest, keys_max: i64) -> Result<SelectedKeys, ReadError> {
     let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
     let (mut selection, mut keys_left) = (KeySelector::new(request), keys_max);
     scan_keys(view, &keys, at, &mut |key, meta| {

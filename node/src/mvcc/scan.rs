@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::past::scan_keys_at;
-use super::rows::KeyMeta;
+use super::rows::{EventRevision, KeyMeta};
 use crate::rt;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View};
 use crate::types::{KeyRange, RangeEnd, Revision};
@@ -15,6 +15,8 @@ pub enum AsOf {
     Newest,
     /// Neither compacted nor in the future.
     Revision(Revision),
+    /// Inside a revision. The one before it is not compacted.
+    Before(EventRevision),
 }
 
 /// Breaks to stop the scan.
@@ -41,7 +43,8 @@ pub fn scan_keys<E: From<EngineError>>(
     }
     match at {
         AsOf::Newest => scan_current(view, keys, visit),
-        AsOf::Revision(revision) => scan_keys_at(view, keys, revision, visit),
+        AsOf::Revision(revision) => scan_keys_at(view, keys, EventRevision::start_of(revision.next()), visit),
+        AsOf::Before(event) => scan_keys_at(view, keys, event, visit),
     }
 }
 

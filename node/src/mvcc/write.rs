@@ -61,7 +61,8 @@ impl RevisionWriter {
         (revision != self.base).then_some(RevisionEvents { revision, events: self.events })
     }
 
-    fn next_rev(&self) -> EventRevision {
+    /// The position of the next event.
+    pub fn next_rev(&self) -> EventRevision {
         EventRevision { main: self.base.next(), sub: self.events.len() as u64 }
     }
 

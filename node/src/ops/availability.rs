@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A witness acknowledges, and cannot lead. A voter in the state disk-full or space-paused would acknowledge if its
-//! disk had space.
+//! disk had space. One that lacks a snapshot or much of the log does neither until it has caught up.
 //!
 //! Pure functions; [`super::topology`] queries the members.
 
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::AlarmType;
 
+use super::catch_up::CatchUp;
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::topology::{MemberHealth, TopologyMember};
 use super::{NodeState, Problem, Remedy};
@@ -31,6 +32,8 @@ pub enum Availability {
     NoLeader,
     /// A quorum is up, but some of its disks are full.
     NoSpace,
+    /// A quorum is up, but one of its logs is far behind.
+    CatchingUp,
     NoQuorum,
 }
 
@@ -56,6 +59,8 @@ pub struct Assessment {
     pub zones: Vec<ZoneStatus>,
     /// Voters that cannot acknowledge until there is space, with their disks.
     pub full_disks: Vec<String>,
+    /// Voters that cannot acknowledge until they have caught up, with what they lack.
+    catching_up: Vec<String>,
     /// The use of the quota, if it caused the alarm.
     pub quota_excess: Option<String>,
     /// How long writes have failed, at least.
@@ -68,6 +73,8 @@ struct Voter<'a> {
     acknowledges: bool,
     can_lead: bool,
     needs_space: bool,
+    /// Set if nothing else keeps it from acknowledging.
+    catch_up: Option<CatchUp>,
 }
 
 impl Voter<'_> {
@@ -84,13 +91,10 @@ impl Voter<'_> {
         // A damaged leader stays while no other voter is healthy.
         let can_lead = can_lead || (is_repairing && member.is_leader);
         let acknowledges = can_lead || is_repairing || state == NodeState::Witness.name();
-        let can_lead = can_lead && !member.entry.is_witness();
-        Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space }
-    }
-
-    /// This voter, if its disk had space.
-    fn with_space(&self) -> Voter<'_> {
-        self.healthy_if(self.needs_space)
+        let catch_up = member.catch_up.filter(|_| acknowledges);
+        let acknowledges = acknowledges && catch_up.is_none();
+        let can_lead = can_lead && acknowledges && !member.entry.is_witness();
+        Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space, catch_up }
     }
 
     fn healthy_if(&self, is_healthy: bool) -> Voter<'_> {
@@ -104,6 +108,10 @@ impl Voter<'_> {
             Some(space) => format!("{name} ({space})"),
             None => name.clone(),
         })
+    }
+
+    fn catching_up(&self) -> Option<String> {
+        Some(format!("{} ({})", self.member.entry.member.name, self.catch_up?))
     }
 
     fn zone(&self) -> String {
@@ -138,9 +146,13 @@ fn spare_voters(voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> usize {
 pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Option<&'static str>) -> Assessment {
     let voters: Vec<Voter<'_>> = members.iter().filter(|member| member.entry.is_voter).map(Voter::of).collect();
     let has_leader = voters.iter().any(|voter| voter.member.is_leader && voter.can_lead);
-    let with_space: Vec<Voter<'_>> = voters.iter().map(Voter::with_space).collect();
+    let is_quorum_with = |recovers: fn(&Voter<'_>) -> bool| {
+        let later: Vec<_> = voters.iter().map(|voter| voter.healthy_if(recovers(voter))).collect();
+        is_quorum(later.iter(), sets)
+    };
     let availability = match (is_quorum(voters.iter(), sets), has_leader, alarm) {
-        (false, _, _) if is_quorum(with_space.iter(), sets) => Availability::NoSpace,
+        (false, _, _) if is_quorum_with(|it| it.catch_up.is_some()) => Availability::CatchingUp,
+        (false, _, _) if is_quorum_with(|it| it.catch_up.is_some() || it.needs_space) => Availability::NoSpace,
         (false, _, _) => Availability::NoQuorum,
         (true, false, _) => Availability::NoLeader,
         (true, true, Some(alarm)) => Availability::ReadOnly(alarm),
@@ -165,6 +177,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         spare_voters: spare_voters(&voters, sets),
         zones: zones.collect(),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
+        catching_up: voters.iter().filter_map(Voter::catching_up).collect(),
         quota_excess: None,
     }
 }
@@ -174,7 +187,7 @@ fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet
         voters.iter().filter(move |voter| is_cause(voter)).filter_map(|voter| voter.member.health_age)
     };
     match availability {
-        Availability::NoQuorum | Availability::NoSpace => {
+        Availability::NoQuorum | Availability::NoSpace | Availability::CatchingUp => {
             let had_no_quorum = |age: &Duration| {
                 let then: Vec<_> = voters.iter().map(|it| it.healthy_if(it.member.health_age < Some(*age))).collect();
                 !is_quorum(then.iter(), sets)
@@ -202,6 +215,7 @@ impl Assessment {
             Availability::ReadOnly(_) => Remedy::SPACE_ALARM,
             Availability::NoLeader => Remedy::NO_LEADER,
             Availability::NoSpace => Remedy::DISK_FULL,
+            Availability::CatchingUp => Remedy::CATCHING_UP,
             Availability::NoQuorum => Remedy::NO_QUORUM,
         };
         Some(Problem { age: self.outage_age, ..Problem::new(self.summary(), remedy) })
@@ -219,7 +233,9 @@ impl Assessment {
                     self.zones.iter().filter(|zone| !zone.has_quorum_without_zone).map(|zone| zone.zone.as_str());
                 let fatal = fatal.collect::<Vec<_>>().join(" or ");
                 let full = self.full_disks.iter().map(|member| format!("; not counted, disk full: {member}"));
-                format!("AT RISK: {up}; writes work, but stop if zone {fatal} is lost{}", full.collect::<String>())
+                let behind = self.catching_up.iter().map(|member| format!("; not counted, catching up: {member}"));
+                let not_counted: String = full.chain(behind).collect();
+                format!("AT RISK: {up}; writes work, but stop if zone {fatal} is lost{not_counted}")
             }
             Availability::ReadOnly(alarm) => {
                 let cause = self.quota_excess.as_deref().unwrap_or("holdfastctl alarm list");
@@ -232,6 +248,10 @@ impl Assessment {
                 "NO SPACE: {voters_up} of {voters} voters can store writes, {quorum} needed; no write is possible \
                  until there is space on {}",
                 self.full_disks.join(", ")
+            ),
+            Availability::CatchingUp => format!(
+                "CATCHING UP: {voters_up} of {voters} voters can store writes, {quorum} needed; writes wait for {}",
+                self.catching_up.join(", ")
             ),
             Availability::NoQuorum => {
                 format!("NO QUORUM: {up}, {quorum} needed; writes and linearizable reads fail")
@@ -265,6 +285,7 @@ mod tests {
                 version: String::new(),
                 applied_index: 0,
                 lag_entries: 0,
+                catch_up: None,
                 health_age: None,
                 space: None,
             }

@@ -221,7 +221,10 @@ pub async fn run_status_log(ops: Ops) {
             ops.peers().set_addresses(members.addresses());
         }
         ops.peers().set_names(members.names());
-        log_member_changes(&logged_members, &members);
+        // A new member replays the changes before its own addition, which are no news.
+        if logged_members.get(ops.member_id()).is_some() {
+            log_member_changes(&logged_members, &members);
+        }
         logged_members.clone_from(&members);
         let is_in_touch = ops.replica().live_leader().is_some();
         if let Some(event) = leader_log.update(ops.replica().elected_leader(), is_in_touch, rt::now(), leader_timeout) {
@@ -258,7 +261,7 @@ pub async fn run_membership_reconciler(ops: Ops) {
 
 /// With etcd's texts. An empty list means that the members are not known.
 fn log_member_changes(before: &MemberList, after: &MemberList) {
-    if before.members.is_empty() || after.members.is_empty() {
+    if after.members.is_empty() {
         return;
     }
     for added in after.members.iter().filter(|entry| before.get(entry.id).is_none()) {

@@ -17,6 +17,7 @@ mod apply_lag;
 mod archiver;
 mod audit;
 mod availability;
+mod catch_up;
 mod compaction;
 mod deadline;
 mod degraded_leader;

@@ -23,6 +23,7 @@ macro_rules! remedies {
 remedies! {
     CERTIFICATE "openssl x509 -noout -enddate -in <file>" "docs/OPERATIONS.md#renewing-certificates"
     ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
+    CATCHING_UP "holdfastctl events --kind repair" "docs/OPERATIONS.md#member-lagging"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"
     DISK_FULL "df -h <data directory>" "docs/OPERATIONS.md#disk-full"
     DISK_STALL "iostat -x 1" "docs/OPERATIONS.md#disk-stall"

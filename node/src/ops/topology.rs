@@ -9,7 +9,8 @@ use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
 
-use super::availability::{self, Assessment};
+use super::availability::{self, Assessment, Availability};
+use super::catch_up::CatchUp;
 use super::disk_space::is_above_quota;
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
@@ -20,6 +21,8 @@ use crate::{policy, rt};
 
 /// Then a member counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// For the read that shows whether reads work. Short, because it follows the wait for the members.
+const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Health of a member with an older copy of its data directory.
 const STALE_DISK: &str = "stale(disk)";
 
@@ -42,6 +45,7 @@ pub struct TopologyMember {
     pub version: String,
     pub applied_index: u64,
     pub lag_entries: u64,
+    pub catch_up: Option<CatchUp>,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +53,8 @@ pub struct Topology {
     pub members: Vec<TopologyMember>,
     pub assessment: Assessment,
     pub warnings: Vec<Problem>,
+    /// Whether a linearizable read has succeeded, although too few voters can store writes.
+    pub has_read_quorum: bool,
 }
 
 impl Ops {
@@ -123,6 +129,7 @@ impl Ops {
             damage: self.damage().unwrap_or_default(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
+            transfers: self.replica().snapshot_transfers(),
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
         }
@@ -133,13 +140,8 @@ impl Ops {
         let deadline = deadline.min(Deadline::after(ANSWER_TIMEOUT));
         let answers = join_all(members.members.iter().map(|view| self.query_status(view.id, deadline))).await;
         let leader = self.replica().live_leader().or_else(|| leader_of(&answers));
-        let leader_last = members
-            .members
-            .iter()
-            .zip(&answers)
-            .filter(|(view, _)| Some(view.id) == leader)
-            .find_map(|(_, answer)| answer.as_ref().map(|hello| hello.last_index))
-            .unwrap_or_else(|| self.status().last_log_index);
+        let of_leader = answers.iter().flatten().find(|hello| Some(MemberId(hello.member_id)) == leader).cloned();
+        let leader_last = of_leader.as_ref().map_or_else(|| self.status().last_log_index, |hello| hello.last_index);
         let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
         let overload = overload_warning(&members, &answers);
         let damage: Vec<_> =
@@ -152,6 +154,7 @@ impl Ops {
                 version: answer.as_ref().map_or_else(String::new, |hello| hello.version.clone()),
                 space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
                 lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
+                catch_up: answer.as_ref().zip(of_leader.as_ref()).and_then(|(own, leader)| CatchUp::of(own, leader)),
                 health_age: match &answer {
                     Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
                     None => self.peers().failing_for(view.id),
@@ -177,7 +180,9 @@ impl Ops {
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(broken_links);
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
-        Topology { members: rows, assessment, warnings }
+        let may_read = matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace);
+        let has_read_quorum = may_read && self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok();
+        Topology { members: rows, assessment, warnings, has_read_quorum }
     }
 
     /// What standbys and witnesses do about the voters that are down.
@@ -380,7 +385,10 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         MemberHealth::Unreachable if name.is_empty() => {
             let urls = row.entry.member.peer_urls.join(", ");
             let advice = "start it with --initial-cluster-state existing, the first time with an empty data directory";
-            (format!("member not started: {member}, {urls}; {advice}"), Remedy::MEMBERSHIP)
+            (
+                format!("member not started, or unreachable before it has joined: {member}, {urls}; {advice}"),
+                Remedy::MEMBERSHIP,
+            )
         }
         MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
             format!("member being replaced: {member} has lost its data, and leaves when its successor has caught up"),
@@ -394,9 +402,12 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         MemberHealth::Reported(state) if !is_ok(&row.health) && state != NodeState::Lagging.name() => {
             (format!("member unhealthy: {member}, {state}"), Remedy::of_state(state))
         }
-        MemberHealth::Reported(_) if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX => {
+        MemberHealth::Reported(_)
+            if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX || row.catch_up.is_some() =>
+        {
+            let lag = row.catch_up.map_or_else(|| format!("{} entries", row.lag_entries), |it| it.to_string());
             let risk = "until it catches up, losing another member may stop writes";
-            (format!("member lagging: {member}, {} entries; {risk}", row.lag_entries), Remedy::LAGGING)
+            (format!("member lagging: {member}, {lag}; {risk}"), Remedy::LAGGING)
         }
         MemberHealth::Reported(_) => return None,
     })

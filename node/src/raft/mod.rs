@@ -415,6 +415,11 @@ impl Replica {
         self.checkpoints.renew().await
     }
 
+    /// The snapshots that this member is sending.
+    pub fn snapshot_transfers(&self) -> Vec<holdfast_proto::peer::SnapshotProgress> {
+        self.checkpoints.receivers().progress()
+    }
+
     /// Disables elections on this member.
     pub fn disable_elections(&self) {
         self.candidacy.disable();

@@ -11,8 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_proto::peer::SnapshotProgress;
 use parking_lot::Mutex;
 
 use crate::rt;
@@ -27,10 +29,13 @@ pub struct Receivers {
     members: Arc<Mutex<BTreeMap<u64, ReceiverState>>>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum ReceiverState {
     Offered,
-    Receiving,
+    Receiving {
+        total_bytes: u64,
+        unsent_bytes: Arc<AtomicU64>,
+    },
     Silent,
     /// The last acknowledged entry, and when it was first seen.
     CatchingUp {
@@ -62,6 +67,15 @@ impl Receivers {
         Transfer { receivers: self.clone(), member }
     }
 
+    pub fn progress(&self) -> Vec<SnapshotProgress> {
+        let of_member = |(&member_id, state): (&u64, &ReceiverState)| {
+            let ReceiverState::Receiving { total_bytes, unsent_bytes } = state else { return None };
+            let unsent_bytes = unsent_bytes.load(Ordering::Relaxed);
+            Some(SnapshotProgress { member_id, total_bytes: *total_bytes, unsent_bytes })
+        };
+        self.members.lock().iter().filter_map(of_member).collect()
+    }
+
     /// Whether any member needs entries that are purged after the next checkpoint, which keeps those from `kept_from`
     /// on. `acknowledged` returns the last entry that a member has.
     pub fn need_log(&self, kept_from: u64, acknowledged: impl Fn(u64) -> u64) -> bool {
@@ -80,9 +94,12 @@ impl Receivers {
 }
 
 impl Transfer {
-    /// The member has answered the offer.
-    pub fn answered(&self) {
-        self.receivers.members.lock().insert(self.member, ReceiverState::Receiving);
+    /// The member has answered the offer. Returns the counter of unsent bytes, which the sender decreases.
+    pub fn answered(&self, total_bytes: u64, missing_bytes: u64) -> Arc<AtomicU64> {
+        let unsent_bytes = Arc::new(AtomicU64::new(missing_bytes));
+        let state = ReceiverState::Receiving { total_bytes, unsent_bytes: Arc::clone(&unsent_bytes) };
+        self.receivers.members.lock().insert(self.member, state);
+        unsent_bytes
     }
 }
 
@@ -91,7 +108,7 @@ impl Drop for Transfer {
         let mut members = self.receivers.members.lock();
         let next = match members.get(&self.member) {
             Some(ReceiverState::Offered) => ReceiverState::Silent,
-            Some(ReceiverState::Receiving) => ReceiverState::CatchingUp { last: 0, since: rt::now() },
+            Some(ReceiverState::Receiving { .. }) => ReceiverState::CatchingUp { last: 0, since: rt::now() },
             Some(ReceiverState::Silent | ReceiverState::CatchingUp { .. }) | None => return,
         };
         members.insert(self.member, next);
@@ -108,7 +125,7 @@ mod tests {
         assert!(!receivers.need_log(100, |_| 0));
         let transfer = receivers.begin(2);
         assert!(receivers.need_log(100, |_| 0), "its snapshot is being digested");
-        transfer.answered();
+        transfer.answered(1, 1);
         assert!(receivers.need_log(100, |_| 0));
         drop(transfer);
         assert!(receivers.need_log(100, |_| 50), "it lacks entries that would be purged");
@@ -124,14 +141,14 @@ mod tests {
         assert!(!receivers.need_log(100, |_| 0));
         let transfer = receivers.begin(2);
         assert!(!receivers.need_log(100, |_| 0), "it did not answer the last offer");
-        transfer.answered();
+        transfer.answered(1, 1);
         assert!(receivers.need_log(100, |_| 0));
     }
 
     #[test]
     fn log_is_kept_during_a_short_outage_of_the_receiver() {
         let receivers = Receivers::default();
-        receivers.begin(2).answered();
+        receivers.begin(2).answered(1, 1);
         drop(receivers.begin(2));
         assert!(receivers.need_log(100, |_| 0));
         receivers.members.lock().insert(2, ReceiverState::CatchingUp { last: 0, since: rt::now() - PROGRESS_TIMEOUT });
@@ -143,11 +160,11 @@ mod tests {
     fn log_is_not_kept_without_progress() {
         let receivers = Receivers::default();
         let transfer = receivers.begin(2);
-        transfer.answered();
+        transfer.answered(1, 1);
         drop(transfer);
         assert!(receivers.need_log(100, |_| 50));
         let long_ago = ReceiverState::CatchingUp { last: 50, since: rt::now() - PROGRESS_TIMEOUT };
-        receivers.members.lock().insert(2, long_ago);
+        receivers.members.lock().insert(2, long_ago.clone());
         assert!(receivers.need_log(100, |_| 51), "an entry is progress");
         receivers.members.lock().insert(2, long_ago);
         assert!(!receivers.need_log(100, |_| 50));

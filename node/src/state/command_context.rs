@@ -4,6 +4,7 @@ use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
+use holdfast_proto::log::DeferredRange;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::mvccpb::KeyValue;
 
@@ -121,8 +122,17 @@ impl<'s, 'v> CommandContext<'s, 'v> {
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, CommandError> {
         self.revision_bounds.resolve(Revision(request.revision))?;
         let bounds = RevisionBounds { revision: self.writer.revision(), ..self.revision_bounds };
-        let read = |limits| mvcc::range_up_to(self.overlay, &bounds, request, limits);
-        Ok(self.reads.read_range(request, read)?.unwrap_or_default())
+        let at = bounds.resolve(Revision(request.revision))?;
+        let read = |limits| mvcc::range_up_to(self.overlay, at, request, limits);
+        if let Some(response) = self.reads.read_range(request, read)? {
+            return Ok(RangeResponse { header: self.header(), ..response });
+        }
+        self.reads.defer_or_omit(|| DeferredRange {
+            request: Some(request.clone()),
+            base_revision: self.revision_bounds.revision.0,
+            earlier_events: self.writer.next_rev().sub,
+        });
+        Ok(RangeResponse::default())
     }
 
     /// Deletes the lease and its keys, sorted so that all members number the deletions alike.

@@ -11,8 +11,8 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
-    AuthChange, AuthChanged, Batch, Command, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome, Policy,
-    PolicyChange, RaiseFeatureLevel, Rejection,
+    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome,
+    Policy, PolicyChange, RaiseFeatureLevel, Rejection,
 };
 use prost::Message as _;
 
@@ -189,8 +189,14 @@ impl<'v> ApplyRun<'v> {
         if is_surplus || !self.reads.is_complete() {
             return Ok(Outcome::default());
         }
-        self.reads.keep_response();
-        Ok(outcome)
+        let ranges = self.reads.keep_response();
+        let result = match outcome.result {
+            Some(Answer::Txn(response)) if !ranges.is_empty() => {
+                Some(Answer::DeferredTxn(DeferredTxn { response: Some(response), ranges }))
+            }
+            result => result,
+        };
+        Ok(Outcome { result, ..outcome })
     }
 
     /// Executes the command, unless it repeats an earlier one.

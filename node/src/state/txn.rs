@@ -16,7 +16,7 @@ use holdfast_proto::etcdserverpb::{
 
 use super::command_context::CommandContext;
 use super::command_error::CommandError;
-use super::read_budget::{ReadBudget, ResponseUse};
+use super::read_budget::ReadBudget;
 use super::{command, compare};
 use crate::env::mutant_active;
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
@@ -122,8 +122,7 @@ pub fn read_txn(view: &dyn View, request: &TxnRequest) -> Result<TxnResponse, Re
         return Err(ReadTxnError::NotReadOnly);
     }
     let bounds = RevisionBounds::load(view).map_err(ReadError::from)?;
-    let (mut overlay, mut reads) = (Overlay::new(view), ReadBudget::default());
-    reads.begin_response(ResponseUse { is_awaited: true, is_stored: false });
+    let (mut overlay, reads) = (Overlay::new(view), ReadBudget::outside_apply());
     let response = run(&mut CommandContext::new(&mut overlay, bounds, &reads), request, &[]);
     if !reads.is_complete() {
         return Err(ReadTxnError::TooLarge);

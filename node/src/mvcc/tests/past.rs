@@ -89,10 +89,16 @@ fn compare(rng: &mut StdRng, view: &dyn View, at: Revision, was: &State, seed: u
     };
     let enough = rng.random_range(1..15);
     let mut shown = Vec::new();
-    scan_keys_at_with::<EngineError>(thresholds, view, &keys, at, &mut |key, meta| {
-        shown.push((String::from_utf8(key.to_vec()).unwrap(), meta.mod_rev.main.0));
-        Ok(if shown.len() == enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })
+    scan_keys_at_with::<EngineError>(
+        thresholds,
+        view,
+        &keys,
+        crate::mvcc::EventRevision::start_of(at.next()),
+        &mut |key, meta| {
+            shown.push((String::from_utf8(key.to_vec()).unwrap(), meta.mod_rev.main.0));
+            Ok(if shown.len() == enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        },
+    )
     .unwrap();
     let expected: Vec<(String, i64)> = (was.iter())
         .filter(|(key, _)| keys.contains(key.as_bytes()))

@@ -88,7 +88,8 @@ async fn send(
     if missing.is_witness {
         return Ok(None);
     }
-    transfer.answered();
+    let bytes = missing_bytes(&data, &missing);
+    let left = transfer.answered(total_bytes(&data), bytes);
     if missing.vote.is_some() {
         let vote = convert::vote_from_wire(missing.vote).map_err(|error| Status::internal(error.to_string()))?;
         return Ok(Some(SnapshotResponse::new(vote)));
@@ -97,10 +98,8 @@ async fn send(
     let to_verify = data.clone();
     rt::spawn_blocking(move || to_verify.verify_checksums()).await?;
     data.check_whole()?;
-    let bytes = missing_bytes(&data, &missing);
     let (peer_id, transfer_id, started) = (MemberId(envelope.to_member), missing.transfer_id.clone(), rt::now());
     tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
-    let left = Arc::new(AtomicU64::new(bytes));
     let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
     let installed = match await_with_progress(sending, &left, timeouts).await? {
@@ -151,8 +150,11 @@ pub(super) fn offer_of(
 
 /// Before installing, the receiver digests all files, even those it already had.
 fn digest_time_max(data: &SnapshotFiles) -> Duration {
-    let bytes: u64 = data.files.iter().map(|file| file.length).sum();
-    Duration::from_secs(bytes / DIGEST_BYTES_PER_S_MIN)
+    Duration::from_secs(total_bytes(data) / DIGEST_BYTES_PER_S_MIN)
+}
+
+fn total_bytes(data: &SnapshotFiles) -> u64 {
+    data.files.iter().map(|file| file.length).sum()
 }
 
 struct Timeouts {

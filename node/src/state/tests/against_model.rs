@@ -11,7 +11,7 @@ use super::rows;
 use crate::lease;
 use crate::mvcc::{self, Event, EventKind, EventRevision, HashPass, HashStep, ReadError, RevisionBounds};
 use crate::rt::TestRng;
-use crate::state::{CommittedEntry, CommittedPayload, Effects, StateMachine};
+use crate::state::{CommittedEntry, CommittedPayload, Effects, ReadTxnError, StateMachine, read_deferred};
 use crate::storage::{Column, Engine};
 use crate::types::{LeaseId, LogId, Revision};
 
@@ -28,10 +28,12 @@ struct Pair {
     engine_without_gc: Arc<dyn Engine>,
     model: Model,
     index: u64,
+    deferred: Vec<(log::DeferredTxn, Answer)>,
 }
 
 #[test]
 fn state_matches_the_model() {
+    let mut deferred = 0;
     for seed in 0..SEEDS {
         let mut pair = Pair {
             seed,
@@ -40,17 +42,21 @@ fn state_matches_the_model() {
             engine_without_gc: super::engine(),
             model: Model::new(),
             index: 0,
+            deferred: Vec::new(),
         };
         for _ in 0..COMMANDS {
             pair.command();
             pair.read();
+            pair.read_deferred_again();
             if pair.rng.one_in(5) {
                 pair.run_some_gc();
             }
         }
         pair.run_all_gc();
         pair.compare_disk();
+        deferred += pair.deferred.len();
     }
+    assert!(deferred > 100, "only {deferred} transactions had deferred ranges");
 }
 
 impl Pair {
@@ -72,7 +78,12 @@ impl Pair {
         assert!(outcome.result.is_none() || *outcome == effects.outcomes[0][0], "{shown}\nincomplete: {outcome:?}");
         assert_eq!(Effects { outcomes: effects.outcomes.clone(), ..unawaited }, effects, "{shown}\nnobody waited");
 
-        let answer = effects.outcomes[0][0].result.clone().unwrap();
+        self.engine.write(effects.batch).unwrap();
+        self.engine_without_gc.write(same.batch).unwrap();
+        let answer = super::completed(&*self.engine.view(), &effects.outcomes[0][0]).result.unwrap();
+        if let Some(Answer::DeferredTxn(txn)) = &effects.outcomes[0][0].result {
+            self.deferred.push((txn.clone(), answer.clone()));
+        }
         match (answer, expected) {
             (Answer::Rejection(rejected), expected) => {
                 assert_eq!(expected.map_err(|reason| reason as i32), Err(rejected.reason), "{shown}\n{rejected:?}");
@@ -82,8 +93,16 @@ impl Pair {
         let published: Vec<&Event> = effects.events.iter().flat_map(|made| &made.events).collect();
         self.compare_events(&published, &self.model.events[before..], &shown);
         assert_eq!(effects.revision.0, self.model.revision, "{shown}");
-        self.engine.write(effects.batch).unwrap();
-        self.engine_without_gc.write(same.batch).unwrap();
+    }
+
+    /// Later writes and GC must not change what a range of an earlier transaction returns.
+    fn read_deferred_again(&self) {
+        for (txn, expected) in &self.deferred {
+            match read_deferred(&*self.engine.view(), txn) {
+                Err(ReadTxnError::Read(ReadError::Compacted { .. })) => {}
+                read => assert_eq!(&Answer::Txn(read.unwrap()), expected, "seed {}: {txn:?}", self.seed),
+            }
+        }
     }
 
     fn compare_events(&self, events: &[&Event], expected: &[ModelEvent], shown: &str) {

@@ -152,7 +152,7 @@ impl StateFixture {
         self.index += 1;
         self.engine.write(effects.batch).unwrap();
         self.leases.apply_changes(&effects.lease_changes, self.now);
-        let mut text = show::outcome(&effects.outcomes[0][0]);
+        let mut text = show::outcome(&super::completed(&*self.engine.view(), &effects.outcomes[0][0]));
         for revision_events in &effects.events {
             for event in &revision_events.events {
                 assert_eq!(event.rev.main, revision_events.revision);

@@ -190,5 +190,6 @@ fn large_response_leaves_its_neighbours_theirs() {
     let success = vec![RequestOp { request: Some(Op::RequestRange(small)) }];
     let small = command::txn(TxnRequest { success, ..Default::default() });
     let outcomes = member.apply_all(vec![read_all(), read_all(), small]);
-    assert_eq!(outcomes.iter().map(|outcome| outcome.result.is_some()).collect::<Vec<_>>(), [true, false, true]);
+    let results: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.result).collect();
+    assert!(matches!(results[..], [Answer::DeferredTxn(_), Answer::DeferredTxn(_), Answer::Txn(_)]));
 }

@@ -1,10 +1,12 @@
 //! Not testable with scripts: entries without commands, and commands that stop the node.
 
-use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest};
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::{log, peer};
 
+use super::member::{self, Member};
 use super::rows;
+use crate::mvcc::ReadError;
 use crate::mvcc::tests::CountingView;
 use crate::state::{self, ApplyError, CommittedEntry, CommittedPayload, ReadTxnError, StateMachine, command};
 use crate::storage::{Column, Engine, feature_level};
@@ -168,11 +170,38 @@ fn ranges_of_a_transaction_share_a_limit() {
         txn.success.extend(super::parse::txn_of("txn then put b 1").success);
         command::txn(txn)
     };
-    let batch = vec![writing(5), writing(3), writing(3)];
+    let batch = vec![writing(5), writing(4), writing(4)];
     let applied = StateMachine::default().apply(&*view, &[entry(1, 2, commands(0, batch))]).unwrap();
-    let answered: Vec<bool> = applied.outcomes[0].iter().map(|outcome| outcome.result.is_some()).collect();
-    assert_eq!(answered, [false, true, false], "only complete responses count for the others");
+    drop(view);
+    engine.write(applied.batch).unwrap();
+    let is_answered = |outcome| state::read_deferred(&*engine.view(), deferred(outcome)).is_ok();
+    assert_eq!(applied.outcomes[0].iter().map(is_answered).collect::<Vec<_>>(), [false, true, true]);
     assert_eq!(applied.events.len(), 3, "all are executed, as on the other members");
+}
+
+fn deferred(outcome: &log::Outcome) -> &log::DeferredTxn {
+    let Some(Answer::DeferredTxn(txn)) = &outcome.result else { panic!("not deferred: {outcome:?}") };
+    txn
+}
+
+#[test]
+fn deferred_range_sees_only_the_writes_before_it() {
+    let mut member = Member::new();
+    // More than `mvcc/past.rs` reads from Versions.
+    member.apply_all((0..400).map(|number| member::put(&format!("k{number:03}"), 1)).collect());
+    let txn = "txn then get k000; get k..l; del k001; get k..l; { then del k399; get k..l }; put k400 1; get k..l";
+    let outcome = member.apply(command::txn(super::parse::txn_of(txn)));
+    let (txn, revision) = (deferred(&outcome), member.revision());
+    assert_eq!(txn.ranges.len(), 4);
+    member.apply(command::txn(super::parse::txn_of("txn then del k..l")));
+    let read = |member: &Member| state::read_deferred(&*member.engine.view(), txn);
+    let shown = super::show::txn(&read(&member).unwrap(), "");
+    let counts: Vec<_> = shown.lines().filter_map(|line| Some(line.split_once("count ")?.1)).collect();
+    assert_eq!(counts, ["1", "400", "399", "398", "399"]);
+
+    assert!(matches!(read(&Member::new()), Err(ReadTxnError::Read(ReadError::FutureRevision { .. }))));
+    member.apply(command::compact(CompactionRequest { revision, physical: false }));
+    assert!(matches!(read(&member), Err(ReadTxnError::Read(ReadError::Compacted { .. }))));
 }
 
 #[test]

@@ -26,6 +26,8 @@ mod show;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use holdfast_proto::log::Outcome;
+use holdfast_proto::log::outcome::Result as Answer;
 
 use crate::mvcc::tests::engine;
 use crate::storage::{Column, Scan, View};
@@ -39,4 +41,10 @@ fn rows(view: &dyn View, column: Column) -> Vec<(Bytes, Bytes)> {
     })
     .unwrap();
     rows
+}
+
+/// The outcome with its deferred ranges.
+fn completed(view: &dyn View, outcome: &Outcome) -> Outcome {
+    let Some(Answer::DeferredTxn(txn)) = &outcome.result else { return outcome.clone() };
+    Outcome { result: Some(Answer::Txn(super::read_deferred(view, txn).unwrap())), ..*outcome }
 }

@@ -24,6 +24,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         Answer::Put(response) => put(response, ""),
         Answer::DeleteRange(response) => delete(response, ""),
         Answer::Txn(response) => txn(response, ""),
+        Answer::DeferredTxn(_) => panic!("its ranges must be read first"),
         Answer::Compact(response) => format!("{}\n", header(&response.header)),
         Answer::LeaseGrant(response) => {
             format!("lease {} ttl {}, {}\n", response.id, response.ttl, header(&response.header))

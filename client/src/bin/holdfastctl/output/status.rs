@@ -16,7 +16,7 @@ fn can_write(topology: &TopologyResponse) -> bool {
 
 /// Linearizable reads.
 fn can_read(topology: &TopologyResponse) -> bool {
-    matches!(topology.availability(), Availability::Available | Availability::ReadOnly)
+    matches!(topology.availability(), Availability::Available | Availability::ReadOnly) || topology.has_read_quorum
 }
 
 /// The zones whose loss would stop writes.
