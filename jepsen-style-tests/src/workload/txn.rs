@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op,
     response_op,
@@ -216,7 +217,13 @@ fn compare(object: &str, test: &Comparison) -> Compare {
 fn to_request_op(object: &str, op: &Op) -> RequestOp {
     operation(match op {
         Op::Get(key) => {
-            request_op::Request::RequestRange(RangeRequest { key: name(object, key), ..RangeRequest::default() })
+            // Sorting one key changes no answer, but apply defers this range and the later ones.
+            let sort_target = if *key == 1 { SortTarget::Value } else { SortTarget::Key }.into();
+            request_op::Request::RequestRange(RangeRequest {
+                key: name(object, key),
+                sort_target,
+                ..RangeRequest::default()
+            })
         }
         Op::Put(key, value) => {
             let put = PutRequest { key: name(object, key), value: bytes_of(*value), ..PutRequest::default() };

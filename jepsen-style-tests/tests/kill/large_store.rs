@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use holdfast_client::{Client, JoinAs, Put, Txn};
+use holdfast_client::{Client, JoinAs, Priority, Put, Txn};
 use holdfast_jepsen::testbed::process::{Hash, Load, ProcessCluster, ProcessClusterSpec, until};
 use rand::Rng;
 
@@ -49,6 +49,18 @@ async fn fill(client: Client, numbers: std::ops::Range<usize>, value_bytes: usiz
         })
         .await;
     }
+}
+
+/// Adds log entries until dropped. The leader does not combine writes of P0 with the others.
+async fn write_urgently(cluster: &ProcessCluster, member: usize) {
+    let write = async |number| {
+        let client = cluster.client_of(member, LIMIT).with_priority(Priority::P0);
+        loop {
+            client.put(format!("urgent/{number}"), noise(VALUE_BYTES)).await.expect("an urgent write");
+        }
+    };
+    join_all((0..setting("HOLDFAST_BIG_URGENT_WRITERS", 0)).map(write)).await;
+    std::future::pending::<()>().await;
 }
 
 /// Waits until they are equal, so no client may write.
@@ -141,7 +153,11 @@ pub async fn restart_and_new_member() {
     let (begun, before) = (Instant::now(), load.acknowledged());
     load.reset_availability();
     cluster.spawn(emptied);
-    cluster.wait_caught_up_within(emptied, LIMIT).await;
+    tokio::select! {
+        biased;
+        () = cluster.wait_caught_up_within(emptied, LIMIT) => {}
+        () = write_urgently(&cluster, leader) => {}
+    }
     let (seen, written) = (load.availability(), load.acknowledged() - before);
     println!(
         "an emptied member has everything after {}; meanwhile {written} writes, none for {} ms at most; {} MiB memory",

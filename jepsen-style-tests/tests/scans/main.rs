@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use futures::future::join_all;
-use holdfast_client::proto::etcdserverpb::RangeRequest;
+use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::response_op::Response;
+use holdfast_client::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use holdfast_client::{Get, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
 use prost::Message as _;
@@ -194,4 +196,21 @@ async fn ranges_of_a_write_do_not_hold_up_later_writes() {
         _ => None,
     });
     assert_eq!(counts.collect::<Vec<_>>(), [vec![keys], vec![keys + 1; 100]].concat());
+}
+
+/// A client would repeat a write that looks rejected.
+#[tokio::test(flavor = "multi_thread")]
+async fn write_whose_ranges_fail_has_an_unknown_outcome() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    for key in ["a", "b", "c"] {
+        cluster.client().put(key, vec![0; 1 << 20]).await.expect("a put");
+    }
+    let range = RangeRequest { key: "a".into(), range_end: "d".into(), ..RangeRequest::default() };
+    let put = Op::RequestPut(PutRequest { key: "written".into(), ..PutRequest::default() });
+    let ops = std::iter::repeat_n(Op::RequestRange(range), 100).chain([put]);
+    let txn = TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).collect(), ..TxnRequest::default() };
+    let mut kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy());
+    let status = kv.txn(txn).await.expect_err("300 MiB are too much");
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: request timed out"));
+    assert_eq!(cluster.client().get("written").await.expect("a get").kvs[0].version, 1);
 }

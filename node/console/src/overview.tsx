@@ -15,7 +15,7 @@ export function verdict(topology: Topology): [Tone, string] {
         case "NO_LEADER":
             return ["bad", "No leader: writes have stopped"];
         default:
-            return ["bad", "No quorum: writes have stopped"];
+            return ["bad", topology.has_read_quorum ? "Writes wait for a member" : "No quorum: writes have stopped"];
     }
 }
 

@@ -1,52 +1,132 @@
-//! Completes the response of a transaction whose large ranges apply has left to the pool for reads.
+//! Transactions whose large ranges apply leaves to the pool for reads (`state/deferred.rs`).
+//!
+//! An executed write can no longer be rejected. So transactions with ranges that were deferred before take turns before
+//! they are proposed, and under overload they are rejected there.
 
-use holdfast_proto::etcdserverpb::TxnResponse;
+use std::collections::BTreeSet;
+
+use holdfast_proto::etcdserverpb::request_op::Request as Operation;
+use holdfast_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use holdfast_proto::log::DeferredTxn;
+use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
 use super::grpc_status;
 use super::response_memory::check_memory;
 use super::rpc::{CallContext, RpcContext};
 use crate::admission::Tenants;
+use crate::env::sometimes;
+use crate::ops::{Deadline, OpsError, range_kind, read_kind};
 use crate::rt::{self, ResponseKind};
 use crate::state::read_deferred;
 use crate::storage::CountedView;
 use crate::types::RequestClass;
 
-/// Any failure is an unknown outcome: the write is executed, and clients and `proxy/` repeat one that was rejected.
+/// Transactions of a large kind between their proposal and their response, and those that wait for that.
+const RUNNING_MAX: usize = 4;
+const WAITING_MAX: usize = 128;
+const LARGE_KINDS_MAX: usize = 1024;
+/// An outcome of up to this size may wait for its ranges although the memory for responses is full.
+const SMALL_OUTCOME_BYTES_MAX: usize = 16 * 1024;
+
+pub struct LargeTxns {
+    /// The kinds whose last transaction had deferred ranges.
+    kinds: Mutex<BTreeSet<u64>>,
+    running: Semaphore,
+    waiting: Semaphore,
+}
+
+impl LargeTxns {
+    pub fn new() -> Self {
+        Self { kinds: Mutex::default(), running: Semaphore::new(RUNNING_MAX), waiting: Semaphore::new(WAITING_MAX) }
+    }
+
+    /// Waits for a quarter of the time at most, because the transaction then waits for the other running ones too.
+    pub async fn wait_for_turn(&self, kind: u64, deadline: Deadline) -> Result<Option<SemaphorePermit<'_>>, OpsError> {
+        if !self.kinds.lock().contains(&kind) {
+            return Ok(None);
+        }
+        let _place = self.waiting.try_acquire().map_err(|_full| OpsError::Overloaded)?;
+        match rt::timeout(deadline.remaining() / 4, self.running.acquire()).await {
+            Ok(Ok(turn)) => Ok(Some(turn)),
+            Ok(Err(_)) | Err(_) => Err(OpsError::Overloaded),
+        }
+    }
+
+    pub fn record_large(&self, kind: u64) {
+        let mut kinds = self.kinds.lock();
+        if kinds.len() >= LARGE_KINDS_MAX {
+            kinds.clear();
+        }
+        kinds.insert(kind);
+    }
+
+    pub fn record_small(&self, kind: u64) {
+        self.kinds.lock().remove(&kind);
+    }
+}
+
+/// Equal for transactions that read the same ranges. `None` for one that reads only single keys.
+pub fn txn_kind(txn: &TxnRequest) -> Option<u64> {
+    let kinds = txn.success.iter().chain(&txn.failure).filter_map(|op| match op.request.as_ref()? {
+        Operation::RequestRange(range) if !range.range_end.is_empty() => range_kind(range),
+        Operation::RequestTxn(inner) => txn_kind(inner),
+        Operation::RequestRange(_) | Operation::RequestPut(_) | Operation::RequestDeleteRange(_) => None,
+    });
+    Some(kinds.collect::<Vec<_>>()).filter(|kinds| !kinds.is_empty()).and_then(read_kind)
+}
+
+/// Reads the deferred ranges, for which apply has checked the permissions. Any failure is an unknown outcome, because
+/// clients and `proxy/` repeat a write that was rejected.
 pub async fn complete_txn(
     context: &RpcContext,
     txn: DeferredTxn,
+    kind: Option<u64>,
     tenants: Tenants,
     call: &CallContext,
 ) -> Result<TxnResponse, Status> {
-    read(context, txn, tenants, call).await.map_err(|status| {
+    sometimes!(RangesDeferred);
+    let (ops, deadline, bytes) = (context.ops(), call.outcome_by.unwrap_or(call.deadline), txn.encoded_len());
+    let completing = async {
+        if bytes > SMALL_OUTCOME_BYTES_MAX {
+            check_memory(ResponseKind::Write)?;
+        }
+        let held = rt::response_memory(ResponseKind::Write).hold(bytes);
+        // The outcome may be the leader's.
+        let revision = txn.response.as_ref().and_then(|response| response.header).unwrap_or_default().revision;
+        if ops.revision()?.0 < revision {
+            ops.read_barrier(deadline).await?;
+        }
+        let class = if call.class == RequestClass::Essential { call.class } else { RequestClass::Completion };
+        let read = move |view: &CountedView<'_>| {
+            let _until_read = &held;
+            tenants.count_response_if_ok(read_deferred(view, &txn)?, Ok)
+        };
+        ops.read(kind, class, deadline, read).await
+    };
+    completing.await.map_err(|status: Status| {
         context.record_damage(&status);
         tracing::debug!(error = status.message(), "deferred range failed");
         grpc_status::outcome_unknown()
     })
 }
 
-/// Apply has checked the permissions.
-async fn read(
-    context: &RpcContext,
-    txn: DeferredTxn,
-    tenants: Tenants,
-    call: &CallContext,
-) -> Result<TxnResponse, Status> {
-    let (ops, deadline) = (context.ops(), call.outcome_by.unwrap_or(call.deadline));
-    check_memory(ResponseKind::Write)?;
-    let held = rt::response_memory(ResponseKind::Write).hold(txn.encoded_len());
-    // The outcome may be the leader's.
-    let revision = txn.response.as_ref().and_then(|response| response.header).unwrap_or_default().revision;
-    if ops.revision()?.0 < revision {
-        ops.read_barrier(deadline).await?;
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_kinds_that_were_deferred_take_turns() {
+        let txns = LargeTxns::new();
+        let turn = |kind| txns.wait_for_turn(kind, Deadline::after_ms(40));
+        txns.record_large(1);
+        let mut running = futures::future::try_join_all([1; RUNNING_MAX].map(turn)).await.unwrap();
+        assert!(matches!((turn(1).await, turn(2).await), (Err(OpsError::Overloaded), Ok(None))));
+        running.pop();
+        assert!(matches!(turn(1).await, Ok(Some(_))));
+        txns.record_small(1);
+        assert!(matches!(turn(1).await, Ok(None)));
     }
-    let class = if call.class == RequestClass::Essential { call.class } else { RequestClass::Continuation };
-    let read = move |view: &CountedView<'_>| {
-        let _until_read = &held;
-        tenants.count_response_if_ok(read_deferred(view, &txn)?, Ok)
-    };
-    ops.read(None, class, deadline, read).await
 }

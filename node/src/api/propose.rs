@@ -9,7 +9,7 @@ use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
 
-use super::deferred_ranges::complete_txn;
+use super::deferred_ranges::{complete_txn, txn_kind};
 use super::grpc_status;
 use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
@@ -20,7 +20,7 @@ use crate::auth::{self, Caller, RequiredAccess};
 use crate::metrics::RejectionReason;
 use crate::ops::{OpsError, WriteDeadlines};
 use crate::rt;
-use crate::types::{FeatureLevel, RequestClass, Revision};
+use crate::types::{FeatureLevel, Priority, RequestClass, Revision};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
@@ -66,25 +66,7 @@ impl RpcContext {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
-        let class = tenants.as_ref().map(|_| call.class);
-        let deadlines =
-            WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
-        let outcome =
-            self.ops().propose_in_turn(command, class, deadlines, call.trace.as_ref()).await.map_err(|error| {
-                self.raft_metrics().proposals_failed.inc();
-                Status::from(error)
-            })?;
-        let tenants = tenants.unwrap_or_default();
-        if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
-            let response = Box::pin(complete_txn(self, txn, tenants, call)).await?;
-            return answer_of(Outcome::Txn(response)).ok_or_else(grpc_status::unexpected_outcome);
-        }
-        tenants.count_response(|| outcome.encoded_len());
-        if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
-            self.ops().state_metrics().admission.replays.inc();
-            keyed.replay.get_or_init(|| outcome.replay());
-        }
-        match outcome.result {
+        match self.execute(command, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
                     let metrics = &self.ops().state_metrics().admission;
@@ -96,6 +78,45 @@ impl RpcContext {
             // Executed, but the response is too large. Clients would repeat a write that was rejected.
             None => Err(grpc_status::outcome_unknown()),
         }
+    }
+
+    /// Replicates an admitted command, and reads the ranges that apply has deferred.
+    async fn execute(
+        &self,
+        command: Box<Command>,
+        tenants: Option<Tenants>,
+        call: &CallContext,
+    ) -> Result<Option<Outcome>, Status> {
+        let kind = match &command.request {
+            Some(Request::Txn(txn)) if call.class != RequestClass::Essential => txn_kind(txn),
+            _ => None,
+        };
+        let _turn = match kind {
+            Some(kind) => Box::pin(self.large_txns().wait_for_turn(kind, call.deadline))
+                .await
+                .map_err(|_overloaded| self.ops().reject_by_overload(Priority::P2))?,
+            None => None,
+        };
+        let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
+        let deadlines =
+            WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
+        let outcome =
+            self.ops().propose_in_turn(command, class, deadlines, call.trace.as_ref()).await.map_err(|error| {
+                self.raft_metrics().proposals_failed.inc();
+                Status::from(error)
+            })?;
+        if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
+            kind.inspect(|kind| self.large_txns().record_large(*kind));
+            return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, kind, tenants, call)).await?)));
+        }
+        tenants.count_response(|| outcome.encoded_len());
+        if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
+            self.ops().state_metrics().admission.replays.inc();
+            keyed.replay.get_or_init(|| outcome.replay());
+        } else if let (Some(kind), Some(Outcome::Txn(_))) = (kind, &outcome.result) {
+            self.large_txns().record_small(kind);
+        }
+        Ok(outcome.result)
     }
 
     /// Applies the limits and switches of a write's tenants.

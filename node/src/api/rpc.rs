@@ -27,6 +27,7 @@ use tracing::Instrument;
 
 use super::audit::AuditLog;
 use super::authenticator::{Authenticator, Credentials};
+use super::deferred_ranges::LargeTxns;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::response_memory::BudgetUsedUp;
@@ -70,6 +71,7 @@ struct Inner {
     overload_event_limit: rt::LogLimit,
     tracer: Option<rt::Tracer>,
     allows_gameday: bool,
+    large_txns: LargeTxns,
 }
 
 /// Whether learners, whose state may lag far behind, serve the method.
@@ -138,6 +140,7 @@ impl RpcContext {
             overload_event_limit: rt::LogLimit::new(OVERLOAD_EVENT_INTERVAL),
             tracer: options.tracer.clone(),
             allows_gameday: options.allows_gameday,
+            large_txns: LargeTxns::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -152,6 +155,10 @@ impl RpcContext {
 
     pub fn raft_metrics(&self) -> &ReplicationMetrics {
         &self.inner.raft_metrics
+    }
+
+    pub(super) fn large_txns(&self) -> &LargeTxns {
+        &self.inner.large_txns
     }
 
     pub fn authenticator(&self) -> &Authenticator {

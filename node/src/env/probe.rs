@@ -58,6 +58,7 @@ probes! {
     DamageFoundByCheck "the regular check of all data found damage"
     LogFileRewritten "the regular check wrote a part of the log again from memory"
     OutcomesFetched "a leader with a damaged state fetched the outcomes of its writes"
+    RangesDeferred "the ranges of a transaction were read after its apply"
     StateDamageFound "an error showed that the state is damaged"
     StaleDiskDetected "a member was seen to run on an older copy of its disk"
     MemberReplacedItself "a member that had lost its vote or log replaced itself"

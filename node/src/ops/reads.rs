@@ -68,7 +68,8 @@ impl Ops {
         E: From<OpsError> + Send + 'static,
     {
         let store = Arc::clone(self.store());
-        let switch = self.switched_off(Feature::LargeRanges).filter(|_| class != RequestClass::Essential);
+        let is_exempt = matches!(class, RequestClass::Essential | RequestClass::Completion);
+        let switch = self.switched_off(Feature::LargeRanges).filter(|_| !is_exempt);
         let rows_max = if switch.is_some() { SMALL_RANGE_ROWS_MAX } else { u64::MAX };
         let read = move |attempt: &ReadAttempt<'_>| {
             let engine = store.engine();

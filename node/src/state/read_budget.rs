@@ -78,6 +78,12 @@ impl ReadBudget {
             // Sorting holds the values of all keys in memory.
             current.keys.set(i64::MAX);
         }
+        // Such a range also passes over keys that did not exist at its revision, and that no limit counts. What members
+        // store must not change, though.
+        let is_past_scan = request.revision > 0 && !request.range_end.is_empty();
+        if is_past_scan && !self.is_outside_apply && !current.used_for.is_stored {
+            return Ok(None);
+        }
         let response = self.range_limits().map(read).transpose()?.flatten();
         if let Some(response) = &response {
             current.keys.set(current.keys.get().saturating_add(response.count));

@@ -39,6 +39,8 @@ pub enum RequestClass {
     Data(Priority),
     /// A further part of a long read. Has P2, but is not rejected, because its client would read everything again.
     Continuation,
+    /// The ranges of an executed write. The same, and no switch stops them, because the outcome would be unknown.
+    Completion,
 }
 
 impl RequestClass {
@@ -46,7 +48,7 @@ impl RequestClass {
         match self {
             Self::Essential => Priority::P0,
             Self::Data(priority) => priority,
-            Self::Continuation => Priority::P2,
+            Self::Continuation | Self::Completion => Priority::P2,
         }
     }
 }

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// For each [`ResponseKind`].
 pub const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Each kind has memory of its own, so that stalled readers cost no writer its outcome.
+/// Each kind has memory of its own, so that stalled readers cost no writer its outcome, unless the write
+/// has a long read itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ResponseKind {
     /// The pool for reads starts no long read while this memory is full.

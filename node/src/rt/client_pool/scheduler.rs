@@ -86,7 +86,7 @@ impl JobCaller {
         match read.map(|read| read.class) {
             Some(RequestClass::Essential) => Priority::P0,
             Some(RequestClass::Data(priority)) if !self.is_long.load(Ordering::Relaxed) => priority,
-            Some(RequestClass::Data(_) | RequestClass::Continuation) | None => Priority::P2,
+            Some(RequestClass::Data(_) | RequestClass::Continuation | RequestClass::Completion) | None => Priority::P2,
         }
     }
 }

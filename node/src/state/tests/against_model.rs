@@ -99,7 +99,13 @@ impl Pair {
     fn read_deferred_again(&self) {
         for (txn, expected) in &self.deferred {
             match read_deferred(&*self.engine.view(), txn) {
-                Err(ReadTxnError::Read(ReadError::Compacted { .. })) => {}
+                Err(ReadTxnError::Read(ReadError::Compacted { requested, compacted })) => {
+                    let is_needed = |range: &log::DeferredRange| {
+                        (0..=1).contains(&(requested.0 - range.base_revision))
+                            || range.request.as_ref().unwrap().revision == requested.0
+                    };
+                    assert!(requested < compacted && txn.ranges.iter().any(is_needed), "seed {}", self.seed);
+                }
                 read => assert_eq!(&Answer::Txn(read.unwrap()), expected, "seed {}: {txn:?}", self.seed),
             }
         }

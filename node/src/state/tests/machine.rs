@@ -185,6 +185,14 @@ fn deferred(outcome: &log::Outcome) -> &log::DeferredTxn {
 }
 
 #[test]
+fn range_at_an_old_revision_is_deferred_even_if_it_was_empty() {
+    let mut member = Member::new();
+    member.apply(put("a"));
+    let outcome = member.apply(command::txn(super::parse::txn_of("txn then put b 1; get a rev=1; get a..z rev=1")));
+    assert_eq!(deferred(&outcome).ranges.len(), 1);
+}
+
+#[test]
 fn deferred_range_sees_only_the_writes_before_it() {
     let mut member = Member::new();
     // More than `mvcc/past.rs` reads from Versions.
