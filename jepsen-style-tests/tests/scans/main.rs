@@ -13,12 +13,12 @@ use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::response_op::Response;
-use holdfast_client::proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use holdfast_client::proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use holdfast_client::{Get, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
 use prost::Message as _;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 const SCANNING: Duration = Duration::from_secs(12);
@@ -198,6 +198,10 @@ async fn ranges_of_a_write_do_not_hold_up_later_writes() {
     assert_eq!(counts.collect::<Vec<_>>(), [vec![keys], vec![keys + 1; 100]].concat());
 }
 
+fn raw_client(cluster: &ProcessCluster) -> KvClient<Channel> {
+    KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy())
+}
+
 /// A client would repeat a write that looks rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_whose_ranges_fail_has_an_unknown_outcome() {
@@ -209,8 +213,34 @@ async fn write_whose_ranges_fail_has_an_unknown_outcome() {
     let put = Op::RequestPut(PutRequest { key: "written".into(), ..PutRequest::default() });
     let ops = std::iter::repeat_n(Op::RequestRange(range), 100).chain([put]);
     let txn = TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).collect(), ..TxnRequest::default() };
-    let mut kv = KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy());
-    let status = kv.txn(txn).await.expect_err("300 MiB are too much");
-    assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: request timed out"));
+    let status = raw_client(&cluster).txn(txn).await.expect_err("300 MiB are too much");
+    assert_eq!(
+        (status.code(), status.message()),
+        (Code::Unavailable, "etcdserver: request timed out, possibly due to connection lost")
+    );
     assert_eq!(cluster.client().get("written").await.expect("a get").kvs[0].version, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_does_not_fail_the_ranges_of_earlier_writes() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    fill(&cluster, 11_000).await;
+    let client = cluster.client_of(0, Duration::from_secs(60));
+    let write = async |_writer| {
+        let txn = client.txn().then(Put::new("key/00000000", ""));
+        let counts = std::iter::repeat_with(|| Get::new("key/").prefix().count_only()).take(10);
+        let last = counts.fold(txn, Txn::then).await.expect("a transaction").responses.pop().and_then(|op| op.response);
+        assert!(matches!(last, Some(Response::ResponseRange(range)) if range.count == 11_000));
+    };
+    let compact = async {
+        loop {
+            let revision = client.put("other", "").await.expect("a put").header.unwrap_or_default().revision;
+            let request = CompactionRequest { revision, physical: true };
+            raw_client(&cluster).compact(request).await.expect("a compaction");
+        }
+    };
+    tokio::select! {
+        _ = join_all((0..8).map(write)) => {}
+        () = compact => {}
+    }
 }

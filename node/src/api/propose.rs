@@ -9,7 +9,7 @@ use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
 
-use super::deferred_ranges::{complete_txn, txn_kind};
+use super::deferred_ranges::{RangeSize, complete_txn, txn_kind};
 use super::grpc_status;
 use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
@@ -97,6 +97,7 @@ impl RpcContext {
                 .map_err(|_overloaded| self.ops().reject_by_overload(Priority::P2))?,
             None => None,
         };
+        let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.ops().hold_gc());
         let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
         let deadlines =
             WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
@@ -106,7 +107,6 @@ impl RpcContext {
                 Status::from(error)
             })?;
         if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
-            kind.inspect(|kind| self.large_txns().record_large(*kind));
             return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, kind, tenants, call)).await?)));
         }
         tenants.count_response(|| outcome.encoded_len());
@@ -114,7 +114,7 @@ impl RpcContext {
             self.ops().state_metrics().admission.replays.inc();
             keyed.replay.get_or_init(|| outcome.replay());
         } else if let (Some(kind), Some(Outcome::Txn(_))) = (kind, &outcome.result) {
-            self.large_txns().record_small(kind);
+            self.large_txns().record(kind, RangeSize::Small);
         }
         Ok(outcome.result)
     }

@@ -78,7 +78,7 @@ pub fn gc_revision(view: &dyn View) -> Result<Revision, ReadError> {
 }
 
 /// The last compaction for which GC has deleted any row.
-pub(super) fn gc_goal(view: &dyn View) -> Result<Revision, ReadError> {
+pub fn gc_goal(view: &dyn View) -> Result<Revision, ReadError> {
     Ok(GcProgress::load(view)?.goal)
 }
 
@@ -89,8 +89,14 @@ pub fn set_gc_done(batch: &mut Batch, goal: Revision) {
 
 /// Checks up to `limit` events and returns the rows to delete. The batch is not logged, and no read depends on it.
 pub fn gc_step(view: &dyn View, limit: usize) -> Result<GcStep, ReadError> {
-    let goal = RevisionBounds::load(view)?.oldest();
-    let progress = GcProgress::load(view)?.with_goal(goal);
+    gc_step_until(view, RevisionBounds::load(view)?.oldest(), limit)
+}
+
+/// The same for an earlier compaction, unless GC has begun a later one.
+pub fn gc_step_until(view: &dyn View, compacted: Revision, limit: usize) -> Result<GcStep, ReadError> {
+    let progress = GcProgress::load(view)?;
+    let goal = compacted.max(progress.goal).min(RevisionBounds::load(view)?.oldest());
+    let progress = progress.with_goal(goal);
     if progress.is_done() {
         return Ok(GcStep { batch: Batch::default(), done: true });
     }

@@ -46,7 +46,7 @@ pub use check_current::CurrentCheck;
 pub use chunk_hash::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, ChunkPass, ChunkStep, HistoryPoint};
 pub use error::ReadError;
 pub use event::{Event, RevisionEvents};
-pub use gc::{GC_PROGRESS, GcStep, gc_revision, gc_step, set_gc_done};
+pub use gc::{GC_PROGRESS, GcStep, gc_goal, gc_revision, gc_step, gc_step_until, set_gc_done};
 pub use hash::{HashPass, HashStep, KvHash, hash_kv};
 pub use history::{HistoryChunk, history, history_of_key, scan_events};
 pub use import::import_event;

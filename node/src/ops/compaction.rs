@@ -11,6 +11,7 @@ use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_proto::v1::switch::Feature;
 use tokio::sync::Notify;
 
+use super::gc_holds::{GcHold, GcHolds};
 use super::{AutoCompaction, Deadline, Ops, OpsError};
 use crate::env::sometimes;
 use crate::mvcc;
@@ -22,6 +23,8 @@ use crate::types::Revision;
 const GC_STEP_ROWS_MAX: usize = 1000;
 /// Pause between GC steps.
 const GC_STEP_INTERVAL: Duration = Duration::from_millis(2);
+/// Polling interval while GC waits for the end of a hold.
+const GC_HOLD_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval for GC and flushes.
 const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// GC pauses this long in a damaged state, because a merge (`raft/state_merge/`) needs the rows that it started with.
@@ -33,6 +36,7 @@ const PERIOD_SAMPLES: u32 = 10;
 
 /// Wakes the GC task and those waiting for it.
 pub struct GcTrigger {
+    holds: Arc<GcHolds>,
     requested: Arc<Notify>,
     stepped: Arc<Notify>,
 }
@@ -46,13 +50,18 @@ impl GcTrigger {
     pub fn new() -> (Self, GcWakeups) {
         let (wanted, stepped) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
         (
-            Self { requested: Arc::clone(&wanted), stepped: Arc::clone(&stepped) },
+            Self { holds: Arc::default(), requested: Arc::clone(&wanted), stepped: Arc::clone(&stepped) },
             GcWakeups { requested: wanted, stepped },
         )
     }
 }
 
 impl Ops {
+    /// Keeps the rows of all revisions that are not compacted yet.
+    pub fn hold_gc(&self) -> GcHold {
+        self.inner.gc_trigger.holds.hold()
+    }
+
     pub fn trigger_gc(&self) {
         self.inner.gc_trigger.requested.notify_one();
     }
@@ -91,14 +100,15 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
         let stepped = run_gc_step(&ops).await;
         let was_waiting = std::mem::replace(&mut is_waiting, stepped.as_ref().is_err_and(OpsError::is_disk_full));
         match stepped {
-            Ok(true) => {
+            Ok(progress @ (GcProgress::Done | GcProgress::Held)) => {
                 // In a state that is still damaged, the next merge gets a pause of its own.
                 whole_at = rt::now();
                 gc_wakeups.stepped.notify_waiters();
                 flush_deletions(&ops).await;
-                let _notified = rt::timeout(GC_POLL_INTERVAL, gc_wakeups.requested.notified()).await;
+                let interval = if progress == GcProgress::Held { GC_HOLD_INTERVAL } else { GC_POLL_INTERVAL };
+                let _notified = rt::timeout(interval, gc_wakeups.requested.notified()).await;
             }
-            Ok(false) => {
+            Ok(GcProgress::MoreSteps) => {
                 sometimes!(GcInSteps);
                 gc_wakeups.stepped.notify_waiters();
                 rt::sleep(GC_STEP_INTERVAL).await;
@@ -120,16 +130,26 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
     }
 }
 
-/// Runs one GC step. Returns whether it was the last for now.
-async fn run_gc_step(ops: &Ops) -> Result<bool, OpsError> {
-    let store = Arc::clone(ops.store());
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GcProgress {
+    MoreSteps,
+    /// Done as far as the holds allow.
+    Held,
+    Done,
+}
+
+async fn run_gc_step(ops: &Ops) -> Result<GcProgress, OpsError> {
+    let (store, holds) = (Arc::clone(ops.store()), Arc::clone(&ops.inner.gc_trigger.holds));
     rt::spawn_blocking(move || {
         let engine = store.engine();
-        let step = mvcc::gc_step(engine.view().as_ref(), GC_STEP_ROWS_MAX)?;
+        let compacted = mvcc::compacted(engine.view().as_ref())?;
+        let goal = holds.goal(compacted);
+        let step = mvcc::gc_step_until(engine.view().as_ref(), goal, GC_STEP_ROWS_MAX)?;
         if !step.batch.is_empty() {
             engine.write(step.batch)?;
         }
-        Ok(step.done)
+        let last = if goal < compacted { GcProgress::Held } else { GcProgress::Done };
+        Ok(if step.done { last } else { GcProgress::MoreSteps })
     })
     .await
     .map_err(|error| OpsError::Stopped(error.to_string()))?

@@ -26,6 +26,7 @@ mod disk_stall;
 mod error;
 mod feature_level;
 mod forwarded;
+mod gc_holds;
 mod internal_watch;
 mod joining;
 mod leader_call;

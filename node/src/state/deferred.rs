@@ -13,7 +13,7 @@ use crate::mvcc::{self, AsOf, EventRevision, ReadError, RevisionBounds};
 use crate::storage::View;
 use crate::types::Revision;
 
-/// The whole response. Fails if `view` lacks the transaction, or has compacted the revision before it.
+/// The whole response. Fails if `view` lacks the transaction, or GC has deleted rows that it reads.
 pub fn read_deferred(view: &dyn View, txn: &DeferredTxn) -> Result<TxnResponse, ReadTxnError> {
     let reads = ReadBudget::outside_apply();
     let read = |range| read_range(view, &reads, range)?.ok_or(ReadTxnError::TooLarge);
@@ -24,7 +24,9 @@ pub fn read_deferred(view: &dyn View, txn: &DeferredTxn) -> Result<TxnResponse, 
 }
 
 fn read_range(view: &dyn View, reads: &ReadBudget, range: &DeferredRange) -> Result<Option<RangeResponse>, ReadError> {
-    let (bounds, request) = (RevisionBounds::load(view)?, range.request.clone().unwrap_or_default());
+    // A compaction that follows the transaction does not apply to it.
+    let bounds = RevisionBounds { compacted: Some(mvcc::gc_goal(view)?), ..RevisionBounds::load(view)? };
+    let request = range.request.clone().unwrap_or_default();
     let base = Revision(range.base_revision);
     let newest = if range.earlier_events == 0 { base } else { base.next() };
     bounds.resolve(newest)?;

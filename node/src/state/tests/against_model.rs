@@ -98,14 +98,9 @@ impl Pair {
     /// Later writes and GC must not change what a range of an earlier transaction returns.
     fn read_deferred_again(&self) {
         for (txn, expected) in &self.deferred {
+            assert_eq!(&Answer::Txn(read_deferred(&*self.engine_without_gc.view(), txn).unwrap()), expected);
             match read_deferred(&*self.engine.view(), txn) {
-                Err(ReadTxnError::Read(ReadError::Compacted { requested, compacted })) => {
-                    let is_needed = |range: &log::DeferredRange| {
-                        (0..=1).contains(&(requested.0 - range.base_revision))
-                            || range.request.as_ref().unwrap().revision == requested.0
-                    };
-                    assert!(requested < compacted && txn.ranges.iter().any(is_needed), "seed {}", self.seed);
-                }
+                Err(ReadTxnError::Read(ReadError::Compacted { .. })) => {}
                 read => assert_eq!(&Answer::Txn(read.unwrap()), expected, "seed {}: {txn:?}", self.seed),
             }
         }

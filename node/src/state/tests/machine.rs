@@ -209,6 +209,9 @@ fn deferred_range_sees_only_the_writes_before_it() {
 
     assert!(matches!(read(&Member::new()), Err(ReadTxnError::Read(ReadError::FutureRevision { .. }))));
     member.apply(command::compact(CompactionRequest { revision, physical: false }));
+    assert_eq!(super::show::txn(&read(&member).unwrap(), ""), shown);
+    let step = crate::mvcc::gc_step(&*member.engine.view(), 1).unwrap();
+    member.engine.write(step.batch).unwrap();
     assert!(matches!(read(&member), Err(ReadTxnError::Read(ReadError::Compacted { .. }))));
 }
 
