@@ -28,7 +28,12 @@ const CAUSES: [[&str; 4]; 11] = [
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
     ["certificate", "its certificate is not trusted", "holdfastctl status --cacert <file>", TLS],
     ["lookup", "name lookup failed", "getent hosts <host>", "docs/OPERATIONS.md#name-lookup-failed"],
-    [NO_LOGIN, "it runs, but the login did not finish, as in an election", "holdfastctl status", STATUS],
+    [
+        NO_LOGIN,
+        "it runs, but the login did not finish, as in an election or while a new leader waits for a lagging voter",
+        "journalctl -u holdfast -n 50",
+        LAGGING,
+    ],
     [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
     [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
     ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/OPERATIONS.md#not-ready"],

@@ -69,9 +69,17 @@ async fn login_during_an_election_does_not_make_members_look_frozen() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_that_receives_a_snapshot_does_not_count_for_writes() {
-    let spec = ProcessClusterSpec::holdfast(3).proxied_peers(1);
-    let mut cluster =
-        ProcessCluster::start(&spec.flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 1)).await;
+    let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 1);
+    catch_up_slowly(spec, "receiving a snapshot").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_that_lacks_few_large_entries_does_not_count_for_writes() {
+    catch_up_slowly(ProcessClusterSpec::holdfast(3), "its log lacks").await;
+}
+
+async fn catch_up_slowly(spec: ProcessClusterSpec, progress: &str) {
+    let mut cluster = ProcessCluster::start(&spec.proxied_peers(1)).await;
     let leader = cluster.wait_leader(None).await;
     let (receiver, other, all) = ((leader + 1) % 3, (leader + 2) % 3, endpoints(&cluster, &[0, 1, 2]));
     cluster.kill9(receiver);
@@ -83,10 +91,10 @@ async fn voter_that_receives_a_snapshot_does_not_count_for_writes() {
     }
     cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::throttled(500_000));
     cluster.spawn(receiver);
-    expect_status(&all, 10, &["Writes:    yes", "one more failure stops writes", "receiving a snapshot"]).await;
+    expect_status(&all, 10, &["Writes:    yes", "one more failure stops writes", progress]).await;
 
     cluster.kill9(other);
-    expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", "MB sent"]).await;
+    expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", progress]).await;
 
     cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::default());
     expect_status(&all, 10, &["Writes:    yes", "Problems:  1"]).await;

@@ -15,7 +15,7 @@ export function verdict(topology: Topology): [Tone, string] {
         case "NO_LEADER":
             return ["bad", "No leader: writes have stopped"];
         default:
-            return ["bad", topology.has_read_quorum ? "Writes wait for a member" : "No quorum: writes have stopped"];
+            return ["bad", waitsForVoter(topology) ? "Writes wait for a member" : "No quorum: writes have stopped"];
     }
 }
 
@@ -29,6 +29,9 @@ function survives(topology: Topology) {
     return `the loss of ${counted(topology.spare_voters, "voter")}, ${zones}`;
 }
 
+/** Whether enough voters run, but one of them lacks space or entries. */
+const waitsForVoter = (topology: Topology) => topology.has_read_quorum !== undefined;
+
 export function Verdict({ topology }: { topology: Topology }) {
     const [tone, text] = verdict(topology);
     const canRead =
@@ -38,7 +41,7 @@ export function Verdict({ topology }: { topology: Topology }) {
         Writes: topology.availability === "AVAILABLE" ? "yes" : "no",
         Reads: canRead ? "yes" : "serializable only",
         Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
-        Leader: canRead && leader ? nameOf(leader) : "none",
+        Leader: (canRead || waitsForVoter(topology)) && leader ? nameOf(leader) : "none",
         Alarms: topology.alarms?.join(", ") ?? "none",
         Survives: survives(topology),
     };

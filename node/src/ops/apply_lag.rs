@@ -19,11 +19,17 @@ const STALLED_TICKS: u64 = 30;
 #[derive(Debug, Default)]
 pub(super) struct ApplyLag {
     ticks: AtomicU64,
+    missing_entries: AtomicU64,
 }
 
 impl ApplyLag {
     pub fn is_lagging(&self) -> bool {
         self.ticks.load(Ordering::Relaxed) >= LAGGING_TICKS
+    }
+
+    /// Committed entries that the log lacks, if it is lagging too.
+    pub fn missing_entries(&self) -> u64 {
+        self.missing_entries.load(Ordering::Relaxed)
     }
 
     pub fn is_stalled(&self) -> bool {
@@ -55,11 +61,14 @@ impl Backlog {
 
 pub async fn run(ops: Ops) {
     let (lag, mut backlog) = (&ops.inner.apply_lag, Backlog::default());
-    let mut disk_ticks = 0;
+    let (mut log_backlog, mut disk_ticks) = (Backlog::default(), 0);
     loop {
         rt::sleep(TICK).await;
         let status = ops.status();
         let committed = status.committed_index.max(status.leader_committed_index);
+        let is_log_lagging = log_backlog.tick(committed, status.last_log_index) >= LAGGING_TICKS;
+        let missing = if is_log_lagging { committed.saturating_sub(status.last_log_index) } else { 0 };
+        lag.missing_entries.store(missing, Ordering::Relaxed);
         // Raft learns of no commit while it waits for a vote to reach the disk.
         let is_disk_waiting = ops.replica().fsync_monitor().current_wait(rt::now()) >= TICK;
         disk_ticks = if is_disk_waiting { disk_ticks + 1 } else { 0 };

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A witness acknowledges, and cannot lead. A voter in the state disk-full or space-paused would acknowledge if its
-//! disk had space. One that lacks a snapshot or much of the log does neither until it has caught up.
+//! disk had space. One that lacks a snapshot or committed entries does neither until it has caught up.
 //!
 //! Pure functions; [`super::topology`] queries the members.
 
@@ -19,7 +19,7 @@ use holdfast_proto::etcdserverpb::AlarmType;
 use super::catch_up::CatchUp;
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::topology::{MemberHealth, TopologyMember};
-use super::{NodeState, Problem, Remedy};
+use super::{NodeState, Problem, Remedy, SpaceLevel};
 use crate::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,9 @@ impl Voter<'_> {
     }
 
     fn catching_up(&self) -> Option<String> {
-        Some(format!("{} ({})", self.member.entry.member.name, self.catch_up?))
+        let low = self.member.space.as_ref().filter(|space| space.level != SpaceLevel::Enough);
+        let low = low.map(|space| format!("; a snapshot may not fit: {space}")).unwrap_or_default();
+        Some(format!("{} ({}{low})", self.member.entry.member.name, self.catch_up?))
     }
 
     fn zone(&self) -> String {
@@ -353,6 +355,15 @@ mod tests {
         let expected = "no write is possible until there is space on n2 (0 B free in /data, 5.0 MB more needed)";
         assert!(found.summary().starts_with("NO SPACE: 1 of 3 voters"), "{}", found.summary());
         assert!(found.summary().ends_with(expected), "{}", found.summary());
+    }
+
+    #[test]
+    fn voter_that_catches_up_is_named_with_its_low_disk() {
+        let mut members = members("a:ok* b:lagging c:?");
+        members[1].catch_up = Some(CatchUp::Entries(7));
+        members[1].space = Some(SpaceStatus { level: SpaceLevel::Short, ..SpaceStatus::default() });
+        let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
+        assert!(summary.contains("writes wait for n2 (its log lacks 7 entries; a snapshot may not fit"), "{summary}");
     }
 
     #[test]

@@ -4,8 +4,6 @@ use std::fmt;
 
 use holdfast_proto::peer::HelloResponse;
 
-use super::NodeState;
-use super::leader_transfer::LAG_ENTRIES_MAX;
 use crate::types::ByteSize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,9 +19,7 @@ impl CatchUp {
             let total_bytes = transfer.total_bytes;
             return Some(Self::Snapshot { sent_bytes: total_bytes.saturating_sub(transfer.unsent_bytes), total_bytes });
         }
-        // The two answers are of different moments, so a difference alone proves nothing.
-        let entries = leader.last_index.saturating_sub(member.last_index);
-        (member.state == NodeState::Lagging.name() && entries > LAG_ENTRIES_MAX).then_some(Self::Entries(entries))
+        (member.missing_entries > 0).then_some(Self::Entries(member.missing_entries))
     }
 }
 
@@ -35,18 +31,5 @@ impl fmt::Display for CatchUp {
             }
             Self::Entries(entries) => write!(out, "its log lacks {entries} entries"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_lagging_log_counts() {
-        let hello = |state: &str, last_index| HelloResponse { state: state.into(), last_index, ..Default::default() };
-        let members = [hello("lagging", 10_000), hello("lagging", 49_999), hello("ok", 10_000)];
-        let found = members.map(|member| CatchUp::of(&member, &hello("ok", 50_000)));
-        assert_eq!(found, [Some(CatchUp::Entries(40_000)), None, None]);
     }
 }

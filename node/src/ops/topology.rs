@@ -53,8 +53,8 @@ pub struct Topology {
     pub members: Vec<TopologyMember>,
     pub assessment: Assessment,
     pub warnings: Vec<Problem>,
-    /// Whether a linearizable read has succeeded, although too few voters can store writes.
-    pub has_read_quorum: bool,
+    /// Whether a linearizable read has succeeded. Tried only if enough voters run, but too few can store writes.
+    pub has_read_quorum: Option<bool>,
 }
 
 impl Ops {
@@ -129,6 +129,7 @@ impl Ops {
             damage: self.damage().unwrap_or_default(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
+            missing_entries: self.inner.apply_lag.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
@@ -180,8 +181,12 @@ impl Ops {
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(broken_links);
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
-        let may_read = matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace);
-        let has_read_quorum = may_read && self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok();
+        let has_read_quorum = match assessment.availability {
+            Availability::CatchingUp | Availability::NoSpace => {
+                Some(self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok())
+            }
+            _ => None,
+        };
         Topology { members: rows, assessment, warnings, has_read_quorum }
     }
 
@@ -406,7 +411,11 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX || row.catch_up.is_some() =>
         {
             let lag = row.catch_up.map_or_else(|| format!("{} entries", row.lag_entries), |it| it.to_string());
-            let risk = "until it catches up, losing another member may stop writes";
+            let risk = if row.entry.is_voter {
+                "until it catches up, losing another member may stop writes"
+            } else {
+                "it has no vote"
+            };
             (format!("member lagging: {member}, {lag}; {risk}"), Remedy::LAGGING)
         }
         MemberHealth::Reported(_) => return None,

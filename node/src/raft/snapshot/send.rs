@@ -99,7 +99,7 @@ async fn send(
     rt::spawn_blocking(move || to_verify.verify_checksums()).await?;
     data.check_whole()?;
     let (peer_id, transfer_id, started) = (MemberId(envelope.to_member), missing.transfer_id.clone(), rt::now());
-    tracing::info!(%peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
+    tracing::info!(event = "repair", %peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
     let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
     let installed = match await_with_progress(sending, &left, timeouts).await? {
@@ -111,7 +111,7 @@ async fn send(
         }
     };
     let took_ms = rt::elapsed_since(started).as_millis();
-    tracing::info!(%peer_id, peer_name, transfer_id, took_ms, "snapshot transfer finished");
+    tracing::info!(event = "repair", %peer_id, peer_name, transfer_id, took_ms, "snapshot transfer finished");
     let vote = convert::vote_from_wire(installed.vote).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Some(SnapshotResponse::new(vote)))
 }

@@ -16,7 +16,7 @@ fn can_write(topology: &TopologyResponse) -> bool {
 
 /// Linearizable reads.
 fn can_read(topology: &TopologyResponse) -> bool {
-    matches!(topology.availability(), Availability::Available | Availability::ReadOnly) || topology.has_read_quorum
+    matches!(topology.availability(), Availability::Available | Availability::ReadOnly) || topology.has_read_quorum()
 }
 
 /// The zones whose loss would stop writes.
@@ -27,7 +27,8 @@ fn critical_zones(topology: &TopologyResponse) -> Vec<String> {
 
 fn overview(topology: &TopologyResponse) -> Vec<String> {
     let reads = if can_read(topology) { "yes" } else { "only with --consistency=s, which may be outdated" };
-    let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| can_read(topology));
+    let may_lead = can_read(topology) || topology.has_read_quorum.is_some();
+    let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| may_lead);
     let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.name));
     let lost = topology.zones.iter().filter(|zone| zone.voters_up == 0).map(|zone| zone.zone.as_str());
     let lost = Some(lost.collect::<Vec<_>>().join(", ")).filter(|lost| !lost.is_empty());
