@@ -202,6 +202,12 @@ fn raw_client(cluster: &ProcessCluster) -> KvClient<Channel> {
     KvClient::new(Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy())
 }
 
+fn ranges_and_put(range: RangeRequest, times: usize, key: String) -> TxnRequest {
+    let put = Op::RequestPut(PutRequest { key: key.into(), ..PutRequest::default() });
+    let ops = std::iter::repeat_n(Op::RequestRange(range), times).chain([put]);
+    TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).collect(), ..TxnRequest::default() }
+}
+
 /// A client would repeat a write that looks rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_whose_ranges_fail_has_an_unknown_outcome() {
@@ -210,9 +216,7 @@ async fn write_whose_ranges_fail_has_an_unknown_outcome() {
         cluster.client().put(key, vec![0; 1 << 20]).await.expect("a put");
     }
     let range = RangeRequest { key: "a".into(), range_end: "d".into(), ..RangeRequest::default() };
-    let put = Op::RequestPut(PutRequest { key: "written".into(), ..PutRequest::default() });
-    let ops = std::iter::repeat_n(Op::RequestRange(range), 100).chain([put]);
-    let txn = TxnRequest { success: ops.map(|op| RequestOp { request: Some(op) }).collect(), ..TxnRequest::default() };
+    let txn = ranges_and_put(range, 100, "written".into());
     let status = raw_client(&cluster).txn(txn).await.expect_err("300 MiB are too much");
     assert_eq!(
         (status.code(), status.message()),
@@ -243,4 +247,27 @@ async fn compaction_does_not_fail_the_ranges_of_earlier_writes() {
         _ = join_all((0..8).map(write)) => {}
         () = compact => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flood_of_writes_with_large_ranges_is_rejected_before_the_log() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    fill(&cluster, 11_000).await;
+    let (client, kv) = (cluster.client(), raw_client(&cluster));
+    let write = async |key: String, from: usize, ranges: usize| {
+        let from = format!("key/{from:08}").into();
+        let count = RangeRequest { key: from, range_end: "key0".into(), count_only: true, ..RangeRequest::default() };
+        kv.clone().txn(ranges_and_put(count, ranges, key)).await.map(drop).map_err(|status| status.code())
+    };
+    let flood = async {
+        while client.get("first").await.expect("a get").count == 0 {}
+        let large = join_all((0..300).map(|number| write(format!("flood/{number}"), number, 1)));
+        tokio::join!(large, write("small".into(), 10_990, 1))
+    };
+    let (first, (large, small)) = tokio::join!(write("first".into(), 0, 100), flood);
+    assert_eq!((first, small), (Ok(()), Ok(())));
+    let errors: Vec<_> = large.iter().filter_map(|result| result.err()).collect();
+    assert!(!errors.is_empty() && errors.iter().all(|code| *code == Code::ResourceExhausted), "{errors:?}");
+    let executed = client.get("flood/").prefix().count_only().await.expect("a count").count;
+    assert_eq!(executed as usize, large.len() - errors.len());
 }

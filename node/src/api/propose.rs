@@ -9,7 +9,7 @@ use holdfast_proto::v1::switch::Feature;
 use prost::Message as _;
 use tonic::Status;
 
-use super::deferred_ranges::{RangeSize, complete_txn, txn_kind};
+use super::deferred_ranges::complete_txn;
 use super::grpc_status;
 use super::kept_values::count_kept_values;
 use super::large_ranges::require_small_reads;
@@ -20,7 +20,7 @@ use crate::auth::{self, Caller, RequiredAccess};
 use crate::metrics::RejectionReason;
 use crate::ops::{OpsError, WriteDeadlines};
 use crate::rt;
-use crate::types::{FeatureLevel, Priority, RequestClass, Revision};
+use crate::types::{FeatureLevel, RequestClass, Revision};
 
 impl RpcContext {
     /// Proposes a command and extracts the matching response.
@@ -87,15 +87,11 @@ impl RpcContext {
         tenants: Option<Tenants>,
         call: &CallContext,
     ) -> Result<Option<Outcome>, Status> {
-        let kind = match &command.request {
-            Some(Request::Txn(txn)) if call.class != RequestClass::Essential => txn_kind(txn),
+        let _turn = match &command.request {
+            Some(Request::Txn(txn)) if call.class != RequestClass::Essential && self.large_txns().is_busy() => {
+                Box::pin(self.large_txns().wait_for_turn(self.ops(), txn, call.deadline)).await?
+            }
             _ => None,
-        };
-        let _turn = match kind {
-            Some(kind) => Box::pin(self.large_txns().wait_for_turn(kind, call.deadline))
-                .await
-                .map_err(|_overloaded| self.ops().reject_by_overload(Priority::P2))?,
-            None => None,
         };
         let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.ops().hold_gc());
         let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
@@ -107,14 +103,12 @@ impl RpcContext {
                 Status::from(error)
             })?;
         if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
-            return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, kind, tenants, call)).await?)));
+            return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, tenants, call)).await?)));
         }
         tenants.count_response(|| outcome.encoded_len());
         if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
             self.ops().state_metrics().admission.replays.inc();
             keyed.replay.get_or_init(|| outcome.replay());
-        } else if let (Some(kind), Some(Outcome::Txn(_))) = (kind, &outcome.result) {
-            self.large_txns().record(kind, RangeSize::Small);
         }
         Ok(outcome.result)
     }

@@ -87,7 +87,7 @@ pub fn set_gc_done(batch: &mut Batch, goal: Revision) {
     batch.put(Column::Meta, GC_PROGRESS, GcProgress { goal, next: EventRevision::start_of(goal.next()) }.encode());
 }
 
-/// Checks up to `limit` events and returns the rows to delete. The batch is not logged, and no read depends on it.
+/// Checks up to `limit` events and returns the rows to delete. The batch is not logged.
 pub fn gc_step(view: &dyn View, limit: usize) -> Result<GcStep, ReadError> {
     gc_step_until(view, RevisionBounds::load(view)?.oldest(), limit)
 }

@@ -14,7 +14,8 @@
 //!   `keys_only` read no values.
 //! - Every value returned has a verified checksum ([`ReadError::ChecksumMismatch`]).
 //! - *Logical* compaction writes the row `compacted` at the same log position on all members. Reads and [`hash_kv`]
-//!   depend only on this row. *Physical* compaction is GC ([`gc_step`]), at each member's own pace.
+//!   depend only on this row. *Physical* compaction is GC ([`gc_step`]), at each member's own pace. Only the
+//!   deferred ranges of a transaction from before the compaction read what GC has yet to delete.
 //! - Compaction at C keeps every event at or after C, because a watch may start there. Of keys without an event at C,
 //!   it also keeps the newest event before C, if that is a put.
 

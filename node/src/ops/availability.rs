@@ -112,7 +112,7 @@ impl Voter<'_> {
 
     fn catching_up(&self) -> Option<String> {
         let low = self.member.space.as_ref().filter(|space| space.level != SpaceLevel::Enough);
-        let low = low.map(|space| format!("; a snapshot may not fit: {space}")).unwrap_or_default();
+        let low = low.map(|space| format!("; if it needs a snapshot, that may not fit: {space}")).unwrap_or_default();
         Some(format!("{} ({}{low})", self.member.entry.member.name, self.catch_up?))
     }
 
@@ -363,7 +363,10 @@ mod tests {
         members[1].catch_up = Some(CatchUp::Entries(7));
         members[1].space = Some(SpaceStatus { level: SpaceLevel::Short, ..SpaceStatus::default() });
         let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
-        assert!(summary.contains("writes wait for n2 (its log lacks 7 entries; a snapshot may not fit"), "{summary}");
+        assert!(
+            summary.contains("writes wait for n2 (its log lacks 7 entries; if it needs a snapshot, that may not fit"),
+            "{summary}"
+        );
     }
 
     #[test]

@@ -100,13 +100,17 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
         let stepped = run_gc_step(&ops).await;
         let was_waiting = std::mem::replace(&mut is_waiting, stepped.as_ref().is_err_and(OpsError::is_disk_full));
         match stepped {
-            Ok(progress @ (GcProgress::Done | GcProgress::Held)) => {
+            Ok(GcProgress::Done) => {
                 // In a state that is still damaged, the next merge gets a pause of its own.
                 whole_at = rt::now();
                 gc_wakeups.stepped.notify_waiters();
                 flush_deletions(&ops).await;
-                let interval = if progress == GcProgress::Held { GC_HOLD_INTERVAL } else { GC_POLL_INTERVAL };
-                let _notified = rt::timeout(interval, gc_wakeups.requested.notified()).await;
+                let _notified = rt::timeout(GC_POLL_INTERVAL, gc_wakeups.requested.notified()).await;
+            }
+            Ok(GcProgress::Held) => {
+                gc_wakeups.stepped.notify_waiters();
+                flush_deletions(&ops).await;
+                rt::sleep(GC_HOLD_INTERVAL).await;
             }
             Ok(GcProgress::MoreSteps) => {
                 sometimes!(GcInSteps);

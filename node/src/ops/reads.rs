@@ -67,22 +67,31 @@ impl Ops {
         T: Send + 'static,
         E: From<OpsError> + Send + 'static,
     {
-        let store = Arc::clone(self.store());
         let is_exempt = matches!(class, RequestClass::Essential | RequestClass::Completion);
         let switch = self.switched_off(Feature::LargeRanges).filter(|_| !is_exempt);
         let rows_max = if switch.is_some() { SMALL_RANGE_ROWS_MAX } else { u64::MAX };
+        let over_limit = || switch.map_or(OpsError::Overloaded, |switch| self.reject_by_switch(&switch, Priority::P2));
+        self.read_within(rows_max, kind, class, start_by, read).await?.ok_or_else(over_limit)?
+    }
+
+    /// The same without the switch. `None` if `read` touches more than `rows_max` rows.
+    pub async fn read_within<T: Send + 'static>(
+        &self,
+        rows_max: u64,
+        kind: ReadKind,
+        class: RequestClass,
+        start_by: Deadline,
+        read: impl Fn(&CountedView<'_>) -> T + Send + 'static,
+    ) -> Result<Option<T>, OpsError> {
+        let store = Arc::clone(self.store());
         let read = move |attempt: &ReadAttempt<'_>| {
             let engine = store.engine();
             let view = engine.view();
             let view = CountedView::new(&*view, attempt).limited_to(rows_max);
-            (read(&view), view.is_over_limit())
+            Some(read(&view)).filter(|_| !view.is_over_limit())
         };
         let pool = if class == RequestClass::Essential { rt::essential_reads() } else { rt::reads() };
-        match (pool.read(self.read_info(kind, class, start_by), read).await, switch) {
-            (Ok((_, true)), Some(switch)) => Err(self.reject_by_switch(&switch, Priority::P2).into()),
-            (Ok((result, _)), _) => result,
-            (Err(not_run), _) => Err(self.not_run(not_run).into()),
-        }
+        pool.read(self.read_info(kind, class, start_by), read).await.map_err(|not_run| self.not_run(not_run))
     }
 
     fn read_info(&self, kind: ReadKind, class: RequestClass, start_by: Deadline) -> ReadInfo {

@@ -39,7 +39,7 @@ pub enum RequestClass {
     Data(Priority),
     /// A further part of a long read. Has P2, but is not rejected, because its client would read everything again.
     Continuation,
-    /// The ranges of an executed write. The same, and no switch stops them, because the outcome would be unknown.
+    /// The ranges of a write. The same, and no switch stops them, because the write may be executed already.
     Completion,
 }
 
