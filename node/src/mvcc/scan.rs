@@ -15,7 +15,7 @@ pub enum AsOf {
     Newest,
     /// Neither compacted nor in the future.
     Revision(Revision),
-    /// Inside a revision. The one before it is not compacted.
+    /// Inside a revision. GC has kept the rows of the one before it.
     Before(EventRevision),
 }
 

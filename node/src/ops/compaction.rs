@@ -100,19 +100,19 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
         let stepped = run_gc_step(&ops).await;
         let was_waiting = std::mem::replace(&mut is_waiting, stepped.as_ref().is_err_and(OpsError::is_disk_full));
         match stepped {
-            Ok(GcProgress::Done) => {
+            Ok(StepResult::Done) => {
                 // In a state that is still damaged, the next merge gets a pause of its own.
                 whole_at = rt::now();
                 gc_wakeups.stepped.notify_waiters();
                 flush_deletions(&ops).await;
                 let _notified = rt::timeout(GC_POLL_INTERVAL, gc_wakeups.requested.notified()).await;
             }
-            Ok(GcProgress::Held) => {
+            Ok(StepResult::Held) => {
                 gc_wakeups.stepped.notify_waiters();
                 flush_deletions(&ops).await;
                 rt::sleep(GC_HOLD_INTERVAL).await;
             }
-            Ok(GcProgress::MoreSteps) => {
+            Ok(StepResult::MoreSteps) => {
                 sometimes!(GcInSteps);
                 gc_wakeups.stepped.notify_waiters();
                 rt::sleep(GC_STEP_INTERVAL).await;
@@ -134,15 +134,14 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum GcProgress {
+enum StepResult {
     MoreSteps,
     /// Done as far as the holds allow.
     Held,
     Done,
 }
 
-async fn run_gc_step(ops: &Ops) -> Result<GcProgress, OpsError> {
+async fn run_gc_step(ops: &Ops) -> Result<StepResult, OpsError> {
     let (store, holds) = (Arc::clone(ops.store()), Arc::clone(&ops.inner.gc_trigger.holds));
     rt::spawn_blocking(move || {
         let engine = store.engine();
@@ -152,8 +151,8 @@ async fn run_gc_step(ops: &Ops) -> Result<GcProgress, OpsError> {
         if !step.batch.is_empty() {
             engine.write(step.batch)?;
         }
-        let last = if goal < compacted { GcProgress::Held } else { GcProgress::Done };
-        Ok(if step.done { last } else { GcProgress::MoreSteps })
+        let last = if goal < compacted { StepResult::Held } else { StepResult::Done };
+        Ok(if step.done { last } else { StepResult::MoreSteps })
     })
     .await
     .map_err(|error| OpsError::Stopped(error.to_string()))?
