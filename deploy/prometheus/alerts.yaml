@@ -6,7 +6,8 @@ groups:
       - record: holdfast:voters_up
         expr: >-
           count by (job) (etcd_server_is_learner{job="holdfast"} == 0 unless on (job, instance)
-          holdfast_node_state{state=~"space-paused|disk-full|disk-stalled|removed"} == 1)
+          holdfast_node_state{state=~"space-paused|disk-full|disk-stalled|removed"} == 1
+          unless on (job, instance) holdfast_raft_missing_entries > 0)
           or 0 * max by (job) (holdfast_voters)
       - record: holdfast:quorum
         expr: floor(max by (job) (holdfast_voters) / 2) + 1

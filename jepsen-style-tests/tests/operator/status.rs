@@ -52,14 +52,19 @@ async fn member_that_is_cut_off_from_its_peers_is_not_called_dead() {
     expect_status(&endpoints(&cluster, &[0]), 10, &texts).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn login_during_an_election_does_not_make_members_look_frozen() {
-    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+async fn enable_auth(cluster: &ProcessCluster) -> Login {
     let (client, login) = (cluster.client(), Login { user: "root".to_owned(), password: "password".to_owned() });
     client.user_add("root", Some(login.password.as_str())).await.expect("a user");
     client.role_add("root").await.expect("a role");
     client.user_grant_role("root", "root").await.expect("a role of a user");
     client.auth_enable().await.expect("authentication");
+    login
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_during_an_election_does_not_make_members_look_frozen() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+    let login = enable_auth(&cluster).await;
     let root = Client::connect(cluster.endpoints(), Options { login: Some(login), ..Options::default() });
     let leader = cluster.wait_leader(None).await;
     cluster.pause(leader);
@@ -78,10 +83,10 @@ async fn voter_that_lacks_few_large_entries_does_not_count_for_writes() {
     catch_up_slowly(ProcessClusterSpec::holdfast(3), "its log lacks").await;
 }
 
-async fn catch_up_slowly(spec: ProcessClusterSpec, progress: &str) {
-    let mut cluster = ProcessCluster::start(&spec.proxied_peers(1)).await;
+/// Stops a follower, which then misses a minute's worth of its link. Returns the leader, it, and the other follower.
+async fn leave_follower_behind(cluster: &mut ProcessCluster) -> [usize; 3] {
     let leader = cluster.wait_leader(None).await;
-    let (receiver, other, all) = ((leader + 1) % 3, (leader + 2) % 3, endpoints(&cluster, &[0, 1, 2]));
+    let receiver = (leader + 1) % 3;
     cluster.kill9(receiver);
     let (client, mut value) = (cluster.client_of(leader, Duration::from_secs(30)), vec![0; 200_000]);
     for key in 0..300 {
@@ -90,11 +95,34 @@ async fn catch_up_slowly(spec: ProcessClusterSpec, progress: &str) {
         client.put(key.to_string(), if key < 150 { value.clone() } else { Vec::new() }).await.expect("a put");
     }
     cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::throttled(500_000));
+    [leader, receiver, (leader + 2) % 3]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_gets_the_status_while_a_new_leader_waits_for_a_voter() {
+    let spec = ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4).proxied_peers(1);
+    let mut cluster = ProcessCluster::start(&spec).await;
+    let [leader, receiver, other] = leave_follower_behind(&mut cluster).await;
+    enable_auth(&cluster).await;
+    cluster.links().set_both(End::Node(other), End::Node(receiver), Rule::throttled(500_000));
+    cluster.kill9(leader);
+    cluster.spawn(receiver);
+    for order in [&[other][..], &[receiver, leader, other]] {
+        let args = [endpoints(&cluster, order), vec!["--user=root:password".to_owned()]].concat();
+        expect_status(&args, 11, &["Writes:    NO", "1. CATCHING UP"]).await;
+    }
+}
+
+async fn catch_up_slowly(spec: ProcessClusterSpec, progress: &str) {
+    let mut cluster = ProcessCluster::start(&spec.proxied_peers(1)).await;
+    let [leader, receiver, other] = leave_follower_behind(&mut cluster).await;
+    let (all, client) = (endpoints(&cluster, &[0, 1, 2]), cluster.client_of(leader, Duration::from_secs(30)));
     cluster.spawn(receiver);
     expect_status(&all, 10, &["Writes:    yes", "one more failure stops writes", progress]).await;
 
     cluster.kill9(other);
     expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", progress]).await;
+    expect_first_alert(&cluster.endpoints(), "HoldfastNoQuorum", "docs/OPERATIONS.md#quorum-loss").await;
 
     cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::default());
     expect_status(&all, 10, &["Writes:    yes", "Problems:  1"]).await;

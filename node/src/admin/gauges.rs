@@ -32,6 +32,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         applied_index: status.applied_index,
         snapshot_index: status.snapshot_index,
         purged_index: status.purged_index,
+        missing_entries: ops.missing_entries(),
         proposals_waiting: ops.proposals_waiting() as u64,
         wal_corrupt_entries: ops.replica().unreadable_entries() as u64
             + match &state {

@@ -298,14 +298,17 @@ impl Authenticator {
 
     /// Whether the password may be checked against local state: only for root, and only without a leader, so that a
     /// survivor's snapshot can be saved after a quorum loss. Only members with the same password accept the token.
+    /// A new leader counts from its first commit, which may wait for a whole snapshot transfer.
     fn is_root_without_leader(&self, name: &str) -> Result<bool, Status> {
-        if self.inner.ops.status().leader.is_some() {
+        let replica = self.inner.ops.replica();
+        let is_new_leader = replica.is_leader() && replica.awaits_first_commit();
+        if replica.live_leader().is_some() && !is_new_leader {
             return Ok(false);
         }
         let engine = self.inner.ops.store().engine();
         let is_root = auth::user(engine.view().as_ref(), name)?.is_some_and(|user| user.is_root());
         if is_root {
-            tracing::warn!(user = name, reason = "no leader", "password checked against local state");
+            tracing::warn!(user = name, reason = "no working leader", "password checked against local state");
         }
         Ok(is_root)
     }

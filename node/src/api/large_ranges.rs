@@ -34,15 +34,29 @@ pub async fn require_small_reads(ops: &Ops, command: &Command, call: &CallContex
     if reads.len() <= UNTRIED_KEYS_MAX && reads.iter().all(|read| read.range_end.is_empty()) {
         return Ok(());
     }
-    let (caller, needs) = (call.caller.clone(), auth::required_access_of_command(request, guard));
+    let read = move |view: &CountedView<'_>| reads.iter().for_each(|read| drop(mvcc::range(view, read)));
+    let read = if_authorized(command, call, read);
     let try_reads = move |view: &CountedView<'_>| {
-        // Apply reports missing permissions, and the errors of the branch that it takes.
-        if authorize_in(view, &caller.at_any_revision(), &needs).is_ok() {
-            reads.iter().for_each(|read| drop(mvcc::range(view, read)));
-        }
+        read(view);
         Ok::<_, Status>(())
     };
     ops.read(None, call.class, call.deadline, try_reads).await
+}
+
+/// Skips a trial read without the permissions for `command`, because a rejection would reveal the size of a range.
+/// Apply reports missing permissions, and the errors of the branch that it takes.
+pub fn if_authorized<F: Fn(&CountedView<'_>)>(
+    command: &Command,
+    call: &CallContext,
+    read: F,
+) -> impl Fn(&CountedView<'_>) + use<F> {
+    let access = |request| auth::required_access_of_command(request, command.guard.as_ref());
+    let (caller, needs) = (call.caller.at_any_revision(), command.request.as_ref().map(access).unwrap_or_default());
+    move |view| {
+        if authorize_in(view, &caller, &needs).is_ok() {
+            read(view);
+        }
+    }
 }
 
 fn read_of(key: &Bytes, range_end: &Bytes) -> RangeRequest {

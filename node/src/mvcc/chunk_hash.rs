@@ -23,7 +23,7 @@ use super::rows::{EventRevision, VersionRow, corrupt_row, decode_key, encode_key
 use super::scan::try_scan;
 use super::value::decode_verified;
 use crate::storage::{Column, Scan, View};
-use crate::types::{KeyRange, RangeEnd, Revision};
+use crate::types::{KeyRange, RangeEnd, Revision, key_after};
 
 /// Changes with the hashed bytes.
 pub const CHUNK_HASH_FORMAT: u32 = 1;
@@ -49,7 +49,7 @@ pub struct Chunk {
 impl Chunk {
     pub fn of_keys(keys: &KeyRange) -> Self {
         let end = match &keys.end {
-            RangeEnd::Single => encode_key(&[&keys.start[..], &[0]].concat()),
+            RangeEnd::Single => encode_key(&key_after(&keys.start)),
             RangeEnd::Before(end) => encode_key(end),
             RangeEnd::Unbounded => Vec::new(),
         };

@@ -6,7 +6,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::Ops;
+use parking_lot::Mutex;
+
+use super::{Deadline, Ops};
 use crate::rt;
 
 /// The lag is counted in ticks, so that a process that was paused does not wake up as lagging.
@@ -15,6 +17,8 @@ const TICK: Duration = Duration::from_millis(100);
 const LAGGING_TICKS: u64 = 10;
 /// From this lag on, a leader transfers leadership. No longer lag is measured.
 const STALLED_TICKS: u64 = 30;
+/// Between queries to a leader that has not committed yet, and the timeout of one.
+const NEW_LEADER_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct ApplyLag {
@@ -27,13 +31,15 @@ impl ApplyLag {
         self.ticks.load(Ordering::Relaxed) >= LAGGING_TICKS
     }
 
-    /// Committed entries that the log lacks, if it is lagging too.
-    pub fn missing_entries(&self) -> u64 {
-        self.missing_entries.load(Ordering::Relaxed)
-    }
-
     pub fn is_stalled(&self) -> bool {
         self.ticks.load(Ordering::Relaxed) >= STALLED_TICKS
+    }
+}
+
+impl Ops {
+    /// Entries that the log needs before it can acknowledge new ones, if it has lacked some for a second.
+    pub fn missing_entries(&self) -> u64 {
+        self.inner.apply_lag.missing_entries.load(Ordering::Relaxed)
     }
 }
 
@@ -59,15 +65,44 @@ impl Backlog {
     }
 }
 
+/// The position of a leader that has not committed in its term.
+#[derive(Clone, Copy, Default)]
+struct NewLeader {
+    term: u64,
+    last_index: u64,
+    applied_index: u64,
+}
+
 pub async fn run(ops: Ops) {
+    let new_leader = Mutex::default();
+    futures::join!(measure(&ops, &new_leader), query_new_leaders(&ops, &new_leader));
+}
+
+/// A leader sends no commit index before its first commit, and that commit may be waiting for this member.
+async fn query_new_leaders(ops: &Ops, found: &Mutex<NewLeader>) {
+    loop {
+        rt::sleep(NEW_LEADER_INTERVAL).await;
+        if let Some(leader) = ops.replica().live_leader().filter(|_| ops.replica().awaits_first_commit())
+            && let Some(hello) = ops.query_status(leader, Deadline::after(NEW_LEADER_INTERVAL)).await
+            && hello.leader == leader.0
+        {
+            *found.lock() =
+                NewLeader { term: hello.raft_term, last_index: hello.last_index, applied_index: hello.applied_index };
+        }
+    }
+}
+
+async fn measure(ops: &Ops, new_leader: &Mutex<NewLeader>) {
     let (lag, mut backlog) = (&ops.inner.apply_lag, Backlog::default());
     let (mut log_backlog, mut disk_ticks) = (Backlog::default(), 0);
     loop {
         rt::sleep(TICK).await;
         let status = ops.status();
-        let committed = status.committed_index.max(status.leader_committed_index);
-        let is_log_lagging = log_backlog.tick(committed, status.last_log_index) >= LAGGING_TICKS;
-        let missing = if is_log_lagging { committed.saturating_sub(status.last_log_index) } else { 0 };
+        let leader = Some(*new_leader.lock()).filter(|leader| leader.term == status.term).unwrap_or_default();
+        let committed = status.committed_index.max(status.leader_committed_index).max(leader.applied_index);
+        let needed = committed.max(leader.last_index);
+        let is_log_lagging = log_backlog.tick(needed, status.last_log_index) >= LAGGING_TICKS;
+        let missing = if is_log_lagging { needed.saturating_sub(status.last_log_index) } else { 0 };
         lag.missing_entries.store(missing, Ordering::Relaxed);
         // Raft learns of no commit while it waits for a vote to reach the disk.
         let is_disk_waiting = ops.replica().fsync_monitor().current_wait(rt::now()) >= TICK;

@@ -129,7 +129,7 @@ impl Ops {
             damage: self.damage().unwrap_or_default(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
-            missing_entries: self.inner.apply_lag.missing_entries(),
+            missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()

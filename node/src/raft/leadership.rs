@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use openraft::ServerState;
 
-use super::Replica;
 use super::peers::PeerPool;
-use super::types::TypeConfig;
+use super::types::{OpenraftLogId, TypeConfig};
+use super::{Replica, convert};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
 use crate::types::MemberId;
@@ -57,6 +57,14 @@ impl Replica {
     /// was replaced.
     pub fn is_live_leader(&self) -> bool {
         self.is_leader() && self.live_leader() == Some(self.peers.member_id())
+    }
+
+    /// Whether this member knows of no commit in the current term. Until then a leader serves no linearizable reads.
+    pub fn awaits_first_commit(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_earlier = |id: &OpenraftLogId| convert::log_id(id).term < metrics.current_term;
+        metrics.cluster_committed.as_ref().is_none_or(is_earlier)
     }
 
     /// The newest leader that this member knows, with its term.

@@ -438,7 +438,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let client = self.client(Purpose::Snapshot).map_err(|error| to_streaming(&error))?;
-        let sending = snapshot::send_to(self.target, client, &self.peers, &self.checkpoints, vote, snapshot);
+        let target =
+            snapshot::SnapshotTarget { member: self.target, client, peers: &self.peers, log: &self.reachability };
+        let sending = snapshot::send_to(target, &self.checkpoints, vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

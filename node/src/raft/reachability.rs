@@ -27,6 +27,7 @@ pub struct PeerReachability {
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
+    started_snapshots: rt::KeyedLogLimit<u64>,
     failed_snapshots: rt::KeyedLogLimit<u64>,
     /// Of this member's last candidacy or pre-vote.
     term: Arc<AtomicU64>,
@@ -71,6 +72,19 @@ impl PeerReachability {
                 "peer unreachable"
             );
         }
+    }
+
+    /// Logs retries at most once a minute, because they would displace all other events of the journal.
+    pub fn snapshot_started(&self, peer_id: MemberId, peer_name: &str, transfer_id: &str, bytes: u64) {
+        if self.started_snapshots.admit(peer_id.0, "", rt::now()).is_some() {
+            tracing::info!(event = "repair", %peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
+        }
+    }
+
+    pub fn snapshot_finished(&self, peer_id: MemberId, peer_name: &str, transfer_id: &str, took: Duration) {
+        self.started_snapshots.clear(&peer_id.0);
+        let took_ms = took.as_millis();
+        tracing::info!(event = "repair", %peer_id, peer_name, transfer_id, took_ms, "snapshot transfer finished");
     }
 
     /// Records that a member rejected a snapshot, or that its transfer broke off.

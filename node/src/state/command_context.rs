@@ -11,8 +11,10 @@ use holdfast_proto::mvccpb::KeyValue;
 use super::command_error::CommandError;
 use super::read_budget::ReadBudget;
 use crate::lease;
-use crate::mvcc::{self, KeyMeta, NewValue, Overlay, ReadError, RevisionBounds, RevisionEvents, RevisionWriter};
-use crate::storage::Column;
+use crate::mvcc::{
+    self, AsOf, KeyGaps, KeyMeta, NewValue, Overlay, ReadError, RevisionBounds, RevisionEvents, RevisionWriter,
+};
+use crate::storage::{Column, View};
 use crate::types::{KeyRange, LeaseId, Revision};
 
 /// May fail at any point with a [`CommandError`]; the caller rolls back the writes.
@@ -22,11 +24,13 @@ pub(super) struct CommandContext<'s, 'v> {
     revision_bounds: RevisionBounds,
     writer: RevisionWriter,
     reads: &'s ReadBudget,
+    gaps: KeyGaps,
 }
 
 impl<'s, 'v> CommandContext<'s, 'v> {
     pub fn new(overlay: &'s mut Overlay<'v>, bounds: RevisionBounds, reads: &'s ReadBudget) -> Self {
-        Self { overlay, revision_bounds: bounds, writer: RevisionWriter::new(bounds.revision), reads }
+        let writer = RevisionWriter::new(bounds.revision);
+        Self { overlay, revision_bounds: bounds, writer, reads, gaps: KeyGaps::default() }
     }
 
     /// Includes this command's writes.
@@ -64,17 +68,19 @@ impl<'s, 'v> CommandContext<'s, 'v> {
             lease: if request.ignore_lease { previous.and_then(|head| head.lease) } else { requested_lease },
         };
         self.writer.put(self.overlay, &request.key, new, previous.as_ref());
+        self.gaps.record_put(&request.key);
         self.move_to_lease(&request.key, previous.and_then(|head| head.lease), new.lease);
         Ok(PutResponse { header: self.header(), prev_kv })
     }
 
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, CommandError> {
         let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        let found = mvcc::list_keys(self.overlay, &keys)?;
+        let found = mvcc::list_keys(&self.gaps.skipping(self.overlay), &keys)?;
         let prev_kvs = self.previous_values(if request.prev_kv { &found } else { &[] })?;
         for (key, head) in &found {
             self.delete(key, head);
         }
+        self.gaps.record_deletion(&keys);
         Ok(DeleteRangeResponse { header: self.header(), deleted: found.len() as i64, prev_kvs })
     }
 
@@ -123,7 +129,10 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         self.revision_bounds.resolve(Revision(request.revision))?;
         let bounds = RevisionBounds { revision: self.writer.revision(), ..self.revision_bounds };
         let at = bounds.resolve(Revision(request.revision))?;
-        let read = |limits| mvcc::range_up_to(self.overlay, at, request, limits);
+        // A known key costs a seek, so skipping needs apply's limit on keys. Past revisions have other keys.
+        let skipping = self.gaps.skipping(self.overlay);
+        let view: &dyn View = if self.reads.is_in_apply() && at == AsOf::Newest { &skipping } else { self.overlay };
+        let read = |limits| mvcc::range_up_to(view, at, request, limits);
         if let Some(response) = self.reads.read_range(request, read)? {
             return Ok(RangeResponse { header: self.header(), ..response });
         }

@@ -63,6 +63,10 @@ impl ReadBudget {
         Self { is_outside_apply: true, ..Self::default() }
     }
 
+    pub fn is_in_apply(&self) -> bool {
+        !self.is_outside_apply
+    }
+
     pub fn begin_response(&mut self, used_for: ResponseUse) {
         self.current = Response { used_for, ..Response::default() };
     }

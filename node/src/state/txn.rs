@@ -17,7 +17,7 @@ use holdfast_proto::etcdserverpb::{
 use super::command_context::CommandContext;
 use super::command_error::CommandError;
 use super::read_budget::ReadBudget;
-use super::{command, compare};
+use super::{CompareResults, command};
 use crate::env::mutant_active;
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
 use crate::storage::View;
@@ -42,7 +42,7 @@ pub(super) fn run(
     checksums: &[u32],
 ) -> Result<TxnResponse, CommandError> {
     let view: &dyn View = if mutant_active!(CompareBeforeBatch) { context.view().base() } else { context.view() };
-    let plan = plan(view, txn, checksums)?;
+    let plan = plan(&CompareResults::evaluate(view, txn)?, txn, checksums)?;
     check_puts(context, &plan)?;
     check_ranges(context, &plan)?;
     let mut response = run_plan(context, &plan)?;
@@ -50,16 +50,20 @@ pub(super) fn run(
     Ok(response)
 }
 
-fn plan<'r>(view: &dyn View, txn: &'r TxnRequest, checksums: &[u32]) -> Result<Plan<'r>, CommandError> {
-    let succeeded = compare::all_match(view, &txn.compare)?;
+fn plan<'r>(compares: &CompareResults, txn: &'r TxnRequest, checksums: &[u32]) -> Result<Plan<'r>, CommandError> {
+    let succeeded = compares.has_succeeded(txn);
     let (of_success, of_failure) = checksums.split_at(command::puts_of_ops(&txn.success));
     let (ops, mut checksums) = if succeeded { (&txn.success, of_success) } else { (&txn.failure, of_failure) };
-    let steps = ops.iter().map(|op| plan_step(view, op, &mut checksums)).collect::<Result<_, _>>()?;
+    let steps = ops.iter().map(|op| plan_step(compares, op, &mut checksums)).collect::<Result<_, _>>()?;
     Ok(Plan { succeeded, steps })
 }
 
 /// Takes the step's checksums from the front.
-fn plan_step<'r>(view: &dyn View, op: &'r RequestOp, checksums: &mut &[u32]) -> Result<Step<'r>, CommandError> {
+fn plan_step<'r>(
+    compares: &CompareResults,
+    op: &'r RequestOp,
+    checksums: &mut &[u32],
+) -> Result<Step<'r>, CommandError> {
     let mut take = |puts| {
         let (taken, rest) = checksums.split_at(puts);
         *checksums = rest;
@@ -69,7 +73,7 @@ fn plan_step<'r>(view: &dyn View, op: &'r RequestOp, checksums: &mut &[u32]) -> 
         Some(Op::RequestRange(request)) => Ok(Step::Range(request)),
         Some(Op::RequestPut(request)) => Ok(Step::Put { request, checksum: take(1)[0] }),
         Some(Op::RequestDeleteRange(request)) => Ok(Step::DeleteRange(request)),
-        Some(Op::RequestTxn(txn)) => Ok(Step::Txn(plan(view, txn, take(command::puts_of(txn)))?)),
+        Some(Op::RequestTxn(txn)) => Ok(Step::Txn(plan(compares, txn, take(command::puts_of(txn)))?)),
         None => Err(CommandError::Unknown),
     }
 }

@@ -20,7 +20,7 @@ pub use holdfast_proto::v1::MemberRole;
 pub use ids::{ClusterId, LeaseId, LogId, MemberId, Revision, Vote};
 pub use limits::{AuditLimits, Limits};
 pub use priority::{Priority, RequestClass};
-pub use range::{KeyRange, RangeEnd};
+pub use range::{KeyRange, RangeEnd, key_after};
 pub use rfc3339::Rfc3339;
 pub use size::ByteSize;
 pub use tls::{

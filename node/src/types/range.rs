@@ -31,6 +31,25 @@ impl KeyRange {
         Self { start: key, end }
     }
 
+    /// The keys from `start` and before `end`. `None` is after the last key.
+    pub fn between(start: Bytes, end: Option<Bytes>) -> Self {
+        let end = match end {
+            Some(end) if end.strip_suffix(&[0]) == Some(&start) => RangeEnd::Single,
+            Some(end) => RangeEnd::Before(end),
+            None => RangeEnd::Unbounded,
+        };
+        Self { start, end }
+    }
+
+    /// The end as for [`KeyRange::between`].
+    pub fn excluded_end(&self) -> Option<Bytes> {
+        match &self.end {
+            RangeEnd::Single => Some(key_after(&self.start)),
+            RangeEnd::Before(end) => Some(end.clone()),
+            RangeEnd::Unbounded => None,
+        }
+    }
+
     pub fn into_wire(self) -> (Bytes, Bytes) {
         let end = match self.end {
             RangeEnd::Single => Bytes::new(),
@@ -52,6 +71,11 @@ impl KeyRange {
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, RangeEnd::Before(end) if end.as_ref() <= self.start.as_ref())
     }
+}
+
+/// The smallest key that is greater than `key`.
+pub fn key_after(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::failure::{Failure, warn};
-use crate::output::go;
+use crate::output::{go, name_or_id};
 
 const OWNER_KEY: &str = "/holdfast/maintenance/owner";
 const CANARY_KEY: &str = "/holdfast/maintenance/canary";
@@ -30,7 +30,7 @@ pub(crate) fn is_healthy(member: &TopologyMember) -> bool {
 pub(crate) fn obstacles(topology: &TopologyResponse) -> Vec<String> {
     let outage = (topology.availability() != Availability::Available).then(|| topology.summary.clone());
     let unhealthy = topology.members.iter().filter(|member| !is_healthy(member)).map(|member| {
-        let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+        let name = name_or_id(&member.name, member.id);
         format!("member {name} is {}", if member.health == "ok" { "behind" } else { &member.health })
     });
     outage.into_iter().chain(unhealthy).collect()

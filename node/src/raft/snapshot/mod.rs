@@ -32,7 +32,7 @@ pub use abandoned::remove_abandoned;
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
 pub use receive::{IncomingSnapshot, SnapshotReceiver};
-pub use send::send_to;
+pub use send::{SnapshotTarget, send_to};
 
 /// Chunk size for reading, sending and writing.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -20,6 +20,7 @@ use tonic::Status;
 use super::super::checkpoints::Checkpoints;
 use super::super::convert;
 use super::super::peers::PeerPool;
+use super::super::reachability::PeerReachability;
 use super::super::receivers::Transfer;
 use super::super::types::{OpenraftVote, SnapshotMeta, TypeConfig};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer};
@@ -38,40 +39,42 @@ const IN_TRANSIT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Minimum rate at which the receiver digests files.
 const DIGEST_BYTES_PER_S_MIN: u64 = 16 * 1024 * 1024;
 
+/// The member that gets a snapshot.
+pub struct SnapshotTarget<'a> {
+    pub member: u64,
+    pub client: RaftClient<rt::Channel>,
+    pub peers: &'a PeerPool,
+    pub log: &'a PeerReachability,
+}
+
 /// Sends the snapshot, or to a witness one without keys.
 pub async fn send_to(
-    member: u64,
-    client: RaftClient<rt::Channel>,
-    peers: &PeerPool,
+    target: SnapshotTarget<'_>,
     checkpoints: &Checkpoints,
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
     let level = || storage::feature_level(checkpoints.store().engine().view().as_ref()).unwrap_or_default();
-    if peers.is_witness() && level() < FeatureLevel::MEMBER_ROLES {
+    if target.peers.is_witness() && level() < FeatureLevel::MEMBER_ROLES {
         return Err(Status::failed_precondition("an earlier version would take the snapshot of a witness for data"));
     }
     let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-    let send = |snapshot| {
-        let (transfer, peer_name) = (checkpoints.receivers().begin(member), peers.name_of(MemberId(member)));
-        Box::pin(send(client.clone(), peers.envelope(member), vote, snapshot, transfer, peer_name))
-    };
+    let send = |snapshot| Box::pin(send(&target, vote, snapshot, checkpoints.receivers().begin(target.member)));
     if let Some(response) = send(snapshot).await? {
         return Ok(response);
     }
-    let (without_keys, _digests) = checkpoints.for_witness(member, index).await?;
+    let (without_keys, _digests) = checkpoints.for_witness(target.member, index).await?;
     send(without_keys).await?.ok_or_else(|| Status::internal("snapshot for a witness rejected"))
 }
 
 /// Offers a snapshot and sends the parts that the receiver lacks. `None` if the receiver wants one for a witness.
 async fn send(
-    mut client: RaftClient<rt::Channel>,
-    envelope: peer::Envelope,
+    target: &SnapshotTarget<'_>,
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
     transfer: Transfer,
-    peer_name: String,
 ) -> Result<Option<SnapshotResponse<TypeConfig>>, Status> {
+    let (mut client, envelope) = (target.client.clone(), target.peers.envelope(target.member));
     let data = snapshot.snapshot;
     data.check_whole()?;
     let to_digest = data.clone();
@@ -99,7 +102,8 @@ async fn send(
     rt::spawn_blocking(move || to_verify.verify_checksums()).await?;
     data.check_whole()?;
     let (peer_id, transfer_id, started) = (MemberId(envelope.to_member), missing.transfer_id.clone(), rt::now());
-    tracing::info!(event = "repair", %peer_id, peer_name, bytes, transfer_id, "snapshot transfer started");
+    let peer_name = target.peers.name_of(peer_id);
+    target.log.snapshot_started(peer_id, &peer_name, &transfer_id, bytes);
     let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
     let installed = match await_with_progress(sending, &left, timeouts).await? {
@@ -110,8 +114,7 @@ async fn send(
             return Err(status);
         }
     };
-    let took_ms = rt::elapsed_since(started).as_millis();
-    tracing::info!(event = "repair", %peer_id, peer_name, transfer_id, took_ms, "snapshot transfer finished");
+    target.log.snapshot_finished(peer_id, &peer_name, &transfer_id, rt::elapsed_since(started));
     let vote = convert::vote_from_wire(installed.vote).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Some(SnapshotResponse::new(vote)))
 }

@@ -17,6 +17,7 @@ mod idempotency;
 mod machine;
 mod member;
 mod model;
+mod overlaps;
 mod parse;
 mod policy;
 mod random_commands;

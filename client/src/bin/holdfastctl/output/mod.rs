@@ -235,6 +235,11 @@ pub(crate) fn role_text(member: &TopologyMember) -> String {
     }
 }
 
+/// The ID stands for a member that has not published its name yet.
+pub(crate) fn name_or_id(name: &str, id: u64) -> String {
+    if name.is_empty() { format!("{id:x}") } else { name.to_owned() }
+}
+
 /// Whether the other members reach this one. If not, its applied index is unknown.
 fn is_reachable(member: &TopologyMember) -> bool {
     member.health != "unreachable"

@@ -62,10 +62,7 @@ fn roles(topology: &TopologyResponse) -> Option<String> {
             (role, Role::Learner) => role.name(),
             _ => return None,
         };
-        Some(format!(
-            "{role} {}",
-            if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
-        ))
+        Some(format!("{role} {}", super::name_or_id(&member.name, member.id)))
     });
     let parts: Vec<String> =
         zones.map(|zones| format!("leader preferred in zone {zones}")).into_iter().chain(special).collect();

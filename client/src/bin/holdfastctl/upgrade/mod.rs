@@ -21,7 +21,7 @@ use crate::Session;
 use crate::canary::{Canary, Maintenance, is_healthy, obstacles, standby_risk};
 use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
-use crate::output::{Format, go, line, role_text};
+use crate::output::{Format, go, line, name_or_id, role_text};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// One status that comes late must not stop an upgrade.
@@ -84,7 +84,8 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<TopologyRes
     }
     let topology = session.client.topology().await?;
     for (number, member) in (1..).zip(in_order(&topology)) {
-        let TopologyMember { name, zone, feature_level, .. } = &member;
+        let TopologyMember { zone, feature_level, .. } = &member;
+        let name = name_or_id(&member.name, member.id);
         let [version, zone] = [&member.version, zone].map(|text| if text.is_empty() { "unknown" } else { text });
         line(&format!(
             "{number}. {name}: zone {zone}, {}, version {version}, feature level {feature_level}",

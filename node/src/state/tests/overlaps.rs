@@ -1,0 +1,88 @@
+//! Transactions with many overlapping ranges: their results, and the rows that apply reads for them.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::RequestOp;
+use holdfast_proto::etcdserverpb::TxnRequest;
+use holdfast_proto::etcdserverpb::request_op::Request as Op;
+use holdfast_proto::log::Batch;
+
+use super::member::{Member, put};
+use super::parse::txn_of;
+use crate::rt::TestRng;
+use crate::state::{CommittedEntry, CommittedPayload, StateMachine, command, read_txn};
+use crate::storage::{Column, EngineError, Scan, ScanStep, View};
+use crate::types::LogId;
+
+const KEYS: usize = 1000;
+
+struct RowCounter<'a> {
+    view: &'a dyn View,
+    rows: Cell<usize>,
+}
+
+impl View for RowCounter<'_> {
+    fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.rows.update(|rows| rows + 1);
+        self.view.get(column, key)
+    }
+
+    fn seek_scan(
+        &self,
+        column: Column,
+        scan: Scan<'_>,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+    ) -> Result<(), EngineError> {
+        self.view.seek_scan(column, scan, &mut |key, value| {
+            self.rows.update(|rows| rows + 1);
+            visit(key, value)
+        })
+    }
+}
+
+/// Applies `earlier` and a transaction with 100 operations in one entry, to the keys from `k000`.
+fn rows_read(earlier: &str, operation: impl Fn(usize) -> String) -> usize {
+    let mut member = Member::new();
+    member.apply_all((0..KEYS).map(|number| put(&format!("k{number:03}"), 1)).collect());
+    let texts = [earlier.to_owned(), (0..100).map(operation).collect::<Vec<_>>().join("; ")];
+    let commands = texts.map(|text| command::txn(txn_of(&format!("txn then {text}")))).into();
+    let payload = CommittedPayload::Commands(Batch { commands, ..Batch::default() });
+    let view = member.engine.view();
+    let counter = RowCounter { view: &*view, rows: Cell::new(0) };
+    StateMachine::default()
+        .apply(&counter, &[CommittedEntry { log_id: LogId { term: 1, index: 2 }, payload }])
+        .unwrap();
+    counter.rows.get()
+}
+
+#[test]
+fn overlapping_compares_read_each_key_and_value_once() {
+    let of_ranges = rows_read("get a", |number| format!("{{ if value(k{number:03}..l)!={number} then get a }}"));
+    assert_eq!(of_ranges / KEYS, 2);
+    let of_one_key = rows_read("get a", |number| format!("{{ if value(k000)={number} then get a }}"));
+    assert!(of_one_key < 50, "{of_one_key}");
+}
+
+#[test]
+fn overlapping_deletions_and_ranges_pass_over_deleted_keys_once() {
+    assert_eq!(rows_read("get a", |number| format!("del k{:03}..l", 100 - number)) / KEYS, 1);
+    assert_eq!(rows_read("del k..l", |number| format!("get k{number:03}..l")) / KEYS, 2);
+}
+
+/// `against_model.rs` checks few compares at a time.
+#[test]
+fn compares_have_the_same_results_together_as_alone() {
+    let nesting = |txns: &[TxnRequest]| TxnRequest {
+        success: txns.iter().map(|txn| RequestOp { request: Some(Op::RequestTxn(txn.clone())) }).collect(),
+        ..TxnRequest::default()
+    };
+    let (mut rng, mut member) = (TestRng::new(1), Member::new());
+    for _ in 0..300 {
+        member.apply(command::txn(rng.txn(member.revision(), 0)));
+        let compares = |_| TxnRequest { compare: rng.txn(member.revision(), 0).compare, ..TxnRequest::default() };
+        let txns: Vec<_> = (0..100).map(compares).collect();
+        let responses = |txns| read_txn(&*member.engine.view(), &nesting(txns)).unwrap().responses;
+        assert_eq!(responses(&txns), txns.chunks(1).flat_map(responses).collect::<Vec<_>>());
+    }
+}
