@@ -103,7 +103,9 @@ async fn root_gets_the_status_while_a_new_leader_waits_for_a_voter() {
     let spec = ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4).proxied_peers(1);
     let mut cluster = ProcessCluster::start(&spec).await;
     let [leader, receiver, other] = leave_follower_behind(&mut cluster).await;
-    enable_auth(&cluster).await;
+    let options = Options { login: Some(enable_auth(&cluster).await), ..Options::default() };
+    // So that the next leader has applied `auth enable`.
+    Client::connect([cluster.endpoint(other)], options).expect("an endpoint").get("key").await.expect("a get");
     cluster.links().set_both(End::Node(other), End::Node(receiver), Rule::throttled(500_000));
     cluster.kill9(leader);
     cluster.spawn(receiver);

@@ -4,7 +4,6 @@
 
 #![cfg(not(madsim))]
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,12 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Buf as _;
 use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::auth_client::AuthClient;
-use holdfast_client::proto::etcdserverpb::compare::CompareResult;
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::response_op::Response;
 use holdfast_client::proto::etcdserverpb::{
-    AuthenticateRequest, CompactionRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    AuthenticateRequest, CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use holdfast_client::{Get, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
@@ -277,39 +275,37 @@ async fn flood_of_writes_with_large_ranges_is_rejected_before_the_log() {
     assert_eq!(executed as usize, large.len() - errors.len());
 }
 
-/// The codes for 400 writes at once, each of which compares the version of all keys with 0.
-async fn flood_of_compares(cluster: &ProcessCluster, result: CompareResult, token: Option<&str>) -> HashSet<Code> {
-    let all = Compare { key: "key/".into(), range_end: "key0".into(), result: result.into(), ..Compare::default() };
-    let txn = TxnRequest { compare: vec![all], ..ranges_and_put(RangeRequest::default(), 0, "written".into()) };
-    let kv = raw_client(cluster);
-    let write = async |_| {
-        let mut request = Request::new(txn.clone());
-        if let Some(token) = token {
-            request.metadata_mut().insert("token", token.parse().expect("a header"));
-        }
-        kv.clone().txn(request).await.map_or_else(|status| status.code(), |_| Code::Ok)
-    };
-    join_all((0..400).map(write)).await.into_iter().collect()
-}
-
+/// `too many requests` would reveal that the range is large.
 #[tokio::test(flavor = "multi_thread")]
-async fn compares_take_turns_only_if_they_read_many_keys_with_permission() {
+async fn write_without_permission_takes_no_turn() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
     fill(&cluster, 11_000).await;
-    // These fail at the first key.
-    assert_eq!(flood_of_compares(&cluster, CompareResult::Equal, None).await, [Code::Ok].into());
-    let codes = flood_of_compares(&cluster, CompareResult::Greater, None).await;
-    assert_eq!(codes, [Code::Ok, Code::ResourceExhausted].into());
-
     let client = cluster.client();
     for user in ["root", "guest"] {
         client.user_add(user, Some("password")).await.expect("a user");
     }
     client.user_grant_role("root", "root").await.expect("a role of a user");
     client.auth_enable().await.expect("authentication");
-    let login = AuthenticateRequest { name: "guest".to_owned(), password: "password".to_owned() };
     let channel = Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy();
-    let token = AuthClient::new(channel).authenticate(login).await.expect("a login").into_inner().token;
-    let codes = flood_of_compares(&cluster, CompareResult::Greater, Some(&token)).await;
-    assert_eq!(codes, [Code::PermissionDenied].into());
+    let write = async |user: &str, ranges: usize, timeout_s: u64| {
+        let login = AuthenticateRequest { name: user.to_owned(), password: "password".to_owned() };
+        let token = AuthClient::new(channel.clone()).authenticate(login).await.expect("a login").into_inner().token;
+        let all = RangeRequest { key: "key/".into(), range_end: "key0".into(), count_only: true, ..Default::default() };
+        let mut request = Request::new(ranges_and_put(all, ranges, "written".into()));
+        request.metadata_mut().insert("token", token.parse().expect("a header"));
+        request.set_timeout(Duration::from_secs(timeout_s));
+        KvClient::new(channel.clone()).txn(request).await.map_or_else(|status| status.code(), |_| Code::Ok)
+    };
+    assert_eq!(write("root", 1, 60).await, Code::Ok);
+    let hold_turns = async |_| loop {
+        write("root", 127, 60).await;
+    };
+    let as_guest = async {
+        while write("root", 1, 1).await != Code::ResourceExhausted {}
+        write("guest", 1, 4).await
+    };
+    tokio::select! {
+        _ = join_all((0..32).map(hold_turns)) => {}
+        code = as_guest => assert_eq!(code, Code::PermissionDenied),
+    }
 }

@@ -2,13 +2,12 @@
 //!
 //! An executed write can no longer be rejected. So while a member has such reads, it tries the ranges of further
 //! transactions before it proposes them. Those with large ranges take turns, and under overload are rejected there.
-//! The same always holds for compares of ranges, because apply reads them itself, and all writes wait for that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
-use holdfast_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
+use holdfast_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Command, DeferredTxn};
 use parking_lot::Mutex;
@@ -25,7 +24,7 @@ use crate::env::sometimes;
 use crate::mvcc;
 use crate::ops::{Deadline, Ops, OpsError, range_kind, read_kind};
 use crate::rt::{self, ResponseKind};
-use crate::state::{CompareResults, read_deferred};
+use crate::state::read_deferred;
 use crate::storage::CountedView;
 use crate::types::{Priority, RequestClass};
 
@@ -61,12 +60,8 @@ impl LargeTxns {
         Self { read_at: Arc::default(), running: Semaphore::new(RUNNING_MAX), waiting: Semaphore::new(WAITING_MAX) }
     }
 
-    /// Whether the transaction may have to [wait for its turn](Self::wait_for_turn).
-    pub fn must_try(&self, txn: &TxnRequest) -> bool {
-        compares_ranges(txn) || (self.is_busy() && !ranges_of(txn).is_empty())
-    }
-
-    fn is_busy(&self) -> bool {
+    /// Whether transactions must [wait for their turn](Self::wait_for_turn).
+    pub fn is_busy(&self) -> bool {
         Arc::strong_count(&self.read_at) > 1 || self.read_at.lock().is_some_and(|at| rt::elapsed_since(at) < BUSY_TIME)
     }
 
@@ -78,26 +73,23 @@ impl LargeTxns {
         command: &Command,
         call: &CallContext,
     ) -> Result<Option<SemaphorePermit<'_>>, OpsError> {
-        let Some(Request::Txn(txn)) = command.request.clone() else { return Ok(None) };
-        let (ranges, deadline) = (if self.is_busy() { ranges_of(&txn) } else { Vec::new() }, call.deadline);
-        let read = if_authorized(command, call, move |view| {
-            drop(CompareResults::evaluate(view, &txn));
-            ranges.iter().for_each(|range| drop(mvcc::range(view, range)));
-        });
-        if ops.read_within(SMALL_ROWS_MAX, None, RequestClass::Completion, deadline, read).await?.is_some() {
+        let Some(Request::Txn(txn)) = &command.request else { return Ok(None) };
+        let ranges = ranges_of(txn);
+        if ranges.is_empty() {
+            return Ok(None);
+        }
+        let read = move |view: &CountedView<'_>| ranges.iter().for_each(|range| drop(mvcc::range(view, range)));
+        let read = if_authorized(command, call, read);
+        // With the caller's class, so that the pool sheds a flood of trials like other reads.
+        if ops.read_within(SMALL_ROWS_MAX, None, call.class, call.deadline, read).await?.is_some() {
             return Ok(None);
         }
         let _place = self.waiting.try_acquire().map_err(|_full| ops.reject_by_overload(Priority::P2))?;
-        match rt::timeout(deadline.remaining() / 4, self.running.acquire()).await {
+        match rt::timeout(call.deadline.remaining() / 4, self.running.acquire()).await {
             Ok(Ok(turn)) => Ok(Some(turn)),
             Ok(Err(_)) | Err(_) => Err(ops.reject_by_overload(Priority::P2)),
         }
     }
-}
-
-fn compares_ranges(txn: &TxnRequest) -> bool {
-    let is_in = |op: &RequestOp| matches!(&op.request, Some(Operation::RequestTxn(inner)) if compares_ranges(inner));
-    txn.compare.iter().any(|compare| !compare.range_end.is_empty()) || txn.success.iter().chain(&txn.failure).any(is_in)
 }
 
 /// Of all branches, without single keys.

@@ -88,7 +88,7 @@ impl RpcContext {
         call: &CallContext,
     ) -> Result<Option<Outcome>, Status> {
         let _turn = match &command.request {
-            Some(Request::Txn(txn)) if call.class != RequestClass::Essential && self.large_txns().must_try(txn) => {
+            Some(Request::Txn(_)) if call.class != RequestClass::Essential && self.large_txns().is_busy() => {
                 Box::pin(self.large_txns().wait_for_turn(self.ops(), &command, call)).await?
             }
             _ => None,

@@ -13,9 +13,11 @@ use crate::storage::{Column, EngineError, Scan, ScanStep, View};
 use crate::types::{KeyRange, key_after};
 
 /// The first scans record nothing, because most commands have no more.
-const PLAIN_SCANS: usize = if cfg!(test) { 0 } else { 2 };
+const PLAIN_SCANS: usize = 2;
 /// A scan records the gaps before this many keys. Longer scans are deletions, or the last range that apply reads.
 const RECORDED_KEYS_MAX: usize = if cfg!(test) { 4 } else { 16 * 1024 };
+/// A scan records no gap next to a longer key, because each gap has a copy of its limits.
+const RECORDED_KEY_BYTES_MAX: usize = if cfg!(test) { 2 } else { 1024 };
 
 /// Ranges without live keys. The writer must report each key that it creates.
 #[derive(Debug, Default)]
@@ -105,7 +107,8 @@ impl View for SkippingView<'_> {
             let mut gap_start = (keys_to_record > 0).then(|| from.clone());
             next = to.clone();
             self.view.seek_scan(column, Scan { from: &from, to: to.as_deref(), ..scan }, &mut |key, row| {
-                if let Some(start) = gap_start.take() {
+                let is_short = key.len() <= RECORDED_KEY_BYTES_MAX;
+                if let Some(start) = gap_start.take().filter(|_| is_short) {
                     gaps.insert(start, Some(Bytes::copy_from_slice(key)));
                     keys_to_record -= 1;
                 }
@@ -113,7 +116,7 @@ impl View for SkippingView<'_> {
                     ScanStep::Stop => None,
                     ScanStep::Seek(ahead) if scan.is_ahead(&ahead, key) => Some(ahead.into()),
                     ScanStep::Next | ScanStep::Seek(_) => {
-                        gap_start = (keys_to_record > 0).then(|| key_after(key));
+                        gap_start = (is_short && keys_to_record > 0).then(|| key_after(key));
                         return ScanStep::Next;
                     }
                 };

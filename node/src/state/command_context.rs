@@ -129,7 +129,7 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         self.revision_bounds.resolve(Revision(request.revision))?;
         let bounds = RevisionBounds { revision: self.writer.revision(), ..self.revision_bounds };
         let at = bounds.resolve(Revision(request.revision))?;
-        // A known key costs a seek, so skipping needs apply's limit on keys. Past revisions have other keys.
+        // Each key between two gaps costs a new scan, so only apply skips: it limits the keys.
         let skipping = self.gaps.skipping(self.overlay);
         let view: &dyn View = if self.reads.is_in_apply() && at == AsOf::Newest { &skipping } else { self.overlay };
         let read = |limits| mvcc::range_up_to(view, at, request, limits);

@@ -1,25 +1,29 @@
 //! Compares of transactions.
 //!
-//! All compares of a transaction, also the nested ones, see the state before it. So one sweep over their keys decides
-//! them all, and reads each key and value once. One by one, a request with overlapping ranges could stall apply on
-//! every member for hours.
+//! Compares are evaluated in order, up to the first that fails, and only in the selected branches. But that way a
+//! request with many overlapping ranges could stall apply on every member for hours. So after a few of those, one sweep
+//! decides the compares of all branches, and reads each key and value once. All see the state before the transaction.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
-use holdfast_proto::etcdserverpb::{Compare, TxnRequest};
+use holdfast_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use crate::mvcc::{self, AsOf, KeyMeta, ReadError};
 use crate::storage::View;
 use crate::types::KeyRange;
 
-/// The results for a transaction, and for those in all its branches.
+/// Compares of ranges or values that are evaluated before the sweep takes over.
+const COSTLY_IN_ORDER_MAX: usize = 3;
+
+/// The results for a transaction, and for those in its selected branches.
 #[derive(Default)]
-pub struct CompareResults {
+pub(super) struct CompareResults {
     /// By address, because nested transactions have no other identity.
     failed: BTreeSet<*const TxnRequest>,
 }
@@ -28,31 +32,46 @@ impl CompareResults {
     /// A compare must succeed for each key of its range. Without keys, numbers are compared with 0, and values never
     /// match.
     pub fn evaluate(view: &dyn View, txn: &TxnRequest) -> Result<Self, ReadError> {
-        let mut sweep = Sweep::default();
-        sweep.add(txn);
-        let mut edges = std::mem::take(&mut sweep.edges);
-        edges.sort_unstable();
-        for (position, (key, edge)) in edges.iter().enumerate() {
-            match *edge {
-                Edge::Start(index) => sweep.start(index),
-                Edge::End(index) => sweep.end(index),
+        let (mut results, mut costly, mut selected) = (Self::default(), 0, vec![txn]);
+        while let Some(next) = selected.pop() {
+            for compare in &next.compare {
+                costly += usize::from(!compare.range_end.is_empty() || compare.target() == CompareTarget::Value);
+                if costly > COSTLY_IN_ORDER_MAX {
+                    return Sweep::run(view, txn);
+                }
+                if !is_met(view, compare)? {
+                    results.failed.insert(next);
+                    break;
+                }
             }
-            if !sweep.active.is_empty() {
-                let keys = KeyRange::between(key.clone(), edges.get(position + 1).map(|(next, _)| next.clone()));
-                mvcc::scan_keys(view, &keys, AsOf::Newest, &mut |key, meta| sweep.visit(view, key, &meta))?;
-            }
+            selected.extend(nested(if results.has_succeeded(next) { &next.success } else { &next.failure }));
         }
-        // Those without an end.
-        for (_, index) in std::mem::take(&mut sweep.active).into_values().flatten() {
-            sweep.end(index);
-        }
-        Ok(sweep.results)
+        Ok(results)
     }
 
     /// `txn` is the evaluated request or a part of it, and no copy.
-    pub(super) fn has_succeeded(&self, txn: &TxnRequest) -> bool {
+    pub fn has_succeeded(&self, txn: &TxnRequest) -> bool {
         !self.failed.contains(&std::ptr::from_ref(txn))
     }
+}
+
+fn nested(ops: &[RequestOp]) -> impl Iterator<Item = &TxnRequest> {
+    ops.iter().filter_map(|op| match &op.request {
+        Some(Op::RequestTxn(txn)) => Some(txn),
+        _ => None,
+    })
+}
+
+fn is_met(view: &dyn View, compare: &Compare) -> Result<bool, ReadError> {
+    let (operator, keys) = (Operator::of(compare), KeyRange::from_wire(compare.key.clone(), compare.range_end.clone()));
+    let operand = operator.operand_in(compare);
+    let mut is_met = operator.accepts_no_keys(&operand);
+    mvcc::scan_keys(view, &keys, AsOf::Newest, &mut |key, meta| {
+        let value = if operator.needs_value() { mvcc::read_value(view, key, &meta)?.value } else { Bytes::new() };
+        is_met = operator.accepts(operator.operand_of_key(&meta, &value).cmp(&operand));
+        Ok::<_, ReadError>(if is_met { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(is_met)
 }
 
 /// A limit of the range of the condition with this index.
@@ -81,6 +100,28 @@ struct Condition<'r> {
 }
 
 impl<'r> Sweep<'r> {
+    fn run(view: &dyn View, txn: &'r TxnRequest) -> Result<CompareResults, ReadError> {
+        let mut sweep = Self::default();
+        sweep.add(txn);
+        let mut edges = std::mem::take(&mut sweep.edges);
+        edges.sort_unstable();
+        for (position, (key, edge)) in edges.iter().enumerate() {
+            match *edge {
+                Edge::Start(index) => sweep.start(index),
+                Edge::End(index) => sweep.end(index),
+            }
+            if !sweep.active.is_empty() {
+                let keys = KeyRange::between(key.clone(), edges.get(position + 1).map(|(next, _)| next.clone()));
+                mvcc::scan_keys(view, &keys, AsOf::Newest, &mut |key, meta| sweep.visit(view, key, &meta))?;
+            }
+        }
+        // Those without an end.
+        for (_, index) in std::mem::take(&mut sweep.active).into_values().flatten() {
+            sweep.end(index);
+        }
+        Ok(sweep.results)
+    }
+
     fn add(&mut self, txn: &'r TxnRequest) {
         for compare in &txn.compare {
             let (index, operator) = (self.conditions.len(), Operator::of(compare));
@@ -93,11 +134,7 @@ impl<'r> Sweep<'r> {
                 self.edges.push((keys.start, Edge::Start(index)));
             }
         }
-        for op in txn.success.iter().chain(&txn.failure) {
-            if let Some(Op::RequestTxn(nested)) = &op.request {
-                self.add(nested);
-            }
-        }
+        nested(&txn.success).chain(nested(&txn.failure)).for_each(|inner| self.add(inner));
     }
 
     fn start(&mut self, index: usize) {
@@ -114,8 +151,7 @@ impl<'r> Sweep<'r> {
             operands.remove(&(operand.clone(), index));
         }
         self.active.retain(|_, operands| !operands.is_empty());
-        let is_met_without_keys = matches!(operand, Operand::Number(number) if operator.accepts(0.cmp(number)));
-        if earlier_keys == self.visited_keys && !is_met_without_keys {
+        if earlier_keys == self.visited_keys && !operator.accepts_no_keys(operand) {
             self.results.failed.insert(txn);
         }
     }
@@ -123,14 +159,11 @@ impl<'r> Sweep<'r> {
     /// Fails the conditions that the key does not meet. Breaks if none is left.
     fn visit(&mut self, view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<ControlFlow<()>, ReadError> {
         self.visited_keys += 1;
-        let needs_value = self.active.keys().any(|operator| operator.target == Some(CompareTarget::Value));
+        let needs_value = self.active.keys().any(|operator| operator.needs_value());
         let value = if needs_value { mvcc::read_value(view, key, meta)?.value } else { Bytes::new() };
         self.active.retain(|operator, operands| {
-            let actual = operator.operand_of_key(meta, &value);
-            while let Some(unmet) = operator.find_unmet(&actual, operands) {
-                operands.remove(&unmet);
-                self.results.failed.insert(self.conditions[unmet.1].txn);
-            }
+            let unmet = operator.take_unmet(operator.operand_of_key(meta, &value), operands);
+            self.results.failed.extend(unmet.iter().map(|(_, index)| std::ptr::from_ref(self.conditions[*index].txn)));
             !operands.is_empty()
         });
         Ok(if self.active.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -153,6 +186,10 @@ struct Operator {
 impl Operator {
     fn of(compare: &Compare) -> Self {
         Self { target: compare.target.try_into().ok(), result: compare.result.try_into().ok() }
+    }
+
+    fn needs_value(self) -> bool {
+        self.target == Some(CompareTarget::Value)
     }
 
     /// 0 or empty if its type does not match the target.
@@ -189,9 +226,23 @@ impl Operator {
         }
     }
 
-    /// Only the order counts, so the smallest operand, the largest and an equal one stand for all.
-    fn find_unmet(self, actual: &Operand, operands: &BTreeSet<(Operand, usize)>) -> Option<(Operand, usize)> {
-        let candidates = [operands.first(), operands.last(), operands.range((actual.clone(), 0)..).next()];
-        candidates.into_iter().flatten().find(|(operand, _)| !self.accepts(actual.cmp(operand))).cloned()
+    fn accepts_no_keys(self, operand: &Operand) -> bool {
+        matches!(operand, Operand::Number(number) if self.accepts(0.cmp(number)))
+    }
+
+    /// Removes the operands that `actual` does not meet. Does not pass over the others, which may be many and large.
+    fn take_unmet(self, actual: Operand, operands: &mut BTreeSet<(Operand, usize)>) -> Vec<(Operand, usize)> {
+        let (first_equal, after_equal) = ((actual.clone(), 0), (actual, usize::MAX));
+        let by_order = [
+            (Ordering::Greater, (Unbounded, Excluded(&first_equal))),
+            (Ordering::Equal, (Included(&first_equal), Excluded(&after_equal))),
+            (Ordering::Less, (Included(&after_equal), Unbounded)),
+        ];
+        let rejected = by_order.into_iter().filter(|(order, _)| !self.accepts(*order));
+        let unmet: Vec<_> = rejected.flat_map(|(_, range)| operands.range(range)).cloned().collect();
+        for operand in &unmet {
+            operands.remove(operand);
+        }
+        unmet
     }
 }

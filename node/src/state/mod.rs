@@ -46,7 +46,6 @@ mod tests;
 pub use crate::lease::LeaseChange;
 pub use crate::mvcc::RevisionEvents;
 pub use alarm::{RaisedBy, alarms, alarms_raised, rejection_by_alarm};
-pub use compare::CompareResults;
 pub use deferred::read_deferred;
 pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
 pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, record_usage};

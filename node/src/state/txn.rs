@@ -14,10 +14,11 @@ use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
+use super::command;
 use super::command_context::CommandContext;
 use super::command_error::CommandError;
+use super::compare::CompareResults;
 use super::read_budget::ReadBudget;
-use super::{CompareResults, command};
 use crate::env::mutant_active;
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
 use crate::storage::View;

@@ -57,20 +57,30 @@ fn rows_read(earlier: &str, operation: impl Fn(usize) -> String) -> usize {
 }
 
 #[test]
-fn overlapping_compares_read_each_key_and_value_once() {
+fn overlapping_compares_share_one_sweep() {
     let of_ranges = rows_read("get a", |number| format!("{{ if value(k{number:03}..l)!={number} then get a }}"));
-    assert_eq!(of_ranges / KEYS, 2);
+    assert!(of_ranges < 9 * KEYS, "keys and values, three times in order and once in the sweep: {of_ranges}");
     let of_one_key = rows_read("get a", |number| format!("{{ if value(k000)={number} then get a }}"));
     assert!(of_one_key < 50, "{of_one_key}");
 }
 
 #[test]
-fn overlapping_deletions_and_ranges_pass_over_deleted_keys_once() {
-    assert_eq!(rows_read("get a", |number| format!("del k{:03}..l", 100 - number)) / KEYS, 1);
-    assert_eq!(rows_read("del k..l", |number| format!("get k{number:03}..l")) / KEYS, 2);
+fn compares_after_a_failure_or_in_another_branch_read_nothing() {
+    let txn = "{ if version(z)=1 and version(k..l)=1 then { if version(k..l)=1 then get a } }";
+    assert!(rows_read("get a", |_| txn.to_owned()) < KEYS);
 }
 
-/// `against_model.rs` checks few compares at a time.
+#[test]
+fn overlapping_deletions_and_ranges_skip_deleted_keys() {
+    assert_eq!(rows_read("get a", |number| format!("del k{:03}..l", 100 - number)) / KEYS, 1);
+    assert_eq!(
+        rows_read("del k..l", |number| format!("get k{number:03}..l")) / KEYS,
+        4,
+        "the deletion, and three ranges"
+    );
+}
+
+/// Alone they are evaluated in order, and together by the sweep.
 #[test]
 fn compares_have_the_same_results_together_as_alone() {
     let nesting = |txns: &[TxnRequest]| TxnRequest {
