@@ -399,6 +399,11 @@ fn interrupted_bootstrap_under_many_seeds() {
 }
 
 #[test]
+fn interrupted_self_replacement_under_many_seeds() {
+    under_many_seeds(sim::interrupted_self_replacement);
+}
+
+#[test]
 fn lost_initial_member_under_many_seeds() {
     under_many_seeds(sim::lost_initial_member);
 }

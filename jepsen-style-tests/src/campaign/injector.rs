@@ -1,11 +1,12 @@
 //! Executes the fault plan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_node::rt::{self, TestRng};
 
+use crate::checker::stopped::Causes;
 use crate::nemesis::{ActiveFaults, ClusterView, Fault, FaultClass, FaultPlan, Partition, PlannedFault, Stop};
 use crate::report::{FaultCounts, Timeline};
 use crate::testbed::{FaultResult, NodeIndex, Testbed};
@@ -39,7 +40,7 @@ pub struct FaultInjector {
     planned: u64,
     active_faults: ActiveFaults,
     fault_counts: BTreeMap<FaultClass, FaultCounts>,
-    expected_stops: BTreeSet<NodeIndex>,
+    stop_causes: BTreeMap<NodeIndex, Causes>,
 }
 
 impl FaultInjector {
@@ -51,7 +52,7 @@ impl FaultInjector {
             planned: 0,
             active_faults: ActiveFaults::default(),
             fault_counts: BTreeMap::new(),
-            expected_stops: BTreeSet::new(),
+            stop_causes: BTreeMap::new(),
         }
     }
 
@@ -59,9 +60,9 @@ impl FaultInjector {
         self.fault_counts
     }
 
-    /// Nodes that a fault may have stopped.
-    pub fn expected_stops(&self) -> impl Iterator<Item = NodeIndex> {
-        self.expected_stops.iter().copied()
+    /// The faults so far that may have stopped the node.
+    pub fn stop_causes(&self, node: NodeIndex) -> Causes {
+        self.stop_causes.get(&node).copied().unwrap_or_default()
     }
 
     fn log(&self, what: impl Into<String>) {
@@ -162,7 +163,11 @@ impl FaultInjector {
         if !is_instantaneous(fault) {
             self.active_faults.begin(fault);
         }
-        self.expected_stops.extend((0..self.testbed.nodes()).filter(|node| self.active_faults.may_stop(*node)));
+        for node in 0..self.testbed.nodes() {
+            let causes = self.stop_causes.entry(node).or_default();
+            causes.had_disk_fault |= self.active_faults.has_disk_fault(node);
+            causes.is_removed |= *fault == Fault::MemberRemove { node };
+        }
         FaultResult::Injected
     }
 

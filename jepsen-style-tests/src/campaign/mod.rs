@@ -13,7 +13,6 @@ mod content;
 mod injector;
 mod liveness;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use parking_lot::Mutex;
 
 use crate::checker::log_matching::{self, Applied};
 use crate::checker::monotonic::{self, StatusSample};
+use crate::checker::stopped;
 use crate::nemesis::FaultPlan;
 use crate::report::{Report, Timeline, Violation};
 use crate::testbed::{NodeIndex, Testbed, run_as_client};
@@ -42,8 +42,6 @@ struct Run {
     context: WorkloadContext,
     violations: Vec<Violation>,
     notes: Vec<String>,
-    /// Nodes that a fault may stop.
-    expected_stops: BTreeSet<NodeIndex>,
     samples: Arc<Mutex<Samples>>,
 }
 
@@ -60,14 +58,7 @@ pub async fn run(testbed: Arc<dyn Testbed>, plan: &FaultPlan, kind: WorkloadKind
     let context = WorkloadContext::new(Arc::clone(&testbed), plan, timeline.clone());
     timeline.record("campaign", format!("{}; {plan}", kind.name()));
     let workload = kind.build(&context);
-    let mut run = Run {
-        testbed,
-        context,
-        violations: Vec::new(),
-        notes: Vec::new(),
-        expected_stops: BTreeSet::new(),
-        samples: Arc::default(),
-    };
+    let mut run = Run { testbed, context, violations: Vec::new(), notes: Vec::new(), samples: Arc::default() };
     let mut injector = FaultInjector::new(Arc::clone(&run.testbed), timeline.clone());
     if run.wait_first_leader().await {
         run.check_safety(plan, &mut injector, &*workload).await;
@@ -145,18 +136,15 @@ impl Run {
         }
     }
 
-    /// A node may only stop by itself because of a disk fault. Returns those that have, since the last call.
+    /// A node may only stop by itself for an injected cause. Returns those that have, since the last call.
     fn check_stopped_nodes(&mut self, injector: &FaultInjector) -> Vec<NodeIndex> {
         let mut expected = Vec::new();
-        self.expected_stops.extend(injector.expected_stops());
         let members = self.testbed.members();
         for (node, reason) in self.testbed.halted_nodes() {
-            // Exception: a removed member stops when it detects that.
-            if reason.contains("removed from cluster") && !members.contains(&node) {
-                self.expected_stops.insert(node);
-            }
+            let mut causes = injector.stop_causes(node);
+            causes.is_removed |= !members.contains(&node);
             let what = format!("n{} halted: {reason}", node + 1);
-            if self.expected_stops.contains(&node) {
+            if stopped::is_expected(&reason, causes) {
                 self.log(what);
                 expected.push(node);
             } else {

@@ -16,6 +16,7 @@
 //!   log_matching  all members apply the same entry at an index
 //!   convergence   idle members have the same history
 //!   liveness      a connected majority soon agrees
+//!   stopped       a node stops by itself only for an injected cause
 //! ```
 //!
 //! To add one: write a file with its record type, a `check` that returns every violation, and tests with a correct
@@ -35,4 +36,5 @@ pub mod raft_safety;
 pub mod revisions;
 pub mod serializable;
 pub mod set;
+pub mod stopped;
 pub mod watch;

@@ -189,7 +189,7 @@ fn machine(class: FaultClass, view: &ClusterView, node: NodeIndex, rng: &mut Tes
 }
 
 fn policy(rng: &mut TestRng) -> CrashPolicy {
-    rng.pick(&[CrashPolicy::LoseUnsynced, CrashPolicy::KeepPrefix, CrashPolicy::KeepSubset])
+    rng.pick(&CrashPolicy::ALL)
 }
 
 #[cfg(test)]

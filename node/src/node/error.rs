@@ -89,6 +89,6 @@ pub enum StartError {
          --peer-key-file; for trials --auto-tls and --peer-auto-tls"
     )]
     NoCertificate { url: String },
-    #[error("directory unusable: {path}: {source}; check that it exists, is writable, and belongs to this user")]
+    #[error("directory unusable: {path}: {source}; check that it exists, is writable for this user, and has space")]
     Directory { path: PathBuf, source: std::io::Error },
 }

@@ -332,7 +332,7 @@ mod tests {
         let engine = open(&before);
         write(&*engine, "old").unwrap();
         engine.flush().unwrap();
-        for policy in [CrashPolicy::LoseUnsynced, CrashPolicy::KeepPrefix, CrashPolicy::KeepSubset] {
+        for policy in CrashPolicy::ALL {
             for changes in 0.. {
                 let disk = before.copy(changes);
                 let engine = open(&disk);

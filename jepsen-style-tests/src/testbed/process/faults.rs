@@ -223,9 +223,12 @@ impl FaultableCluster {
     pub(super) fn detect_stopped_nodes(&mut self) {
         for node in 0..self.slots.len() {
             if let Some(status) = self.cluster.nodes[node].ended() {
-                let last = self.cluster.logs(node).lines().last().unwrap_or("no output").to_owned();
+                // Other threads may log after the reason.
+                let log = self.cluster.log_text(node);
+                let reason = log.lines().rfind(|line| line.contains("node halted") || line.contains("startup failed"));
+                let reason = reason.or(log.lines().last()).unwrap_or("no output");
                 self.cluster.kill9(node);
-                self.stopped.push((node, format!("{status}: {last}")));
+                self.stopped.push((node, format!("{status}: {reason}")));
             }
         }
     }

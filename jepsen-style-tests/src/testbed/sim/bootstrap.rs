@@ -30,8 +30,7 @@ pub async fn interrupted_bootstrap(trace: Trace) {
         madsim::time::sleep(Duration::from_millis(thread_rng().gen_range(0..500))).await;
         let crashed = thread_rng().gen_range(0..cluster.len());
         if Some(crashed) != late {
-            let policies = [CrashPolicy::LoseUnsynced, CrashPolicy::KeepPrefix, CrashPolicy::KeepSubset];
-            cluster.crash(crashed, policies[thread_rng().gen_range(0..policies.len())]);
+            cluster.crash(crashed, CrashPolicy::ALL[thread_rng().gen_range(0..CrashPolicy::ALL.len())]);
             madsim::time::sleep(Duration::from_millis(thread_rng().gen_range(0..500))).await;
             cluster.restart(crashed);
         }

@@ -44,7 +44,7 @@ pub(super) async fn wait_for(cluster: &SimCluster, what: &str, mut is_so: impl F
     assert!(in_time.is_ok(), "{what} within {LIMIT:?}");
 }
 
-fn has_stable_voters(members: &MemberList, voters: usize) -> bool {
+pub(super) fn has_stable_voters(members: &MemberList, voters: usize) -> bool {
     !members.is_joint && members.voters().count() == voters
 }
 

@@ -24,6 +24,7 @@ use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
+use madsim::task::NodeId;
 use parking_lot::Mutex;
 
 use super::cluster_options::ClusterOptions;
@@ -76,8 +77,14 @@ impl MachineState {
     fn restart(&self) {
         self.disk.lock().kill();
         *self.server.lock() = None;
-        Handle::current().restart(madsim::plugin::node());
+        restart_process(madsim::plugin::node());
     }
+}
+
+/// Kills the process first, because madsim's restart alone leaves its ports bound.
+fn restart_process(machine: NodeId) {
+    Handle::current().kill(machine);
+    Handle::current().restart(machine);
 }
 
 pub struct SimCluster {
@@ -345,7 +352,7 @@ impl SimCluster {
         self.finish_power_loss(index);
         self.trace.log(format!("{} starts again", name(index)));
         self.machine_state(index).is_stopped.store(false, Ordering::Relaxed);
-        Handle::current().restart(self.machine_id(index));
+        restart_process(self.machine_id(index));
     }
 
     /// Connections stay open, and time passes.
@@ -393,7 +400,7 @@ impl SimCluster {
         Handle::current().get_node(self.machine_id(index)).expect("machines are never removed")
     }
 
-    pub fn machine_id(&self, index: NodeIndex) -> madsim::task::NodeId {
+    pub fn machine_id(&self, index: NodeIndex) -> NodeId {
         self.machine(index).handle.id()
     }
 

@@ -16,8 +16,9 @@ use crate::testbed::NodeIndex;
 
 const LOG_DIR: &str = "/data/wal";
 const SEGMENT_ENDING: &str = ".seg";
-/// One of two copies.
-const VOTE_FILE: &str = "meta.a";
+const VOTE_FILES: [&str; 2] = ["meta.a", "meta.b"];
+/// The record at the end of each of them.
+const VOTE_BYTES: usize = 512;
 const STATE_DIR: &str = "/data/state";
 /// After the header and the index records: see docs/FORMATS.md, "Raft log".
 const ENTRIES_START: usize = 4096 + 64 * LOG_SLOTS as usize;
@@ -30,7 +31,14 @@ pub(super) fn flip_bit(disk: &FaultyDisk, target: CorruptionTarget) -> Option<St
     match target {
         CorruptionTarget::Log => flip(disk, bit, choose),
         CorruptionTarget::State => flip_in(disk, &state_image(disk)?, bit, choose),
-        CorruptionTarget::Vote => flip_in(disk, &Path::new(LOG_DIR).join(VOTE_FILE), bit, choose),
+        CorruptionTarget::Vote => flip_in(disk, &Path::new(LOG_DIR).join(VOTE_FILES[0]), bit, choose),
+    }
+}
+
+/// No process may use the disk meanwhile.
+pub(super) fn corrupt_both_votes(disk: &FaultyDisk) {
+    for file in VOTE_FILES {
+        flip_in(disk, &Path::new(LOG_DIR).join(file), 0, |bytes| bytes - VOTE_BYTES).expect("the member has voted");
     }
 }
 

@@ -27,6 +27,7 @@ mod object_store;
 mod overload;
 mod policy;
 mod power_loss;
+mod replacement;
 mod scenarios;
 mod seed_sweep;
 mod testbed;
@@ -49,6 +50,7 @@ pub use overload::{
     renewal_beside_slow_apply,
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
+pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;

@@ -25,11 +25,10 @@ use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
 use crate::checker::raft_safety::RaftSafetyChecker;
+use crate::checker::stopped::REMOVED;
 use crate::nemesis::{ActiveFaults, Fault, FaultPlan, ServerSettings, Stop, SyncFailure, TruncationCrash};
 use crate::testbed::{FaultResult, NodeIndex, StateHash, Testbed};
 
-/// In the reason of a removed member that stops.
-const REMOVED: &str = "removed from cluster";
 const TRUE_RATE_PPM: u64 = 1_000_000;
 /// The runtime's default.
 const DEFAULT_DISK_LATENCY: Duration = Duration::from_micros(1500);

@@ -22,6 +22,10 @@ pub enum CrashPolicy {
     KeepSubset,
 }
 
+impl CrashPolicy {
+    pub const ALL: [Self; 3] = [Self::LoseUnsynced, Self::KeepPrefix, Self::KeepSubset];
+}
+
 /// Operations on the disk so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounters {

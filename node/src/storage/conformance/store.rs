@@ -254,7 +254,7 @@ fn crash_everywhere(
     check: impl Fn(&FaultyDisk, Outcome),
 ) {
     let mut tried = 0;
-    for policy in [CrashPolicy::LoseUnsynced, CrashPolicy::KeepPrefix, CrashPolicy::KeepSubset] {
+    for policy in CrashPolicy::ALL {
         for seed in 0..8 {
             for changes in 0.. {
                 let disk = disk.copy(seed);

@@ -10,8 +10,6 @@ use crate::rt::TestRng;
 use crate::types::Vote;
 use crate::wal::WalReadError;
 
-const POLICIES: [CrashPolicy; 3] = [CrashPolicy::LoseUnsynced, CrashPolicy::KeepPrefix, CrashPolicy::KeepSubset];
-
 #[derive(Clone, Debug)]
 enum Step {
     Append(Vec<RawEntry>),
@@ -219,7 +217,7 @@ fn crash_everywhere(seed: u64, steps: usize) -> u64 {
         let stopped = FaultyDisk::new(seed);
         stopped.power_off_after(cut);
         let crashed = run(&stopped, &planned_steps);
-        for policy in POLICIES {
+        for policy in CrashPolicy::ALL {
             let name = format!("seed {seed}, power off in change {cut} of {changes}, {policy:?}");
             let disk = stopped.copy(seed ^ cut << 8);
             disk.crash(policy);
