@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_node::rt::{self, TestRng};
 
-use crate::checker::stopped::Causes;
+use crate::checker::stopped::StopCauses;
 use crate::nemesis::{ActiveFaults, ClusterView, Fault, FaultClass, FaultPlan, Partition, PlannedFault, Stop};
 use crate::report::{FaultCounts, Timeline};
 use crate::testbed::{FaultResult, NodeIndex, Testbed};
@@ -40,11 +40,21 @@ pub struct FaultInjector {
     planned: u64,
     active_faults: ActiveFaults,
     fault_counts: BTreeMap<FaultClass, FaultCounts>,
-    stop_causes: BTreeMap<NodeIndex, Causes>,
+    stop_causes: StopCauses,
+    halts: Vec<NodeHalt>,
+}
+
+/// A node has stopped by itself.
+pub struct NodeHalt {
+    pub node: NodeIndex,
+    pub reason: String,
+    /// An earlier fault explains it.
+    pub is_expected: bool,
 }
 
 impl FaultInjector {
     pub fn new(testbed: Arc<dyn Testbed>, timeline: Timeline) -> Self {
+        let stop_causes = StopCauses::new(testbed.nodes());
         Self {
             testbed,
             timeline,
@@ -52,7 +62,8 @@ impl FaultInjector {
             planned: 0,
             active_faults: ActiveFaults::default(),
             fault_counts: BTreeMap::new(),
-            stop_causes: BTreeMap::new(),
+            stop_causes,
+            halts: Vec::new(),
         }
     }
 
@@ -60,9 +71,18 @@ impl FaultInjector {
         self.fault_counts
     }
 
-    /// The faults so far that may have stopped the node.
-    pub fn stop_causes(&self, node: NodeIndex) -> Causes {
-        self.stop_causes.get(&node).copied().unwrap_or_default()
+    /// Since the last call.
+    pub fn take_halts(&mut self) -> Vec<NodeHalt> {
+        self.collect_halts();
+        std::mem::take(&mut self.halts)
+    }
+
+    /// Runs before each fault, so that a fault explains no earlier halt.
+    fn collect_halts(&mut self) {
+        for (node, reason) in self.testbed.halted_nodes() {
+            let is_expected = self.stop_causes.explain(node, self.testbed.runs_holdfast().then_some(&reason));
+            self.halts.push(NodeHalt { node, reason, is_expected });
+        }
     }
 
     fn log(&self, what: impl Into<String>) {
@@ -151,11 +171,16 @@ impl FaultInjector {
     }
 
     async fn begin(&mut self, fault: &Fault) -> FaultResult {
+        self.collect_halts();
         self.log(format!("begins: {fault}"));
         match rt::timeout(FAULT_TIMEOUT, self.testbed.inject_fault(fault)).await {
             Ok(FaultResult::Injected) => {}
             Ok(FaultResult::Unsupported) => {
                 self.log(format!("not supported: {fault}"));
+                // A removal without a response may still take effect.
+                if matches!(fault, Fault::MemberRemove { .. }) {
+                    self.stop_causes.record(fault);
+                }
                 return FaultResult::Unsupported;
             }
             Err(_) => self.log(format!("fault timed out after {FAULT_TIMEOUT:?}: {fault}")),
@@ -163,11 +188,7 @@ impl FaultInjector {
         if !is_instantaneous(fault) {
             self.active_faults.begin(fault);
         }
-        for node in 0..self.testbed.nodes() {
-            let causes = self.stop_causes.entry(node).or_default();
-            causes.had_disk_fault |= self.active_faults.has_disk_fault(node);
-            causes.is_removed |= *fault == Fault::MemberRemove { node };
-        }
+        self.stop_causes.record(fault);
         FaultResult::Injected
     }
 

@@ -22,13 +22,12 @@ use parking_lot::Mutex;
 
 use crate::checker::log_matching::{self, Applied};
 use crate::checker::monotonic::{self, StatusSample};
-use crate::checker::stopped;
 use crate::nemesis::FaultPlan;
 use crate::report::{Report, Timeline, Violation};
 use crate::testbed::{NodeIndex, Testbed, run_as_client};
 use crate::workload::{Workload, WorkloadContext, WorkloadKind};
 
-use injector::FaultInjector;
+use injector::{FaultInjector, NodeHalt};
 
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Faults go on meanwhile, so a client of the lease workload may have ten more calls that time out after 3 s.
@@ -65,6 +64,7 @@ pub async fn run(testbed: Arc<dyn Testbed>, plan: &FaultPlan, kind: WorkloadKind
         run.check_liveness(plan, &mut injector).await;
         run.run_final_checks(&mut injector, &*workload).await;
     }
+    run.check_stopped_nodes(&mut injector);
     let Run { mut violations, notes, context, .. } = run;
     violations.extend(context.bad_responses().iter().map(|what| Violation::of("answers", what)));
     for violation in &violations {
@@ -137,14 +137,11 @@ impl Run {
     }
 
     /// A node may only stop by itself for an injected cause. Returns those that have, since the last call.
-    fn check_stopped_nodes(&mut self, injector: &FaultInjector) -> Vec<NodeIndex> {
+    fn check_stopped_nodes(&mut self, injector: &mut FaultInjector) -> Vec<NodeIndex> {
         let mut expected = Vec::new();
-        let members = self.testbed.members();
-        for (node, reason) in self.testbed.halted_nodes() {
-            let mut causes = injector.stop_causes(node);
-            causes.is_removed |= !members.contains(&node);
+        for NodeHalt { node, reason, is_expected } in injector.take_halts() {
             let what = format!("n{} halted: {reason}", node + 1);
-            if stopped::is_expected(&reason, causes) {
+            if is_expected {
                 self.log(what);
                 expected.push(node);
             } else {
@@ -195,7 +192,6 @@ impl Run {
             Ok(took) => self.log(format!("all are equal after {took:?}")),
             Err(what) => self.add_violation(Violation::of("convergence", what)),
         }
-        self.check_stopped_nodes(injector);
         let last_reads: BoxFuture<'static, ()> = workload.final_reads(&self.context);
         if rt::timeout(FINAL_READS_TIMEOUT, run_as_client(&self.testbed, last_reads)).await.is_err() {
             self.add_violation(Violation::of(

@@ -55,7 +55,7 @@ pub enum Outcome {
     MemberOut { reason: String },
     /// No writes are possible, and a member logs why.
     ClusterWaits { reason: String },
-    /// One of these two, and no member logs an error.
+    /// One of these two, and no member logs an error. Or a member has crashed.
     Unexplained { reason: String },
     /// A read returned something else than what was written.
     Wrong { detail: String },
@@ -223,6 +223,10 @@ impl Testbed {
         let (damage, outcome) = match self.setup {
             Setup::OwnDisks => self.hit_disks(scenario, seed, &mut random).await,
             Setup::WholeLog | Setup::PurgedLog => self.hit_files(scenario, &mut random).await,
+        };
+        let outcome = match self.cluster.take_crashes() {
+            Some(reason) if outcome.is_right_for(scenario) => Outcome::Unexplained { reason },
+            _ => outcome,
         };
         Round { shape: self.shape, scenario, seed, damage, outcome }
     }

@@ -82,17 +82,13 @@ impl ActiveFaults {
 
     /// Whether a fault may make the node stop by itself.
     pub fn may_stop(&self, node: NodeIndex) -> bool {
-        self.has_disk_fault(node) || self.faults.contains(&Fault::MemberRemove { node })
-    }
-
-    /// A disk that is only slow does not count.
-    pub fn has_disk_fault(&self, node: NodeIndex) -> bool {
         self.faults.iter().any(|fault| match fault {
             Fault::FailWrites { node: hit }
             | Fault::FailSync { node: hit, .. }
             | Fault::FullDisk { node: hit }
             | Fault::HungDisk { node: hit }
-            | Fault::Corruption { node: hit, .. } => *hit == node,
+            | Fault::Corruption { node: hit, .. }
+            | Fault::MemberRemove { node: hit } => *hit == node,
             _ => false,
         })
     }

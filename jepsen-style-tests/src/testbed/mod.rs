@@ -101,6 +101,11 @@ pub trait Testbed: Send + Sync {
 
     /// Since the last call, with the reasons.
     fn halted_nodes(&self) -> Vec<(NodeIndex, String)>;
+
+    /// False for etcd, whose reasons are not checked.
+    fn runs_holdfast(&self) -> bool {
+        true
+    }
 }
 
 /// Runs a task on the clients' machine, and returns its result.

@@ -342,9 +342,17 @@ impl ProcessCluster {
     pub fn add_flag(&mut self, index: NodeIndex, flag: &str) {
         self.nodes[index].flags.push(flag.to_owned());
     }
+
+    /// Describes the panics and crashes of Holdfast since the last call.
+    pub fn take_crashes(&mut self) -> Option<String> {
+        let describe = |node: &mut NodeProcess| node.take_crash().map(|how| format!("{} crashed: {how}", node.name));
+        let crashes: Vec<String> = self.nodes.iter_mut().filter_map(describe).collect();
+        (!crashes.is_empty()).then(|| crashes.join("; "))
+    }
 }
 
 impl Drop for ProcessCluster {
+    /// Panics after an unreported crash, which a restart or a client's retry would otherwise hide from the test.
     fn drop(&mut self) {
         let panics = std::thread::panicking();
         for node in &mut self.nodes {
@@ -361,6 +369,9 @@ impl Drop for ProcessCluster {
         if std::env::var_os("HOLDFAST_KEEP").is_some() {
             self.folder.disable_cleanup(true);
             eprintln!("data and logs are in {}", self.folder.path().display());
+        }
+        if !panics && let Some(crashes) = self.take_crashes() {
+            panic!("{crashes}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A cluster of processes with its active faults.
 
+use std::os::unix::process::ExitStatusExt as _;
 use std::time::{Duration, Instant};
 
 use holdfast_client::JoinAs;
@@ -9,6 +10,7 @@ use super::cluster_spec::Server;
 use super::corruption;
 use super::links::{End, Rule};
 use super::node_disk::{DiskCondition, NodeDisk};
+use super::node_process::SIGTERM;
 use crate::nemesis::{ActiveFaults, CorruptionTarget, Fault, ServerSettings, Stop};
 use crate::testbed::{FaultResult, NodeIndex};
 
@@ -48,7 +50,7 @@ pub(super) struct FaultableCluster {
     joined: Vec<(Fault, NodeIndex)>,
     /// A disk was full: its alarm may outlast that.
     may_be_alarmed: bool,
-    /// With the last line of their log.
+    /// With their reasons. Includes panics that did not end the process.
     pub stopped: Vec<(NodeIndex, String)>,
 }
 
@@ -161,7 +163,6 @@ impl FaultableCluster {
             // The final checks report what is left.
             while begun.elapsed() < ALARMS_MAX && self.cluster.clear_alarms(SUPERVISION_INTERVAL).await.is_err() {
                 // A node may have exited a moment before space was freed.
-                self.detect_stopped_nodes();
                 self.apply_faults();
             }
         }
@@ -169,6 +170,7 @@ impl FaultableCluster {
 
     /// Applies all active faults to links, disks and processes.
     pub(super) fn apply_faults(&mut self) {
+        self.detect_stopped_nodes();
         self.apply_link_faults();
         for node in 0..self.slots.len() {
             let is_wanted = self.slots[node].is_member && !self.active_faults.is_down(node);
@@ -230,6 +232,7 @@ impl FaultableCluster {
                 self.cluster.kill9(node);
                 self.stopped.push((node, format!("{status}: {reason}")));
             }
+            self.stopped.extend(self.cluster.nodes[node].take_crash().map(|crash| (node, crash)));
         }
     }
 
@@ -264,6 +267,10 @@ impl FaultableCluster {
             while self.cluster.is_running(node) && begun.elapsed() < STOP_MAX {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+        }
+        // The signal ends a process that has no handler for it yet.
+        if self.cluster.nodes[node].ended().is_some_and(|end| !end.success() && end.signal() != Some(SIGTERM)) {
+            self.detect_stopped_nodes();
         }
         self.kill(node);
     }

@@ -177,14 +177,14 @@ impl ProcessCluster {
         Ok(())
     }
 
-    /// In etcd every member added here votes at once.
+    /// Ignores learners, which the workload `membership` leaves behind. In etcd every member added here votes at once.
     pub(super) async fn all_vote(&self, members: usize) -> bool {
         if self.server() == Server::Etcd {
             return true;
         }
         let Ok(known) = self.watcher(REQUEST_TIMEOUT).topology().await else { return false };
         let voters: u32 = known.zones.iter().map(|zone| zone.voters).sum();
-        (known.members.len(), voters as usize) == (members, members)
+        voters as usize == members
     }
 
     /// After a full disk has free space again. etcd's alarms must be disarmed.

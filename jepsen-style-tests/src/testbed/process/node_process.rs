@@ -1,7 +1,9 @@
 //! One node: its addresses, folder, log, and process while it runs.
 
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -10,6 +12,10 @@ use super::address::Addresses;
 use super::cluster_spec::{PeerHosts, Scheme, Server};
 use super::command::command;
 use super::program::{Program, find, holdfast_bin};
+
+pub(super) const SIGTERM: i32 = 15;
+/// SIGILL, SIGABRT, SIGBUS, SIGFPE and SIGSEGV.
+const CRASH_SIGNALS: [i32; 5] = [4, 6, 7, 8, 11];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinMode {
@@ -46,6 +52,10 @@ pub(super) struct NodeProcess {
     further: BTreeMap<String, String>,
     /// Length of the log at the last start.
     log_begin: u64,
+    /// Bytes of the log that were searched for panics.
+    log_searched: u64,
+    /// The end of an earlier process by one of [`CRASH_SIGNALS`], until it is reported.
+    crash: Option<ExitStatus>,
     child: Option<Child>,
     paused: bool,
 }
@@ -96,6 +106,8 @@ impl NodeProcess {
             flags: Vec::new(),
             further: BTreeMap::new(),
             log_begin: 0,
+            log_searched: 0,
+            crash: None,
             child: None,
             paused: false,
         }
@@ -160,6 +172,8 @@ impl NodeProcess {
     /// The output is appended to the log.
     pub(super) fn spawn(&mut self) {
         assert!(!self.is_running(), "{} is already running", self.name);
+        // Records how the previous process ended.
+        self.kill9();
         let log = OpenOptions::new().create(true).append(true).open(&self.log).expect("the log can be opened");
         self.log_begin = log.metadata().expect("the log has a length").len();
         let same_log = log.try_clone().expect("a file can be duplicated");
@@ -196,9 +210,32 @@ impl NodeProcess {
         if let Some(mut child) = self.child.take() {
             // It may have exited by itself.
             let _already_gone = child.kill();
-            child.wait().expect("a killed child ends");
+            let status = child.wait().expect("a killed child ends");
+            if status.signal().is_some_and(|signal| CRASH_SIGNALS.contains(&signal)) {
+                self.crash = Some(status);
+            }
         }
         self.paused = false;
+    }
+
+    /// A panic or a crash of Holdfast since the last call. A crash counts after the next `kill9` or `spawn`.
+    pub(super) fn take_crash(&mut self) -> Option<String> {
+        if self.server != Server::Holdfast {
+            return None;
+        }
+        let lines = self.read_new_lines().unwrap_or_default();
+        let panic = lines.lines().find(|line| line.contains("thread panicked")).map(str::to_owned);
+        panic.or(self.crash.take().map(|status| status.to_string()))
+    }
+
+    /// The complete lines of the log since the last call.
+    fn read_new_lines(&mut self) -> io::Result<String> {
+        let (mut log, mut bytes) = (File::open(&self.log)?, Vec::new());
+        log.seek(SeekFrom::Start(self.log_searched))?;
+        log.read_to_end(&mut bytes)?;
+        let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        self.log_searched += complete as u64;
+        Ok(String::from_utf8_lossy(&bytes[..complete]).into_owned())
     }
 
     pub(super) fn signal(&mut self, signal: &str) {
@@ -232,5 +269,34 @@ impl NodeProcess {
 impl Drop for NodeProcess {
     fn drop(&mut self) {
         self.kill9();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testbed::process::{ProcessCluster, ProcessClusterSpec};
+
+    fn cluster() -> ProcessCluster {
+        ProcessCluster::prepare(&ProcessClusterSpec::of(Server::Holdfast, 1))
+    }
+
+    #[tokio::test]
+    async fn logged_panic_is_reported_once_when_its_line_is_complete() {
+        let node = &mut cluster().nodes[0];
+        std::fs::write(&node.log, "ready\nthread pan").unwrap();
+        assert_eq!(node.take_crash(), None);
+        std::fs::write(&node.log, "ready\nthread panicked: overflow\nmore\n").unwrap();
+        assert_eq!(node.take_crash().as_deref(), Some("thread panicked: overflow"));
+        assert_eq!(node.take_crash(), None);
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "n1 crashed: signal: 6")]
+    async fn crashed_process_fails_the_test() {
+        let mut cluster = cluster();
+        let mut child = Command::new("sh").args(["-c", "ulimit -c 0; kill -s ABRT $$"]).spawn().unwrap();
+        child.wait().unwrap();
+        cluster.nodes[0].child = Some(child);
     }
 }

@@ -35,6 +35,7 @@ impl From<Server> for ServerBinary {
 }
 
 pub struct ProcessTestbed {
+    server: Server,
     /// Locked during requests to nodes.
     state: tokio::sync::Mutex<FaultableCluster>,
     /// Readable without that lock.
@@ -71,7 +72,7 @@ impl ProcessTestbed {
         }
         state.cluster.wait_formed().await;
         let facts = Mutex::new(cluster_info(&state));
-        Self { state: tokio::sync::Mutex::new(state), info: facts, stopped: Mutex::default() }
+        Self { server, state: tokio::sync::Mutex::new(state), info: facts, stopped: Mutex::default() }
     }
 
     /// Depends on the tools and permissions.
@@ -221,7 +222,16 @@ impl Testbed for ProcessTestbed {
     }
 
     fn halted_nodes(&self) -> Vec<(NodeIndex, String)> {
+        // The sampler detects them itself when it has the lock.
+        if let Ok(mut state) = self.state.try_lock() {
+            state.detect_stopped_nodes();
+            self.publish(&mut state);
+        }
         std::mem::take(&mut self.stopped.lock())
+    }
+
+    fn runs_holdfast(&self) -> bool {
+        self.server == Server::Holdfast
     }
 }
 

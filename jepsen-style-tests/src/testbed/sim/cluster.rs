@@ -1,6 +1,6 @@
 //! Simulated nodes: machines with an address, a persistent disk, and a server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use super::cluster_options::ClusterOptions;
 use super::object_store::FaultyObjectStore;
 use super::{Trace, limits};
+use crate::checker::stopped::is_join_failure;
 use crate::testbed::{NodeIndex, StateHash};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -54,8 +55,8 @@ pub(super) struct MachineState {
     pub server: Mutex<Option<Arc<Node>>>,
     /// It will happen in one of the next disk operations; see `power_loss.rs`.
     pub power_loss: Mutex<Option<CrashPolicy>>,
-    /// Why the server stopped by itself, until it is read.
-    halted: Mutex<Option<String>>,
+    /// Why the server stopped by itself, each time, until it is read.
+    halted: Mutex<VecDeque<String>>,
     /// Stopped by itself, and not restarted.
     is_stopped: AtomicBool,
 }
@@ -65,7 +66,7 @@ impl MachineState {
     fn halt(&self, reason: &str) {
         let disk = self.disk.lock().clone();
         if disk.has_power() {
-            *self.halted.lock() = Some(reason.to_owned());
+            self.halted.lock().push_back(reason.to_owned());
             self.is_stopped.store(true, Ordering::Relaxed);
             disk.kill();
         }
@@ -342,9 +343,9 @@ impl SimCluster {
         madsim::time::sleep(Duration::from_millis(1)).await;
     }
 
-    /// Why the server stopped by itself since the last call.
+    /// Why the server stopped by itself. Returns each halt once, the oldest first.
     pub fn take_halted(&self, index: NodeIndex) -> Option<String> {
-        self.machine_state(index).halted.lock().take()
+        self.machine_state(index).halted.lock().pop_front()
     }
 
     /// With the data on its disk.
@@ -473,7 +474,7 @@ async fn serve(state: Arc<MachineState>, object_store: FaultyObjectStore) {
             futures::future::pending().await
         }
         // It found no cluster, or is not a member yet: restart it, as a supervisor would. That frees its ports.
-        Err(StartError::Bootstrap(error)) if joins => {
+        Err(StartError::Bootstrap(error)) if joins && is_join_failure(&error.to_string()) => {
             tracing::warn!(%error, "node join failed, retrying");
             madsim::time::sleep(REJOIN_INTERVAL).await;
             state.restart();

@@ -20,12 +20,11 @@ use parking_lot::Mutex;
 
 use super::cluster::{SimCluster, state_hash};
 use super::trace::Trace;
-use super::{ClusterOptions, archive};
+use super::{ClusterOptions, archive, members};
 use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
 use crate::checker::raft_safety::RaftSafetyChecker;
-use crate::checker::stopped::REMOVED;
 use crate::nemesis::{ActiveFaults, Fault, FaultPlan, ServerSettings, Stop, SyncFailure, TruncationCrash};
 use crate::testbed::{FaultResult, NodeIndex, StateHash, Testbed};
 
@@ -60,8 +59,6 @@ struct State {
     joined: Vec<(Fault, NodeIndex)>,
     /// Until they have repaired themselves.
     corrupt_nodes: BTreeSet<NodeIndex>,
-    /// Their removal timed out, and may have taken effect late.
-    perhaps_removed: BTreeSet<NodeIndex>,
     /// They have the first indexes.
     initial_nodes: NodeIndex,
     truncation_crash: TruncationCrash,
@@ -125,7 +122,6 @@ impl SimTestbed {
             learners: BTreeSet::new(),
             joined: Vec::new(),
             corrupt_nodes: BTreeSet::new(),
-            perhaps_removed: BTreeSet::new(),
             initial_nodes: cluster.len(),
             truncation_crash: plan.truncation_crash,
         };
@@ -280,7 +276,7 @@ impl SimTestbed {
             }
             Fault::MemberAdd { zone } | Fault::LearnerAdd { zone } => self.add_member(fault, zone).await,
             Fault::MemberRemove { node } => {
-                if !self.remove_member(self.member_indexes(), *node).await {
+                if !members::remove(&self.cluster, self.member_indexes(), *node).await {
                     return FaultResult::Unsupported;
                 }
                 self.state.lock().members.remove(node);
@@ -443,8 +439,7 @@ impl Testbed for SimTestbed {
     }
 
     fn halted_nodes(&self) -> Vec<(NodeIndex, String)> {
-        let halted = (0..self.cluster.len()).filter_map(|node| Some((node, self.cluster.take_halted(node)?)));
-        let perhaps_removed = self.state.lock().perhaps_removed.clone();
-        halted.filter(|(node, reason)| !(reason.contains(REMOVED) && perhaps_removed.contains(node))).collect()
+        let halts = |node| std::iter::from_fn(move || Some((node, self.cluster.take_halted(node)?)));
+        (0..self.cluster.len()).flat_map(halts).collect()
     }
 }

@@ -28,16 +28,6 @@ impl SimTestbed {
         FaultResult::Injected
     }
 
-    /// Returns whether the removal was confirmed. An unconfirmed one is recorded, because it may still take effect and
-    /// halt the node.
-    pub(super) async fn remove_member(&self, through: Vec<NodeIndex>, node: NodeIndex) -> bool {
-        let is_confirmed = members::remove(&self.cluster, through, node).await;
-        if !is_confirmed {
-            self.state.lock().perhaps_removed.insert(node);
-        }
-        is_confirmed
-    }
-
     /// If the removal fails, the node stays.
     pub(super) async fn remove_joined(&self, fault: &Fault) {
         let node_index = {
@@ -45,7 +35,7 @@ impl SimTestbed {
             let Some(at) = state.joined.iter().position(|(joined, _)| joined == fault) else { return };
             state.joined.remove(at).1
         };
-        if self.remove_member(self.member_indexes(), node_index).await {
+        if members::remove(&self.cluster, self.member_indexes(), node_index).await {
             let state = &mut *self.state.lock();
             state.members.remove(&node_index);
             state.learners.remove(&node_index);
@@ -121,7 +111,7 @@ impl SimTestbed {
             .filter(|node_index| !wanted.contains(node_index) && !learners.contains(node_index))
             .collect();
         for extra in &extras {
-            self.remove_member(known.clone(), *extra).await;
+            members::remove(&self.cluster, known.clone(), *extra).await;
         }
         let missing: Vec<NodeIndex> =
             wanted.union(&learners).copied().filter(|node_index| !listed.contains(node_index)).collect();
