@@ -49,6 +49,11 @@ fn failover_under_many_seeds() {
 }
 
 #[test]
+fn delayed_acks_under_many_seeds() {
+    under_many_seeds(sim::delayed_acks);
+}
+
+#[test]
 fn elections_with_slow_disks_under_many_seeds() {
     under_many_seeds(sim::slow_disk_election);
 }

@@ -192,7 +192,15 @@ impl FaultInjector {
         FaultResult::Injected
     }
 
+    fn expect_removal_of_added(&mut self) {
+        self.collect_halts();
+        self.stop_causes.record_removal_of_added(self.testbed.nodes());
+    }
+
     async fn end_fault(&mut self, fault: &Fault) {
+        if matches!(fault, Fault::MemberAdd { .. } | Fault::LearnerAdd { .. }) {
+            self.expect_removal_of_added();
+        }
         self.active_faults.end(fault);
         if rt::timeout(FAULT_TIMEOUT, self.testbed.end_fault(fault)).await.is_err() {
             self.log(format!("fault not ended after {FAULT_TIMEOUT:?}: {fault}"));
@@ -201,6 +209,7 @@ impl FaultInjector {
     }
 
     pub async fn heal(&mut self) {
+        self.expect_removal_of_added();
         self.active_faults.end_all();
         if rt::timeout(FAULT_TIMEOUT, self.testbed.heal()).await.is_err() {
             self.log(format!("not healed after {FAULT_TIMEOUT:?}"));

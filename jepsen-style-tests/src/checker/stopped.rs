@@ -17,7 +17,9 @@ enum Cause {
     IoError,
     FullDisk,
     Corruption,
-    MembershipChange,
+    Join,
+    /// The node may also join again.
+    Removal,
 }
 
 impl Cause {
@@ -25,9 +27,10 @@ impl Cause {
         match self {
             Self::IoError => mentions(reason, &IO_ERRORS),
             // A full disk stops no running member.
-            Self::FullDisk => reason.contains("startup failed") && reason.contains("No space left on device"),
+            Self::FullDisk => reason.contains("startup failed") && reason.to_lowercase().contains("no space left"),
             Self::Corruption => reason.contains("corrupt"),
-            Self::MembershipChange => reason.contains("removed from cluster") || is_join_failure(reason),
+            Self::Join => is_join_failure(reason),
+            Self::Removal => reason.contains("removed from cluster") || is_join_failure(reason),
         }
     }
 }
@@ -50,15 +53,20 @@ impl StopCauses {
             Fault::FailWrites { node } | Fault::FailSync { node, .. } => (node, Cause::IoError),
             Fault::FullDisk { node } => (node, Cause::FullDisk),
             Fault::Corruption { node, .. } => (node, Cause::Corruption),
-            Fault::MemberRemove { node } => (node, Cause::MembershipChange),
+            Fault::MemberRemove { node } => (node, Cause::Removal),
             _ => return,
         });
+    }
+
+    /// The campaign begins to remove the added ones among its first `nodes` nodes.
+    pub fn record_removal_of_added(&mut self, nodes: usize) {
+        self.causes.extend((self.initial_nodes..nodes).map(|node| (node, Cause::Removal)));
     }
 
     /// Without a `reason`, each cause explains the stop.
     pub fn explain(&self, node: NodeIndex, reason: Option<&str>) -> bool {
         let recorded = self.causes.iter().filter(|(hit, _)| *hit == node).map(|(_, cause)| *cause);
-        let mut causes = recorded.chain((node >= self.initial_nodes).then_some(Cause::MembershipChange));
+        let mut causes = recorded.chain((node >= self.initial_nodes).then_some(Cause::Join));
         causes.any(|cause| reason.is_none_or(|reason| cause.explains(reason) && !mentions(reason, &BUGS)))
     }
 }
@@ -115,5 +123,12 @@ mod tests {
     fn only_an_added_node_may_fail_to_join() {
         let (causes, reason) = (StopCauses::new(3), Some("startup failed: no peer reachable"));
         assert!(causes.explain(3, reason) && !causes.explain(2, reason));
+    }
+
+    #[test]
+    fn added_node_is_removed_only_on_request() {
+        let (mut causes, reason) = (StopCauses::new(3), Some("member removed from cluster"));
+        causes.record_removal_of_added(4);
+        assert_eq!([2, 3, 4].map(|node| causes.explain(node, reason)), [false, true, false]);
     }
 }

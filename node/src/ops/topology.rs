@@ -23,6 +23,8 @@ use crate::{policy, rt};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// For the read that shows whether reads work. Short, because it follows the wait for the members.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// For the confirmation of a removal. The querying member waits twice as long.
+const REMOVAL_TIMEOUT_MS: u64 = 500;
 /// Health of a member with an older copy of its data directory.
 const STALE_DISK: &str = "stale(disk)";
 
@@ -70,7 +72,7 @@ impl Ops {
         let mut answer = peer::HelloResponse { applied_index, ..self.hello(&members) };
         if let Some(on_disk) = request.on_disk {
             answer.acknowledged = self.peers().acknowledged().compare(&on_disk);
-            answer.removed = self.has_removed(MemberId(on_disk.member));
+            answer.removed = self.has_removed(MemberId(on_disk.member)).await;
         }
         if request.initial_member_id != 0 {
             let bootstrap_record = Arc::clone(&self.inner.bootstrap_record);
@@ -90,10 +92,14 @@ impl Ops {
 
     /// Whether this member leads and `member` was removed. The log may have uncommitted changes, and the state may lack
     /// the last ones, so both must lack the member.
-    fn has_removed(&self, member: MemberId) -> bool {
-        let leads = self.replica().is_live_leader();
-        let has_member = |members: &MemberList| members.get(member).is_some();
-        leads && !has_member(&self.members()) && self.applied_members().is_ok_and(|agreed| !has_member(&agreed))
+    async fn has_removed(&self, member: MemberId) -> bool {
+        let lacks_member = |members: MemberList| members.get(member).is_none();
+        let is_absent = || lacks_member(self.members()) && self.applied_members().is_ok_and(lacks_member);
+        if !self.replica().is_live_leader() || !is_absent() {
+            return false;
+        }
+        // A quorum confirms the leader, because a replaced one lacks the members that its successor has added.
+        self.read_index_as_leader(Deadline::after_ms(REMOVAL_TIMEOUT_MS)).await.is_ok() && is_absent()
     }
 
     /// Peers query the state every second, so its age is about that exact.

@@ -205,12 +205,17 @@ pub fn append_from_wire(wire: peer::AppendRequest) -> io::Result<AppendEntriesRe
 
 /// Requires consecutive entries after `prev`, with terms that never decrease or exceed the leader's.
 fn check_append(request: &AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
+    let leader = vote(&request.vote).term;
+    // A stalled stream may pair its old vote with a later term's commit (openraft #2245). The follower would then apply
+    // entries that this later term has replaced.
+    if let Some(commit) = request.leader_commit.as_ref().map(log_id).filter(|commit| commit.term > leader) {
+        return Err(invalid(format!("invalid append: leader term {leader}, commit {commit}")));
+    }
     let mut before = request.prev_log_id.as_ref().map(log_id);
     for current in request.entries.iter().map(|entry| log_id(&entry.log_id)) {
         let follows = before.is_none_or(|before| current.index == before.index + 1 && current.term >= before.term);
-        if !follows || current.term > vote(&request.vote).term {
+        if !follows || current.term > leader {
             let before = before.map_or("log start".to_owned(), |before| before.to_string());
-            let leader = vote(&request.vote).term;
             return Err(invalid(format!("invalid append: leader term {leader}, {current} after {before}")));
         }
         before = Some(current);
@@ -280,6 +285,15 @@ mod tests {
             entries: entries.iter().map(entry).collect(),
             ..Default::default()
         }
+    }
+
+    #[test]
+    fn commit_of_a_later_term_than_the_leaders_is_rejected() {
+        let with_commit = |term| {
+            let leader_commit = Some(peer::LogId { term, index: 9 });
+            append_from_wire(peer::AppendRequest { leader_commit, ..append(2, Some((2, 5)), &[]) })
+        };
+        assert!(with_commit(1).is_ok() && with_commit(2).is_ok() && with_commit(3).is_err());
     }
 
     #[test]

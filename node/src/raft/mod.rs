@@ -13,9 +13,11 @@
 //! Only this folder uses openraft. `start.rs` explains the settings.
 
 mod acknowledged;
+mod append_stream;
 mod bootstrap_record;
 mod candidacy;
 mod checkpoints;
+mod confirmations;
 #[cfg(test)]
 mod conformance;
 mod convert;
@@ -65,9 +67,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError};
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
-use openraft::raft::ReadPolicy;
 
 pub use acknowledged::{Acknowledged, HistoryMismatch, StaleDisk, run_saving};
 pub use bootstrap_record::{BootstrapRecord, Incarnation};
@@ -86,7 +87,7 @@ pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each
 pub use types::{EncodedBatch, Member};
 
 use crate::apply::{Applier, CommitIndex, CorruptEntries};
-use crate::env::{Disk, Halt, mutant_active, sometimes};
+use crate::env::{Disk, Halt};
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
@@ -266,25 +267,6 @@ impl Replica {
                 Err(_dropped) => Err(stopped(&"raft core stopped")),
             }
         })
-    }
-
-    /// The log position that a linearizable read must wait for, after a quorum has confirmed this leader (Raft
-    /// dissertation, §6.4).
-    pub async fn read_index(&self) -> Result<LogId, ReadIndexError> {
-        if mutant_active!(StaleReadIndex) && self.is_leader() {
-            return Ok(self.applied());
-        }
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => Ok(convert::log_id(linearizer.read_log_id().log_id())),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(MemberId) })
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                sometimes!(ReadWithoutQuorum);
-                Err(ReadIndexError::NoQuorum)
-            }
-            Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Stopped(fatal.to_string())),
-        }
     }
 
     /// Resolves when `index` is applied. The caller sets a deadline.

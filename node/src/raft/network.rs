@@ -4,9 +4,10 @@
 //! it, so requests get one here, based on the follower's rate (`flow.rs`). The stream ends if the next entry cannot be
 //! read, and openraft then checks again what the follower needs.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -26,11 +27,12 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
+use super::append_stream::{before_unreadable, with_answer_timeouts};
 use super::checkpoints::Checkpoints;
 use super::convert;
 use super::election_backoff::ElectionBackoff;
 use super::entry_admission;
-use super::flow::{Flow, Flows};
+use super::flow::Flows;
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
 use super::runtime;
@@ -138,11 +140,11 @@ pub struct PeerConnection {
     peer_metrics: OnePeerMetrics,
 }
 
-fn unreachable(status: &Status) -> RPCError<TypeConfig> {
+pub(super) fn unreachable(status: &Status) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(status))
 }
 
-fn broken(detail: impl ToString) -> RPCError<TypeConfig> {
+pub(super) fn broken(detail: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&AnyError::error(detail.to_string())))
 }
 
@@ -243,11 +245,12 @@ impl PeerConnection {
         let sent_bytes = self.peer_metrics.sent_bytes.clone();
         let is_stuck = Arc::new(AtomicBool::new(false));
         let sending = flow.clone();
-        let term = Arc::new(AtomicU64::new(0));
-        let request_term = Arc::clone(&term);
+        // The follower answers each request, in order.
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let (stamps, peers) = (Arc::clone(&unanswered), self.peers.clone());
         let requests =
             before_unreadable(input, self.snapshot_fallback.clone(), Arc::clone(&is_stuck)).then(move |request| {
-                request_term.store(convert::vote(&request.vote).term, Ordering::Relaxed);
+                stamps.lock().push_back(peers.confirmations().stamp(convert::vote(&request.vote).term));
                 let message = convert::append_to_wire(envelope, request);
                 let (flow, sent_bytes) = (sending.clone(), sent_bytes.clone());
                 async move {
@@ -285,7 +288,9 @@ impl PeerConnection {
         let failed = Arc::clone(&failure);
         let answers = answers.map(move |answer| {
             let answer = answer.inspect_err(|status| *failed.lock() = Some(status.clone()))?;
-            peers.acknowledged().record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
+            let stamp = unanswered.lock().pop_front().ok_or_else(|| Status::internal("response without a request"))?;
+            peers.acknowledged().record_response(target, stamp.term, None, &answer)?;
+            peers.confirmations().record(target, stamp, &answer);
             peers.follower_backlog().record(target, Duration::from_micros(answer.apply_wait_us));
             Ok::<_, Status>(answer)
         });
@@ -297,62 +302,6 @@ impl PeerConnection {
             Err(_) if is_stuck.load(Ordering::Relaxed) => self.reached = false,
             Err(error) => self.record_stream_end(failure.lock().take(), error),
         })))
-    }
-}
-
-/// Ends the stream where the next entry cannot be read. openraft would send an empty message.
-fn before_unreadable(
-    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend,
-    snapshot_fallback: SnapshotFallback,
-    is_stuck: Arc<AtomicBool>,
-) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend {
-    requests.take_while(move |request| {
-        let prev = request.prev_log_id.as_ref().map(|prev| prev.index);
-        let continues = !request.entries.is_empty() || !snapshot_fallback.is_next(prev);
-        is_stuck.store(!continues, Ordering::Relaxed);
-        futures::future::ready(continues)
-    })
-}
-
-/// The responses of a stream. Fails when a request times out.
-fn with_answer_timeouts(
-    mut answers: impl Stream<Item = Result<peer::AppendResponse, Status>> + Send + Unpin,
-    flow: Flow,
-    target: u64,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send {
-    async_stream::stream! {
-        loop {
-            // Every response restarts the timeout. When it elapses, requests that were open at its start have waited
-            // for all of it; later ones are left to the next timeout.
-            let (has_unanswered, deadline) = (!flow.is_all_answered(), flow.answer_timeout());
-            match rt::timeout(deadline, answers.next()).await {
-                // The end of the stream was lost. openraft sends nothing more to this member before it.
-                Err(_elapsed) if flow.is_finished() => break,
-                // No response is expected while there is no request.
-                Err(_elapsed) if !has_unanswered => {}
-                Err(_elapsed) => {
-                    flow.timed_out();
-                    let silent = format!("append timeout: member {target:x}, {deadline:?}");
-                    yield Err(broken(silent));
-                    break;
-                }
-                Ok(Some(Err(status))) => {
-                    yield Err(unreachable(&status));
-                    break;
-                }
-                Ok(None) => break,
-                Ok(Some(Ok(answer))) => {
-                    flow.answered();
-                    match convert::stream_result_from_wire(answer) {
-                        Ok(result) => yield Ok(result),
-                        Err(error) => {
-                            yield Err(broken(error));
-                            break;
-                        }
-                    }
-                }
-            }
-        }
     }
 }
 
@@ -372,8 +321,10 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let mut request = convert::append_to_wire(self.peers.envelope(self.target), request);
         let acknowledged = Arc::clone(self.peers.acknowledged());
         request.acknowledged = acknowledged.all(self.peers.member_id());
+        let stamp = self.peers.confirmations().stamp(term);
         let answer = self.call(self.purpose, option.hard_ttl(), client.append(request)).await?;
         acknowledged.record_response(self.target, term, prev, &answer).map_err(|status| unreachable(&status))?;
+        self.peers.confirmations().record(self.target, stamp, &answer);
         convert::append_response_from_wire(answer).map_err(broken)
     }
 
@@ -493,98 +444,4 @@ fn vote_response(answer: peer::VoteResponse) -> Result<VoteResponse<TypeConfig>,
 
 fn to_streaming(error: &RPCError<TypeConfig>) -> StreamingError<TypeConfig> {
     StreamingError::Unreachable(Unreachable::new(error))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::task::Poll;
-
-    use futures::FutureExt;
-    use openraft::EntryPayload;
-    use openraft_rt::AsyncRuntime as _;
-
-    use super::super::types::OpenraftEntry;
-    use super::*;
-    use crate::apply::CorruptEntries;
-    use crate::rt::Rt;
-    use crate::types::{LogId, Vote};
-
-    /// Short, because the tests wait for it to elapse.
-    const DEADLINE: Duration = Duration::from_millis(10);
-
-    fn empty_fallback() -> SnapshotFallback {
-        SnapshotFallback::new(rt::watch::channel(LogId { term: 1, index: 9 }).1, CorruptEntries::default())
-    }
-
-    #[test]
-    fn append_stream_ends_before_an_unreadable_entry() {
-        let snapshot_fallback = empty_fallback();
-        let request = |prev: u64, entries: &[u64]| AppendEntriesRequest::<TypeConfig> {
-            vote: convert::raft_vote(Vote { term: 1, node: 1, committed: true }),
-            prev_log_id: Some(convert::raft_log_id(LogId { term: 1, index: prev })),
-            entries: entries.iter().map(|index| blank(*index)).collect(),
-            leader_commit: None,
-        };
-        let all = [request(3, &[4, 5]), request(5, &[]), request(5, &[6])];
-        let sent = |unreadable: &SnapshotFallback| {
-            let is_stuck = Arc::new(AtomicBool::new(false));
-            let requests = futures::stream::iter(all.clone());
-            let sent = Rt::run(before_unreadable(requests, unreadable.clone(), Arc::clone(&is_stuck)).count());
-            (sent, is_stuck.load(Ordering::Relaxed))
-        };
-        assert_eq!(sent(&snapshot_fallback), (3, false), "a message without entries is a usual one");
-        snapshot_fallback.add(LogId { term: 1, index: 6 });
-        assert_eq!(sent(&snapshot_fallback), (1, true));
-    }
-
-    fn blank(index: u64) -> OpenraftEntry {
-        OpenraftEntry { log_id: convert::raft_log_id(LogId { term: 1, index }), payload: EntryPayload::Blank }
-    }
-
-    fn success() -> peer::AppendResponse {
-        let result = Some(peer::append_response::Result::Success(peer::Blank {}));
-        peer::AppendResponse { result, ..Default::default() }
-    }
-
-    #[test]
-    fn request_sent_late_in_a_timeout_gets_another_full_one() {
-        let flow = Flows::new(DEADLINE).open(2);
-        let sent = flow.clone();
-        let mut polls = 0;
-        // The request is sent during one timeout and answered in the next. Each timeout that elapses causes two polls:
-        // at its start and at its end.
-        let answers = futures::stream::poll_fn(move |_| {
-            polls += 1;
-            match polls {
-                1 => {
-                    sent.send(100).now_or_never();
-                    Poll::Pending
-                }
-                2 => Poll::Pending,
-                3 => Poll::Ready(Some(Ok(success()))),
-                _ => Poll::Ready(None),
-            }
-        });
-        let results: Vec<_> = Rt::run(with_answer_timeouts(answers, flow, 2).collect());
-        assert!(matches!(results.as_slice(), [Ok(Ok(None))]), "{results:?}");
-    }
-
-    #[test]
-    fn unanswered_request_ends_the_stream() {
-        let flow = Flows::new(DEADLINE).open(2);
-        flow.send(100).now_or_never();
-        let results: Vec<_> = Rt::run(with_answer_timeouts(futures::stream::pending(), flow, 2).collect());
-        assert!(matches!(results.as_slice(), [Err(RPCError::Network(_))]), "{results:?}");
-    }
-
-    #[test]
-    fn stream_whose_end_is_lost_ends_after_the_last_response() {
-        let flow = Flows::new(DEADLINE).open(2);
-        flow.send(100).now_or_never();
-        assert_eq!(Rt::run(flow.clone().close_after(futures::stream::iter([1])).count()), 1);
-        let answers = futures::stream::iter([Ok(success())]).chain(futures::stream::pending());
-        let results = with_answer_timeouts(answers, flow, 2).collect::<Vec<_>>();
-        let results = Rt::run(async { rt::timeout(Duration::from_secs(30), results).await }).expect("the stream ends");
-        assert!(matches!(results.as_slice(), [Ok(Ok(None))]), "{results:?}");
-    }
 }

@@ -371,7 +371,8 @@ impl Drop for ProcessCluster {
             eprintln!("data and logs are in {}", self.folder.path().display());
         }
         if !panics && let Some(crashes) = self.take_crashes() {
-            panic!("{crashes}");
+            self.folder.disable_cleanup(true);
+            panic!("{crashes}; data and logs are in {}", self.folder.path().display());
         }
     }
 }

@@ -292,11 +292,14 @@ mod tests {
     }
 
     #[tokio::test]
-    #[should_panic(expected = "n1 crashed: signal: 6")]
     async fn crashed_process_fails_the_test() {
         let mut cluster = cluster();
         let mut child = Command::new("sh").args(["-c", "ulimit -c 0; kill -s ABRT $$"]).spawn().unwrap();
         child.wait().unwrap();
         cluster.nodes[0].child = Some(child);
+        let folder = cluster.nodes[0].log.parent().unwrap().to_owned();
+        let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).unwrap_err();
+        std::fs::remove_dir_all(folder).expect("the folder was kept");
+        assert!(panic.downcast_ref::<String>().unwrap().starts_with("n1 crashed: signal: 6"));
     }
 }

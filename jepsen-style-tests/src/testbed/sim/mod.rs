@@ -51,7 +51,7 @@ pub use overload::{
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
 pub use replacement::interrupted_self_replacement;
-pub use scenarios::{catch_up, failover};
+pub use scenarios::{catch_up, delayed_acks, failover};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;
 pub use trace::Trace;

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use holdfast_node::env::CrashPolicy;
 use holdfast_node::rt;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
+use holdfast_proto::peer::{Acknowledged, HelloRequest};
+use madsim::net::NetSim;
 use madsim::runtime::Handle;
 
 use super::{ClusterOptions, SimCluster, Trace};
@@ -62,6 +64,43 @@ pub(super) async fn read(cluster: &SimCluster, index: NodeIndex, key: Bytes) -> 
         Ok(Ok(Ok(response))) => Some(response.into_inner().kvs.into_iter().next().map(|kv| kv.value)),
         _ => None,
     }
+}
+
+/// The followers' responses to an entry reach the leader only after they have replaced it, and while a read waits
+/// there. The responses must not confirm that read, nor that a member unknown to the old leader was removed.
+pub async fn delayed_acks(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..30, &mut acked).await;
+    // Until the members have written their own first entries.
+    madsim::time::sleep(Duration::from_secs(2)).await;
+    let old = cluster.wait_leader(None).await;
+    let (followers, net) = ([(old + 1) % 3, (old + 2) % 3], NetSim::current());
+    followers.iter().for_each(|node| net.clog_link(cluster.machine_id(*node), cluster.machine_id(old)));
+    let request = PutRequest { key: Bytes::from("delayed"), ..PutRequest::default() };
+    let _any_outcome = cluster.client().spawn(async move { SimCluster::kv(old).put(request).await });
+    madsim::time::sleep(Duration::from_millis(60)).await;
+    cluster.isolate(old);
+    cluster.wait_leader(Some(old)).await;
+    put_until_acked(&cluster, Some(old), 30, &mut acked).await;
+
+    // Paused members send nothing new, so the old leader does not learn of their term.
+    for node in followers {
+        cluster.pause(node);
+        net.unclog_link(cluster.machine_id(node), cluster.machine_id(old));
+    }
+    let (newest, _) = acked.last().cloned().expect("something was written");
+    let on_disk = Some(Acknowledged { member: 1, ..Acknowledged::default() });
+    let hello = cluster.on_node(old, Duration::from_secs(2), |node| async move {
+        node.ops().answer_hello(HelloRequest { on_disk, ..HelloRequest::default() }).await
+    });
+    let (value, hello) = futures::join!(read(&cluster, old, newest), hello);
+    assert_eq!(value, None, "stale read from the old leader");
+    assert!(!hello.expect("an answer in time").removed, "the old leader reports a removal");
+    cluster.reconnect(old);
+    followers.into_iter().for_each(|node| cluster.resume(node));
+    put_many(&cluster, 31..40, &mut acked).await;
+    check_everything(&cluster, &trace, &acked).await;
 }
 
 /// The leader is isolated and replaced, then a node loses power. No acknowledged write is lost, and the isolated leader
