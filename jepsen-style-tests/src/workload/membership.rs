@@ -16,7 +16,7 @@ use super::rpc::await_response_within;
 use super::{CallResult, Client, Workload, WorkloadContext};
 use crate::checker::linearizable::{self, CONFIGURATIONS_MAX};
 use crate::checker::model::Model;
-use crate::history::{OperationCounts, Recorder};
+use crate::history::{Completion, Operation, OperationCounts, Recorder};
 use crate::report::{Violation, linearizability_violation};
 
 const NAME: &str = "membership";
@@ -77,6 +77,24 @@ impl Model for Members {
     }
 }
 
+/// Omits unacknowledged additions of members that no other operation names. No valid order needs them, and the search
+/// would try each subset of them.
+fn without_unseen_additions(mut operations: Vec<Operation<Action>>) -> Vec<Operation<Action>> {
+    let mut seen = BTreeSet::<Port>::new();
+    for operation in &operations {
+        match &operation.action {
+            Action::Remove(port) => seen.extend([port]),
+            Action::List(ports) => seen.extend(ports.iter().flatten()),
+            Action::Add(_) => {}
+        }
+    }
+    operations.retain(|operation| match operation.action {
+        Action::Add(port) => operation.completion == Completion::Ok || seen.contains(&port),
+        Action::Remove(_) | Action::List(_) => true,
+    });
+    operations
+}
+
 pub struct Membership {
     recorder: Recorder<Action>,
     known: Arc<Mutex<Vec<(Port, u64)>>>,
@@ -117,7 +135,7 @@ impl Workload for Membership {
     }
 
     fn check(&self) -> Vec<Violation> {
-        let operations = self.recorder.history().operations;
+        let operations = without_unseen_additions(self.recorder.history().operations);
         let check = |operations: &[_]| linearizable::check(&Members, operations, CONFIGURATIONS_MAX);
         linearizability_violation(&operations, |_| NAME, check).into_iter().collect()
     }
@@ -214,4 +232,27 @@ impl Operator {
 fn added_members(answer: &MemberListResponse) -> Vec<(Port, u64)> {
     let port = |url: &String| url.strip_prefix(UNUSED_PEER_URL)?.parse().ok();
     answer.members.iter().filter_map(|member| Some((member.peer_ur_ls.iter().find_map(port)?, member.id))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Process;
+
+    #[test]
+    fn history_with_many_unknown_additions_is_decided() {
+        let result = |acknowledged: &[Action]| {
+            let unknown = (0..40).map(|port| (Action::Add(port), Completion::Unknown));
+            let all = unknown.chain(acknowledged.iter().map(|action| (action.clone(), Completion::Ok)));
+            let operations = all.enumerate().map(|(line, (action, completion))| {
+                let (process, called, returned) = (Process(line as u64), 2 * line, Some(2 * line + 1));
+                Operation { process, action, completion, called, returned, line }
+            });
+            linearizable::check(&Members, &without_unseen_additions(operations.collect()), 1_000).to_string()
+        };
+        let list = |ports: &[Port]| Action::List(Some(ports.iter().copied().collect()));
+        assert_eq!(result(&[list(&[20]), Action::Remove(21)]), "linearizable");
+        assert_eq!(result(&[list(&[20]), list(&[])]), "not-linearizable");
+        assert_eq!(result(&[Action::Add(50), list(&[])]), "not-linearizable");
+    }
 }
