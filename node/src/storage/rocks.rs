@@ -34,16 +34,20 @@ use std::sync::Arc;
 
 use librocksdb_sys as ffi;
 use rocksdb::{
-    AsRawPtr, BlockBasedOptions, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, InfoLogger, LogLevel, Options, WriteBatch, WriteBufferManager,
-    WriteOptions, properties,
+    AsRawPtr, BlockBasedOptions, BottommostLevelCompaction, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, InfoLogger, LogLevel,
+    Options, WriteBatch, WriteBufferManager, WriteOptions, properties,
 };
 
 use self::view::RocksView;
 use super::{Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, Usage, View};
+use crate::env::{Disk as _, RealDisk};
 
 /// Minimum age of a file that is rewritten only to drop sequence numbers.
 const RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
+
+/// Free space that a rewrite of all files must leave, so that it raises no alarm.
+const REWRITE_RESERVE_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
 const MANIFEST_BYTES: usize = 1024 * 1024;
@@ -404,9 +408,16 @@ impl Engine for RocksEngine {
 
     fn defragment(&self) -> Result<(), EngineError> {
         let errors_before = self.background_errors()?;
+        // By default RocksDB skips files of the last level that nothing overlaps. They may have deleted rows that a
+        // view has kept, so they are rewritten too if a second copy fits.
+        let mut options = CompactOptions::default();
+        let needed_bytes = self.usage()?.total_bytes + REWRITE_RESERVE_BYTES;
+        if RealDisk.free_bytes(&self.dir).is_ok_and(|free| free >= needed_bytes) {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
         for column in Column::ALL {
             self.check_running()?;
-            self.db.compact_range_cf(self.family(column), None::<&[u8]>, None::<&[u8]>);
+            self.db.compact_range_cf_opt(self.family(column), None::<&[u8]>, None::<&[u8]>, &options);
         }
         // Compaction returns no result.
         self.check_running()?;

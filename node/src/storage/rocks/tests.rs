@@ -101,3 +101,42 @@ fn unreadable_sector_is_corruption_but_a_failed_write_is_not() {
     assert!(is_corrupt("IO error: While pread offset 0 len 4096: 000018.sst: Input/output error"));
     assert!(!is_corrupt("IO error: While appending to file: 000018.sst: Input/output error"));
 }
+
+/// Writes [`KEYS`] ascending keys in two flushes, so that the files do not overlap.
+fn append_history(engine: &dyn Engine) {
+    for numbers in [0..KEYS / 2, KEYS / 2..KEYS] {
+        let mut puts = Batch::default();
+        numbers.for_each(|number| puts.put(Column::History, format!("{number:06}"), "event"));
+        engine.write(puts).and_then(|()| engine.flush()).unwrap();
+    }
+}
+
+/// The engine must be closed, so that it has deleted its obsolete files.
+fn table_files(dir: &Path) -> usize {
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|ending| ending == "sst")).count()
+}
+
+#[test]
+fn defragmentation_merges_files_that_do_not_overlap() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(&dir.path().join("state"));
+    append_history(&*engine);
+    engine.defragment().unwrap();
+    drop(engine);
+    assert_eq!(table_files(&dir.path().join("state")), 1);
+}
+
+#[test]
+fn defragmentation_frees_deleted_rows_that_an_earlier_view_had_kept() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(&dir.path().join("state"));
+    append_history(&*engine);
+    let (view, mut deletions) = (engine.view(), Batch::default());
+    (0..KEYS).for_each(|number| deletions.delete(Column::History, format!("{number:06}")));
+    engine.write(deletions).and_then(|()| engine.defragment()).unwrap();
+    drop(view);
+    engine.defragment().unwrap();
+    drop(engine);
+    assert_eq!(table_files(&dir.path().join("state")), 0);
+}
