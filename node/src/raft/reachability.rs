@@ -23,7 +23,8 @@ const REJECTION_GAP: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub struct PeerReachability {
     unreachable: rt::KeyedLogLimit<u64>,
-    /// Those of them that answer no heartbeats either.
+    /// Those of them that answer no heartbeats either. Locked while an outage begins or ends and is logged, because
+    /// the lines of two tasks could otherwise swap, and the journal would show an outage without an end.
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
@@ -41,26 +42,40 @@ impl PeerReachability {
 
     /// Records that a member answered a call with entries.
     pub fn answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
-        if self.ends_outage(member) {
-            tracing::info!(event = "network", peer_id = %MemberId(member), peer_name = peer_name(), "peer reachable");
-        }
+        let mut silent = self.silent.lock();
+        silent.remove(&member);
+        self.log_answer(member, peer_name);
     }
 
     /// Records that a member answered a heartbeat.
     pub fn heartbeat_answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
-        if self.silent.lock().remove(&member) {
-            self.answered(member, peer_name);
+        let mut silent = self.silent.lock();
+        if silent.remove(&member) {
+            self.log_answer(member, peer_name);
         }
     }
 
     /// Records that a member has answered no heartbeat for some time.
     pub fn heartbeats_unanswered(&self, member: u64, peer_name: &str, urls: &[String]) {
-        self.silent.lock().insert(member);
-        self.failed(member, peer_name, urls, "heartbeats unanswered");
+        let mut silent = self.silent.lock();
+        silent.insert(member);
+        self.log_failure(member, peer_name, urls, "heartbeats unanswered");
     }
 
     /// Records that a call with entries failed.
     pub fn failed(&self, member: u64, peer_name: &str, urls: &[String], why: &str) {
+        let _in_order = self.silent.lock();
+        self.log_failure(member, peer_name, urls, why);
+    }
+
+    fn log_answer(&self, member: u64, peer_name: impl FnOnce() -> String) {
+        if self.ends_outage(member) {
+            let peer_name = peer_name();
+            tracing::info!(event = "network", peer_id = %MemberId(member), peer_name, "peer reachable");
+        }
+    }
+
+    fn log_failure(&self, member: u64, peer_name: &str, urls: &[String], why: &str) {
         if self.is_first_failure(member, rt::now()) {
             tracing::warn!(
                 event = "network",
@@ -117,7 +132,6 @@ impl PeerReachability {
     }
 
     fn ends_outage(&self, member: u64) -> bool {
-        self.silent.lock().remove(&member);
         self.unreachable.clear(&member)
     }
 
@@ -178,5 +192,22 @@ mod tests {
         reachability.begin_term(3);
         assert!(reachability.is_first_failure(2, now));
         assert!(!reachability.is_first_failure(2, now));
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the race needs a second thread")]
+    fn next_outage_waits_until_the_end_of_the_last_is_logged() {
+        let reachability = PeerReachability::default();
+        let fail = || reachability.heartbeats_unanswered(2, "n2", &[]);
+        fail();
+        std::thread::scope(|scope| {
+            reachability.answered(2, || {
+                let failing = scope.spawn(fail);
+                std::thread::sleep(Duration::from_millis(50));
+                assert!(!failing.is_finished());
+                "n2".to_owned()
+            });
+        });
+        assert!(reachability.ends_outage(2));
     }
 }
