@@ -128,6 +128,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             }
             Some("merge-unverified") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::all_states_damaged)),
             Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::torn_writes)),
+            Some("watch-progress-too-far") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::progress_behind_queued_events))
+            }
             Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::watch_on_lagging_member))
             }

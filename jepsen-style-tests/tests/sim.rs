@@ -372,6 +372,11 @@ fn torn_writes_under_many_seeds() {
 }
 
 #[test]
+fn progress_behind_queued_events_under_many_seeds() {
+    under_many_seeds(sim::progress_behind_queued_events);
+}
+
+#[test]
 fn watch_on_lagging_member_under_many_seeds() {
     under_many_seeds(sim::watch_on_lagging_member);
 }

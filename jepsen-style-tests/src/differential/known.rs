@@ -26,7 +26,7 @@ const TXN_REJECTIONS: [&str; 4] = [
     "etcdserver: mvcc: required revision is a future revision",
 ];
 
-pub const KNOWN: [KnownDifference; 16] = [
+pub const KNOWN: [KnownDifference; 17] = [
     KnownDifference {
         name: "order of ties",
         reason: "etcd's sort is unstable, so the order of equal elements is undefined; Holdfast orders them by key",
@@ -134,6 +134,15 @@ pub const KNOWN: [KnownDifference; 16] = [
         is: |difference| {
             matches!(&difference.step, DiffStep::Request(Request::Txn(txn)) if reads_only(txn))
                 && is_rejected_with(&difference.etcd, "etcdserver: corrupt cluster")
+        },
+    },
+    KnownDifference {
+        name: "large nested reads",
+        reason: "etcd applies the size limit of writes to every nested transaction; Holdfast not to one that only \
+                 reads",
+        is: |difference| {
+            matches!(&difference.step, DiffStep::Request(Request::Txn(txn)) if reads_only(txn))
+                && is_rejected_with(&difference.etcd, "etcdserver: request is too large")
         },
     },
     KnownDifference {

@@ -56,7 +56,7 @@ pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
 pub use upgrade::{initial_feature_level, rolling_upgrade};
-pub use watches::watch_on_lagging_member;
+pub use watches::{progress_behind_queued_events, watch_on_lagging_member};
 pub use zones::{preferred_zones, standby, witness, witness_under_faults, witness_with_corrupt_log};
 
 use std::collections::BTreeMap;

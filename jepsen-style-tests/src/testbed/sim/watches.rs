@@ -1,4 +1,4 @@
-//! Scenario of a watch on a member that falls behind.
+//! Scenarios of watches.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use futures::StreamExt as _;
 use holdfast_node::rt::nemesis;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
-use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
 use tokio::sync::mpsc;
 
 use super::scenarios::{Acked, check_everything, put_many, put_without};
@@ -71,5 +71,38 @@ pub async fn watch_on_lagging_member(trace: Trace) {
     nemesis::set_disk_stalled(cluster.machine_id(follower), false);
     put_many(&cluster, 55..75, &mut acked).await;
     expect_last_write(&mut keys, &acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// One write has events for more watchers than a step of their stream serves. The answer to a waiting progress request
+/// must come after all of them.
+pub async fn progress_behind_queued_events(trace: Trace) {
+    const WATCHERS: usize = 20;
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..5, &mut acked).await;
+    let (revision, _) = cluster.converge().await;
+    let create = |start_revision| {
+        let (key, range_end) = ("\0".into(), "\0".into());
+        RequestUnion::CreateRequest(WatchCreateRequest { key, range_end, start_revision, ..Default::default() })
+    };
+    let mut requests = vec![create(0); WATCHERS];
+    // A watcher that starts after the write delays the answer until that write.
+    requests.extend([create(revision.0 + 2), RequestUnion::ProgressRequest(WatchProgressRequest {})]);
+    let events_before_progress = cluster.client().spawn(async move {
+        let requests = futures::stream::iter(requests).map(|request| WatchRequest { request_union: Some(request) });
+        let opened = WatchClient::new(SimCluster::channel(0)).watch(requests.chain(futures::stream::pending())).await;
+        let (mut responses, mut events) = (opened.expect("a stream").into_inner(), 0);
+        loop {
+            let response = responses.message().await.expect("a response").expect("the watch has ended");
+            if !response.created && response.events.is_empty() {
+                return events;
+            }
+            events += response.events.len();
+        }
+    });
+    madsim::time::sleep(Duration::from_secs(2)).await;
+    put_many(&cluster, 5..6, &mut acked).await;
+    assert_eq!(events_before_progress.await.expect("no panic"), WATCHERS, "progress before its events");
     check_everything(&cluster, &trace, &acked).await;
 }
