@@ -54,6 +54,31 @@ fn delayed_acks_under_many_seeds() {
 }
 
 #[test]
+fn steady_status_under_many_seeds() {
+    under_many_seeds(sim::steady_status);
+}
+
+#[test]
+fn checkpoint_across_repair_under_many_seeds() {
+    under_many_seeds(sim::checkpoint_across_repair);
+}
+
+#[test]
+fn slow_snapshot_install_under_many_seeds() {
+    under_many_seeds(sim::slow_snapshot_install);
+}
+
+#[test]
+fn state_recovery_on_full_disk_under_many_seeds() {
+    under_many_seeds(sim::state_recovery_on_full_disk);
+}
+
+#[test]
+fn slow_transfer_target_under_many_seeds() {
+    under_many_seeds(sim::slow_transfer_target);
+}
+
+#[test]
 fn elections_with_slow_disks_under_many_seeds() {
     under_many_seeds(sim::slow_disk_election);
 }

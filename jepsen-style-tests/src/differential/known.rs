@@ -143,6 +143,11 @@ pub const KNOWN: [KnownDifference; 17] = [
         is: |difference| {
             matches!(&difference.step, DiffStep::Request(Request::Txn(txn)) if reads_only(txn))
                 && is_rejected_with(&difference.etcd, "etcdserver: request is too large")
+                && (matches!(difference.holdfast, DiffOutcome::Answer(DiffAnswer::Reply(_)))
+                    || TXN_REJECTIONS
+                        .iter()
+                        .chain(&AUTH_REJECTIONS)
+                        .any(|it| is_rejected_with(&difference.holdfast, it)))
         },
     },
     KnownDifference {

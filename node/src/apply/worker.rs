@@ -82,6 +82,12 @@ impl CommitIndex {
         *self.end.borrow_watched() > entry.index
     }
 
+    /// Resolves when the entry is known to be committed.
+    pub async fn wait_includes(&self, entry: LogId) {
+        let mut end = self.end.subscribe();
+        while !self.includes(entry) && end.changed().await.is_ok() {}
+    }
+
     /// Makes the worker check again, because entries that it could not apply were repaired or replaced.
     pub fn recheck(&self) {
         self.end.send_if_modified(|_| true);

@@ -108,8 +108,6 @@ mutants! {
     // ---- reads and writes ----
     StaleReadIndex "stale-read-index"
         "a leader answers reads without confirming its leadership with a quorum" "linearizability"
-    LateAckConfirmsRead "late-ack-confirms-read"
-        "a delayed response to earlier entries confirms the leader for a read" "linearizability"
     FollowerReadsUnasked "follower-reads-unasked"
         "a follower answers reads without a read index from the leader" "linearizability"
     LateReadersShareRound "late-readers-share-round"

@@ -35,6 +35,8 @@ use crate::wal::{self, CorruptEntry, Origin, Wal};
 
 /// Delay before log and state are opened again after the disk was full.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay grows with each failed replacement of the state, because each may fetch a snapshot.
+const RECOVERY_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How long a member with a damaged state that it can open waits for a whole one, before it takes part.
 const USABLE_STATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Without a state it cannot take part: a year.
@@ -309,16 +311,15 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
         "node starting"
     );
     let mut settings = settings.clone();
-    let (mut is_reported, mut is_recovered) = (false, false);
+    let (mut is_reported, mut is_recovered, mut recoveries) = (false, false, 0);
     loop {
-        let error = match open_once(&settings, io, resolved).await {
+        let recovered = match open_once(&settings, io, resolved).await {
             // A state that only differs from others is replaced later, because not every member may repair it.
             Ok(opened) => match opened.store.damage().filter(|_| !is_recovered && !opened.store.is_different()) {
                 None => return Ok(opened),
                 Some(detail) => {
-                    replace_damaged(&settings, io, context, opened, detail).await?;
-                    is_recovered = true;
-                    continue;
+                    recoveries += 1;
+                    replace_damaged(&settings, io, context, opened, detail).await
                 }
             },
             Err(StartError::Log { dir, source }) if lost_entries(&source).is_some() => {
@@ -331,13 +332,18 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
                 continue;
             }
             Err(error) if !is_recovered && state_recovery::is_recoverable(&error) => {
-                state_recovery::recover(&settings, io, context, error, UNUSABLE_STATE_TIMEOUT).await?;
-                is_recovered = true;
-                continue;
+                recoveries += 1;
+                state_recovery::recover(&settings, io, context, error, UNUSABLE_STATE_TIMEOUT).await
             }
-            Err(error) if !is_no_space(&error) => return Err(error),
-            Err(error) => error,
+            Err(error) => Err(error),
         };
+        let Err(error) = recovered else {
+            is_recovered = true;
+            continue;
+        };
+        if !is_no_space(&error) {
+            return Err(error);
+        }
         status.set(format!("disk full: {error}"));
         if !std::mem::replace(&mut is_reported, true) {
             tracing::error!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, startup waiting");
@@ -345,7 +351,7 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
             let (disk, wal_dir) = (Arc::clone(&io.disk), settings.wal_dir.clone());
             let _still_full = rt::spawn_blocking(move || wal::remove_spare(&*disk, &wal_dir)).await;
         }
-        rt::sleep(SPACE_RETRY_INTERVAL).await;
+        rt::sleep((SPACE_RETRY_INTERVAL * recoveries.max(1)).min(RECOVERY_RETRY_INTERVAL_MAX)).await;
     }
 }
 
@@ -366,6 +372,10 @@ async fn replace_damaged(
     let limit = if spawn_disk_work(is_usable).await? { USABLE_STATE_TIMEOUT } else { UNUSABLE_STATE_TIMEOUT };
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
     if let Err(error) = state_recovery::recover(settings, io, context, error, limit).await {
+        // The damaged state may be set aside already.
+        if is_no_space(&error) {
+            return Err(error);
+        }
         tracing::warn!(%error, doc = "docs/OPERATIONS.md#state-corrupt", "starting with a damaged state");
         context.status.clear();
     }

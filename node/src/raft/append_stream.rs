@@ -7,15 +7,40 @@ use futures::{Stream, StreamExt};
 use holdfast_proto::peer;
 use openraft::OptionalSend;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
+use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::convert;
+use super::convert::{self, unreachable};
 use super::flow::Flow;
-use super::network::{broken, unreachable};
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::TypeConfig;
 use crate::rt;
+
+/// Reads the next request in a task of its own, from the first poll on. A stalled connection stops polling, and a log
+/// read that it left unfinished would keep a lock for which openraft's purge, and then its whole core, waits.
+pub(super) fn read_ahead<T: Send + 'static>(
+    mut requests: impl Stream<Item = T> + Send + Unpin + 'static,
+) -> impl Stream<Item = T> + Send {
+    let (sender, mut receiver) = mpsc::channel(1);
+    let reading = async move {
+        while let Ok(slot) = sender.reserve().await {
+            let next = tokio::select! {
+                biased;
+                next = requests.next() => next,
+                () = sender.closed() => None,
+            };
+            let Some(request) = next else { break };
+            slot.send(request);
+        }
+    };
+    async_stream::stream! {
+        rt::spawn(reading);
+        while let Some(request) = receiver.recv().await {
+            yield request;
+        }
+    }
+}
 
 /// Ends the stream where the next entry cannot be read. openraft would send an empty message.
 pub(super) fn before_unreadable(
@@ -36,7 +61,7 @@ pub(super) fn with_answer_timeouts(
     mut answers: impl Stream<Item = Result<peer::AppendResponse, Status>> + Send + Unpin,
     flow: Flow,
     target: u64,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send {
+) -> impl Stream<Item = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send {
     async_stream::stream! {
         loop {
             // Every response restarts the timeout. When it elapses, requests that were open at its start have waited
@@ -50,20 +75,20 @@ pub(super) fn with_answer_timeouts(
                 Err(_elapsed) => {
                     flow.timed_out();
                     let silent = format!("append timeout: member {target:x}, {deadline:?}");
-                    yield Err(broken(silent));
+                    yield Err(unreachable(silent));
                     break;
                 }
                 Ok(Some(Err(status))) => {
-                    yield Err(unreachable(&status));
+                    yield Err(unreachable(status));
                     break;
                 }
                 Ok(None) => break,
                 Ok(Some(Ok(answer))) => {
                     flow.answered();
-                    match convert::stream_result_from_wire(answer) {
+                    match convert::append_result_from_wire(answer) {
                         Ok(result) => yield Ok(result),
                         Err(error) => {
-                            yield Err(broken(error));
+                            yield Err(unreachable(error));
                             break;
                         }
                     }
@@ -117,6 +142,19 @@ mod tests {
         assert_eq!(sent(&snapshot_fallback), (1, true));
     }
 
+    #[tokio::test]
+    async fn read_finishes_while_the_connection_is_stalled_and_its_task_ends_with_the_stream() {
+        let (source, requests) = mpsc::channel(1);
+        let mut requests = Box::pin(read_ahead(tokio_stream::wrappers::ReceiverStream::new(requests)));
+        assert_eq!(requests.next().now_or_never(), None);
+        source.send(1).await.unwrap();
+        rt::timeout(Duration::from_secs(30), source.reserve()).await.expect("the request is read").unwrap();
+        assert_eq!(requests.next().await, Some(1));
+        rt::yield_now().await;
+        drop(requests);
+        rt::timeout(Duration::from_secs(30), source.closed()).await.expect("the task ends");
+    }
+
     fn blank(index: u64) -> OpenraftEntry {
         OpenraftEntry { log_id: convert::raft_log_id(LogId { term: 1, index }), payload: EntryPayload::Blank }
     }
@@ -154,7 +192,7 @@ mod tests {
         let flow = Flows::new(DEADLINE).open(2);
         flow.send(100).now_or_never();
         let results: Vec<_> = Rt::run(with_answer_timeouts(futures::stream::pending(), flow, 2).collect());
-        assert!(matches!(results.as_slice(), [Err(RPCError::Network(_))]), "{results:?}");
+        assert!(matches!(results.as_slice(), [Err(RPCError::Unreachable(_))]), "{results:?}");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Whether this member may start elections.
 //!
 //! Not while its log has corrupt entries, while it cannot apply entries because its state is damaged, while it accepts
-//! no entries (as a leader it must write one), or once it is stopping. These change independently, so each update
-//! considers all of them.
+//! no entries (as a leader it must write one), while it transfers its leadership, or once it is stopping. These change
+//! independently, so each update considers all of them.
 //!
 //! Also not after a start with a corrupt membership change, which openraft has missed, until the next start: with an
 //! outdated list of members it could win an election without a quorum.
@@ -24,6 +24,7 @@ pub struct Candidacy {
     admission: EntryAdmission,
     /// Whether openraft has missed a membership change.
     is_membership_outdated: Arc<dyn Fn() -> bool + Send + Sync>,
+    is_transferring: Arc<AtomicBool>,
     /// Locked during the call of `elect`, so that concurrent updates cannot leave an outdated value.
     is_stopping: Arc<Mutex<bool>>,
     /// Sets openraft's `elect`.
@@ -43,6 +44,7 @@ impl Candidacy {
             is_apply_blocked,
             admission,
             is_membership_outdated: Arc::new(is_membership_outdated),
+            is_transferring: Arc::default(),
             is_stopping: Arc::default(),
             set_elections_enabled: Arc::new(elect),
         }
@@ -58,7 +60,12 @@ impl Candidacy {
         let is_stopping = self.is_stopping.lock();
         let can_apply = self.corrupt_entries.is_empty() && !self.is_apply_blocked.load(Ordering::SeqCst);
         let may_lead = can_apply && self.admission.mode() != AdmissionMode::Paused && !(self.is_membership_outdated)();
-        (self.set_elections_enabled)(!*is_stopping && may_lead);
+        (self.set_elections_enabled)(!*is_stopping && !self.is_transferring.load(Ordering::SeqCst) && may_lead);
+    }
+
+    pub fn set_transferring(&self, is_transferring: bool) {
+        self.is_transferring.store(is_transferring, Ordering::SeqCst);
+        self.update();
     }
 
     /// Disables elections for good.

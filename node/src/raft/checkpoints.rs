@@ -174,6 +174,10 @@ impl Checkpoints {
         self.inner.is_started.store(true, Ordering::SeqCst);
     }
 
+    pub fn is_started(&self) -> bool {
+        self.inner.is_started.load(Ordering::SeqCst)
+    }
+
     /// Makes a checkpoint, retrying while the disk is full or the state is being repaired.
     pub async fn make(&self) -> io::Result<Snapshot> {
         let mut is_reported = false;
@@ -187,7 +191,7 @@ impl Checkpoints {
                     rt::sleep(SPACE_RETRY_INTERVAL).await;
                 }
                 // The repair begins after openraft has started, which may need a checkpoint.
-                Err(_) if self.inner.store.damage().is_some() && self.inner.is_started.load(Ordering::SeqCst) => {
+                Err(_) if self.inner.store.damage().is_some() && self.is_started() => {
                     rt::sleep(REPAIR_RETRY_INTERVAL).await;
                 }
                 made => return made,

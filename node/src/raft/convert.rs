@@ -7,8 +7,9 @@ use std::io;
 
 use bytes::Bytes;
 use holdfast_proto::peer;
-use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult};
+use openraft::errors::{RPCError, Unreachable};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::{AnyError, EntryPayload};
 use prost::Message;
 
 use super::types::{EncodedBatch, Member, OpenraftEntry, OpenraftLogId, OpenraftMembership, OpenraftVote, TypeConfig};
@@ -206,8 +207,8 @@ pub fn append_from_wire(wire: peer::AppendRequest) -> io::Result<AppendEntriesRe
 /// Requires consecutive entries after `prev`, with terms that never decrease or exceed the leader's.
 fn check_append(request: &AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
     let leader = vote(&request.vote).term;
-    // A stalled stream may pair its old vote with a later term's commit (openraft #2245). The follower would then apply
-    // entries that this later term has replaced.
+    // A stalled stream of an older version may pair its vote with a later term's commit (openraft #2245). The follower
+    // would then apply entries that this later term has replaced.
     if let Some(commit) = request.leader_commit.as_ref().map(log_id).filter(|commit| commit.term > leader) {
         return Err(invalid(format!("invalid append: leader term {leader}, commit {commit}")));
     }
@@ -223,49 +224,35 @@ fn check_append(request: &AppendEntriesRequest<TypeConfig>) -> io::Result<()> {
     Ok(())
 }
 
-pub fn append_response_to_wire(response: &AppendEntriesResponse<TypeConfig>) -> peer::AppendResponse {
-    use peer::append_response::Result as Wire;
-    let (result, at) = match response {
-        AppendEntriesResponse::Success => (Wire::Success(peer::Blank {}), None),
-        AppendEntriesResponse::PartialSuccess(upto) => (Wire::PartialSuccess(peer::Blank {}), upto.as_ref()),
-        AppendEntriesResponse::Conflict => (Wire::Conflict(peer::Blank {}), None),
-        AppendEntriesResponse::HigherVote(vote) => (Wire::HigherVote(vote_to_wire(vote)), None),
-    };
-    peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), ..Default::default() }
-}
-
-pub fn append_response_from_wire(wire: peer::AppendResponse) -> io::Result<AppendEntriesResponse<TypeConfig>> {
-    use peer::append_response::Result as Wire;
-    Ok(match wire.result.ok_or_else(|| invalid("append response without result"))? {
-        Wire::Success(_) => AppendEntriesResponse::Success,
-        Wire::PartialSuccess(_) => AppendEntriesResponse::PartialSuccess(wire.log_id.map(log_id_from_wire)),
-        Wire::Conflict(_) if mutant_active!(ConflictTakenForSuccess) => AppendEntriesResponse::Success,
-        Wire::Conflict(_) => AppendEntriesResponse::Conflict,
-        Wire::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?),
-    })
-}
-
-pub fn stream_result_to_wire(result: &StreamAppendResult<TypeConfig>) -> peer::AppendResponse {
+/// Drops the hint of a conflict. With it the leader would not probe the entries that the follower has acknowledged, and
+/// `acknowledged.rs` would miss their loss.
+pub fn append_result_to_wire(result: &AppendResult<TypeConfig>) -> peer::AppendResponse {
     use peer::append_response::Result as Wire;
     let (result, at) = match result {
         Ok(upto) => (Wire::Success(peer::Blank {}), upto.as_ref()),
-        Err(StreamAppendError::Conflict(at)) => (Wire::Conflict(peer::Blank {}), Some(at)),
-        Err(StreamAppendError::HigherVote(vote)) => (Wire::HigherVote(vote_to_wire(vote)), None),
+        Err(AppendError::Conflict { log_id, hint: _ }) => (Wire::Conflict(peer::Blank {}), Some(log_id)),
+        Err(AppendError::HigherVote(vote)) => (Wire::HigherVote(vote_to_wire(vote)), None),
     };
     peer::AppendResponse { result: Some(result), log_id: optional_log_id_to_wire(at), ..Default::default() }
 }
 
-pub fn stream_result_from_wire(wire: peer::AppendResponse) -> io::Result<StreamAppendResult<TypeConfig>> {
+pub fn append_result_from_wire(wire: peer::AppendResponse) -> io::Result<AppendResult<TypeConfig>> {
     use peer::append_response::Result as Wire;
     let at = wire.log_id.map(log_id_from_wire);
     Ok(match wire.result.ok_or_else(|| invalid("append response without result"))? {
         Wire::Success(_) | Wire::PartialSuccess(_) => Ok(at),
         Wire::Conflict(_) if mutant_active!(ConflictTakenForSuccess) => Ok(at),
         Wire::Conflict(_) => {
-            Err(StreamAppendError::Conflict(at.ok_or_else(|| invalid("append conflict without position"))?))
+            let log_id = at.ok_or_else(|| invalid("append conflict without position"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
         }
-        Wire::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?)),
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
+}
+
+/// The error of every failed call. After other kinds, openraft would retry ten times without a pause.
+pub fn unreachable(detail: impl ToString) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(detail.to_string())))
 }
 
 #[cfg(test)]

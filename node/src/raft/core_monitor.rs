@@ -1,4 +1,4 @@
-//! Halts the node when openraft's core has stopped or broken an invariant.
+//! Halts the node when openraft's core has stopped or broken an invariant, and announces changes of its status.
 
 use std::time::Duration;
 
@@ -9,18 +9,29 @@ use super::invariants::{Invariants, RaftIndexes};
 use super::types::OpenraftLogId;
 use crate::env::Halt;
 use crate::rt;
-use crate::rt::watch::WatchReceiver as _;
+use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 
 /// How long to wait for a panic in openraft's core to halt the node with its own message.
 const PANIC_REASON_WAIT: Duration = Duration::from_secs(1);
 
+/// The result changes with the term, the leader and the members. openraft's own channels change with every heartbeat.
+pub fn start(raft: &Raft, halt: &Halt) -> rt::watch::Receiver<()> {
+    let (sender, status_changes) = rt::watch::channel(());
+    halt.supervise("raft-monitor", run(raft.clone(), sender, halt.clone()));
+    status_changes
+}
+
 /// Halts the node when its Raft core has died. openraft stops on storage errors and failed assertions, but its metrics
 /// keep their last values.
-pub async fn run(raft: Raft, halt: Halt) {
+async fn run(raft: Raft, status_changes: rt::watch::Sender<()>, halt: Halt) {
+    let mut last_status = None;
     let mut metrics = raft.metrics();
     let mut invariants = Invariants::default();
     loop {
         let now = metrics.borrow_and_update().clone();
+        let members = (*now.membership_config.log_id(), *now.committed_membership_config.log_id());
+        let status = (now.vote, now.state, now.current_leader, members);
+        status_changes.send_if_modified(|()| last_status.replace(status) != Some(status));
         match now.running_state {
             Ok(()) => {
                 let index_of = |id: &Option<OpenraftLogId>| id.as_ref().map(|id| id.index);

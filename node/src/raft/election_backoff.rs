@@ -1,6 +1,6 @@
 //! Gives elections more time when disks are slow.
 //!
-//! A voter syncs its vote twice before it answers. If that takes longer than openraft's fixed timeout, every election
+//! A voter syncs its vote twice before it answers. If that takes longer than the election timeout, every election
 //! fails, and the next term needs new syncs. So a member waits longer for votes and before its next candidacy: by twice
 //! the time that its own disk took, and exponentially with each term that ends without a leader, as in the view change
 //! of PBFT (Castro and Liskov, 1999, §4.5.2).

@@ -138,7 +138,7 @@ impl EntryInquiry<'_> {
 }
 
 /// The voters before the entry. Every leader that has the entry has the same, or later ones that still need a majority
-/// of one of these groups.
+/// of one of these groups (`joint_consensus.rs`).
 fn voters_of(entry: LogId, log: &Wal, applier: &Applier) -> io::Result<Vec<BTreeSet<u64>>> {
     let applied = checkpoints::position(applier.store.engine().view().as_ref())?.1;
     let applied_at = applied.log_id().as_ref().map(convert::log_id);

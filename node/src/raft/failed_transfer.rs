@@ -2,16 +2,19 @@
 //!
 //! From the start of a transfer, openraft's leader rejects all proposals and sends no heartbeats. Normally the target,
 //! or else another member, wins an election soon. If none of them can lead (stopped, corrupt log, full disk), the
-//! leader would stay like this forever. So it steps down after a timeout, and may then be elected again.
+//! leader steps down after a timeout, and may then be elected again. Until then its elections are off: openraft would
+//! compete with a target that is only a little slow.
 
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::metrics::RaftServerMetrics;
 use openraft::raft::VoteRequest;
 
 use super::Raft;
+use super::candidacy::Candidacy;
 use super::peers::PeerPool;
-use super::types::OpenraftVote;
+use super::types::{OpenraftVote, TypeConfig};
 use crate::env::{Halt, sometimes};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
@@ -28,34 +31,44 @@ pub struct Transfer {
 pub type StartedTransfer = rt::watch::Sender<Option<Transfer>>;
 
 /// Starts the task that ends failed transfers. `timeout` must leave time for an election.
-pub fn watch(raft: &Raft, peers: &PeerPool, halt: &Halt, timeout: Duration) -> StartedTransfer {
+pub fn watch(raft: &Raft, peers: &PeerPool, candidacy: &Candidacy, halt: &Halt, timeout: Duration) -> StartedTransfer {
     let (started_transfer, started) = rt::watch::channel(None);
-    halt.supervise_job("failed-transfers", run(raft.clone(), peers.clone(), started, timeout));
+    halt.supervise_job("failed-transfers", run(raft.clone(), peers.clone(), candidacy.clone(), started, timeout));
     started_transfer
 }
 
 /// Runs until the sender is dropped.
-async fn run(raft: Raft, peers: PeerPool, mut started: rt::watch::Receiver<Option<Transfer>>, timeout: Duration) {
+async fn run(
+    raft: Raft,
+    peers: PeerPool,
+    candidacy: Candidacy,
+    mut started: rt::watch::Receiver<Option<Transfer>>,
+    timeout: Duration,
+) {
     while started.changed().await.is_ok() {
-        let transfer = *started.borrow_and_update();
-        rt::sleep(timeout).await;
-        if let Some(transfer) = transfer {
+        let Some(transfer) = *started.borrow_and_update() else { continue };
+        candidacy.set_transferring(true);
+        if rt::timeout(timeout, end_of_leadership(&raft, transfer.term)).await.is_err() {
             step_down(&raft, &peers, transfer, timeout).await;
+        }
+        candidacy.set_transferring(false);
+    }
+}
+
+async fn end_of_leadership(raft: &Raft, term: u64) {
+    let mut metrics = raft.server_metrics();
+    let leads =
+        |now: &RaftServerMetrics<TypeConfig>| now.state == ServerState::Leader && now.vote.leader_id.term == term;
+    while leads(&metrics.borrow_and_update()) {
+        if metrics.changed().await.is_err() {
+            return;
         }
     }
 }
 
 /// Gives this member's vote in the next term to the target, as if the target had requested it. openraft has no other
-/// way to end its leadership. The target does not learn of the vote, so it does not count it.
+/// way to end its leadership without a candidacy. The target does not learn of the vote, so it does not count it.
 async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: Duration) {
-    let is_over = {
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.state != ServerState::Leader || metrics.vote.leader_id.term != transfer.term
-    };
-    if is_over {
-        return;
-    }
     // With a hung disk, Raft may only be late in processing the messages of the new leader.
     if !peers.has_recent_leader_message(transfer.to.0, timeout) {
         sometimes!(TransferFailed);
@@ -74,7 +87,7 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: D
     let last_log_id = raft.data_metrics().borrow_watched().last_log;
     let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);
     // Otherwise a leader that still hears from its followers rejects it.
-    request.leadership_transfer = true;
+    request.leadership_transfer_from = Some(OpenraftVote::new_committed(transfer.term, peers.member_id().0));
     if let Err(error) = raft.vote(request).await {
         tracing::debug!(%error, "raft stopped during a leadership transfer");
     }

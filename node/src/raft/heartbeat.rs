@@ -1,19 +1,15 @@
-//! Answers heartbeats while the log is being synced.
+//! Answers heartbeats while openraft's commands wait.
 //!
-//! openraft answers a heartbeat only when all earlier entries are synced, and the leader waits one heartbeat interval
-//! for it. With slower syncs a leader would lose its quorum at each write, and every linearizable read would wait for a
-//! follower's disk. But the answer confirms only the term and the entry that the heartbeat names, so it is sent as soon
-//! as those two are durable.
+//! openraft queues its answer behind earlier commands, such as the purge that waits for the install of a snapshot. The
+//! leader would take this member for unreachable, and might lose its quorum. But the answer confirms only the term and
+//! the entry that the heartbeat names, so it is sent as soon as those two are durable.
 
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::oneshot;
 
-use super::flow::ANSWER_TIMEOUT;
-use super::fsync_monitor::FsyncMonitor;
 use super::types::{OpenraftVote, TypeConfig};
 use super::{Raft, convert};
-use crate::rt;
 use crate::types::{LogId, Vote};
 use crate::wal::Wal;
 
@@ -21,19 +17,16 @@ use crate::wal::Wal;
 pub async fn answer(
     raft: &Raft,
     log: &Wal,
-    fsync_monitor: &FsyncMonitor,
     request: AppendEntriesRequest<TypeConfig>,
-) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
-    let vote = request.vote;
-    let needs_no_sync = request.entries.is_empty()
-        && is_durable(log, convert::vote(&vote), request.prev_log_id.as_ref().map(convert::log_id));
-    // A member whose disk hangs must not count toward the leader's quorum.
-    let is_disk_hung = fsync_monitor.current_wait(rt::now()) >= ANSWER_TIMEOUT;
+) -> Result<AppendResult<TypeConfig>, RaftError<TypeConfig>> {
+    let (vote, prev) = (request.vote, request.prev_log_id);
+    let needs_no_sync =
+        request.entries.is_empty() && is_durable(log, convert::vote(&vote), prev.as_ref().map(convert::log_id));
     tokio::select! {
         // The core takes the heartbeat first, which resets its election timer and advances its commit index.
         biased;
         response = raft.append_entries(request) => response,
-        true = has_vote(raft, vote), if needs_no_sync && !is_disk_hung => Ok(AppendEntriesResponse::Success),
+        true = has_vote(raft, vote), if needs_no_sync => Ok(Ok(prev)),
     }
 }
 

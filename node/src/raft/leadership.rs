@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use openraft::ServerState;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::ReadPolicy;
 
 use super::peers::PeerPool;
 use super::types::{OpenraftLogId, TypeConfig};
-use super::{Replica, convert};
+use super::{ReadIndexError, Replica, convert};
+use crate::env::{mutant_active, sometimes};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
-use crate::types::MemberId;
+use crate::types::{LogId, MemberId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
@@ -57,6 +60,25 @@ impl Replica {
     /// was replaced.
     pub fn is_live_leader(&self) -> bool {
         self.is_leader() && self.live_leader() == Some(self.peers.member_id())
+    }
+
+    /// The log position that a linearizable read must wait for, after a quorum has confirmed this leader (Raft
+    /// dissertation, §6.4).
+    pub async fn read_index(&self) -> Result<LogId, ReadIndexError> {
+        if mutant_active!(StaleReadIndex) && self.is_leader() {
+            return Ok(self.applied());
+        }
+        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+            Ok(linearizer) => Ok(convert::log_id(linearizer.read_log_id().log_id())),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(MemberId) })
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                sometimes!(ReadWithoutQuorum);
+                Err(ReadIndexError::NoQuorum)
+            }
+            Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Stopped(fatal.to_string())),
+        }
     }
 
     /// Whether this member knows of no commit in the current term. Until then a leader serves no linearizable reads.

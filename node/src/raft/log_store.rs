@@ -271,7 +271,7 @@ fn decode_all(raw: Vec<RawEntry>) -> io::Result<Vec<OpenraftEntry>> {
     raw.into_iter().map(convert::entry_from_raw).collect()
 }
 
-/// A placeholder for a corrupt entry.
+/// A placeholder for an entry without its data.
 fn blank_entry(log_id: LogId) -> OpenraftEntry {
     OpenraftEntry { log_id: convert::raft_log_id(log_id), payload: EntryPayload::Blank }
 }
@@ -298,7 +298,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(all)
     }
 
-    /// For the state machine, which ignores the payloads, in bounded reads.
+    /// For the state machine, which ignores the batches. They are left out, because openraft collects the whole range.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<OpenraftEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -317,7 +317,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 }
                 for entry in entries {
                     next = entry.log_id.index + 1;
-                    yield entry;
+                    let is_batch = matches!(entry.payload, EntryPayload::Normal(_));
+                    yield if is_batch { blank_entry(convert::log_id(&entry.log_id)) } else { entry };
                 }
             }
         }
@@ -333,8 +334,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             return Ok(Vec::new());
         }
         if let Ok(Err(WalReadError::Purged { .. })) = &read {
-            // openraft never purges what a leader still sends, so this member has lost leadership. An empty message is
-            // safe: the follower rejects its old term.
+            // The flusher has purged them without openraft, to free space. An empty message is safe.
             sometimes!(PurgedWhileSent);
             return Ok(Vec::new());
         }
@@ -542,7 +542,7 @@ mod tests {
         Rt::run(async move {
             assert_eq!(summary(&store.try_get_log_entries(0..6).await.unwrap()), WITH_BLANK);
             assert_eq!(summary(&store.try_get_log_entries(3..=3).await.unwrap()), [(3, true)]);
-            assert_eq!(summary(&streamed(&mut store).await.unwrap()), WITH_BLANK);
+            assert_eq!(summary(&streamed(&mut store).await.unwrap()), [0, 1, 2, 3, 4, 5].map(|index| (index, true)));
 
             let sent = store.limited_get_log_entries(1, 6).await.unwrap();
             assert_eq!(summary(&sent), [(1, false), (2, false)]);
@@ -650,7 +650,7 @@ mod tests {
         Rt::run(async move {
             assert_eq!(summary(&store.try_get_log_entries(0..6).await.unwrap()), WITH_BLANK);
             assert_eq!(store.corrupt_entries.list(), [LogId { term: 2, index: 3 }], "apply stops there");
-            assert_eq!(summary(&streamed(&mut store).await.unwrap()), WITH_BLANK);
+            assert_eq!(summary(&streamed(&mut store).await.unwrap()), [0, 1, 2, 3, 4, 5].map(|index| (index, true)));
         });
     }
 

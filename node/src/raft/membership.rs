@@ -13,8 +13,10 @@ use std::sync::Arc;
 use holdfast_proto::peer;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::ClientWriteResponse;
 
 use super::convert::{self, member_from_wire};
+use super::joint_consensus::{MembershipStep, is_joint};
 use super::types::{Member, OpenraftMembership, TypeConfig};
 use super::{Replica, member_replacement};
 use crate::rt;
@@ -77,7 +79,7 @@ impl MemberList {
             member: member.clone(),
             is_voter: voters.contains(id),
         });
-        Self { members: members.collect(), is_joint: membership.get_joint_config().len() > 1 }
+        Self { members: members.collect(), is_joint: is_joint(membership) }
     }
 
     /// From the last applied membership entry.
@@ -362,17 +364,25 @@ impl Replica {
             // This member was removed, and leads only until there is a new leader.
             return Err(MemberChangeError::NotLeader { leader: None });
         }
-        // Without `retain`, a removed voter leaves instead of becoming a learner.
-        let result = self.raft.change_membership(change, false).await;
-        match result {
-            Ok(committed) => {
-                // Callers read the new members from the state. The change is final, even if the state is late.
-                let _late = rt::timeout(self.leader_timeout, self.wait_applied(committed.log_id.index)).await;
-                Ok(())
-            }
-            Err(RaftError::Fatal(fatal)) => Err(MemberChangeError::Stopped(fatal.to_string())),
-            Err(RaftError::APIError(error)) => Err(change_error(error)),
+        let mut committed = self.commit_step(MembershipStep::Change(change)).await?;
+        if committed.membership.as_ref().is_some_and(is_joint) {
+            // The caller must not repeat the change, because this leader or the next will complete it.
+            committed = self.commit_step(MembershipStep::LeaveJoint).await.map_err(|_| MemberChangeError::Unknown)?;
         }
+        // Callers read the new members from the state. The change is final, even if the state is late.
+        let _late = rt::timeout(self.leader_timeout, self.wait_applied(committed.log_id.index)).await;
+        Ok(())
+    }
+
+    pub(super) async fn commit_step(
+        &self,
+        step: MembershipStep,
+    ) -> Result<ClientWriteResponse<TypeConfig>, MemberChangeError> {
+        // Without `retain`, a removed voter leaves instead of becoming a learner.
+        self.raft.change_membership(step, false).await.map_err(|error| match error {
+            RaftError::Fatal(fatal) => MemberChangeError::Stopped(fatal.to_string()),
+            RaftError::APIError(error) => change_error(error),
+        })
     }
 
     /// This member, and those that answered the leader recently.
@@ -472,7 +482,7 @@ fn change_error(error: ClientWriteError<TypeConfig>) -> MemberChangeError {
         ClientWriteError::ChangeMembershipError(error) => match error {
             ChangeMembershipError::LearnerNotFound(_) => MemberChangeError::NotFound,
             ChangeMembershipError::EmptyMembership(_) => MemberChangeError::TooFewStarted,
-            // Usually the new leader's first entry is not committed yet.
+            // Usually the new leader's first entry is not committed yet, or a joint configuration not completed.
             _ => MemberChangeError::InProgress,
         },
         _ => MemberChangeError::Unknown,

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::ChangeMembers;
 
+use super::joint_consensus::MembershipStep;
 use super::member_replacement::replaced_voters;
 use super::membership::MemberChangeError;
-use super::types::{Member, OpenraftMembership};
+use super::types::Member;
 use super::{MemberEntry, MemberList, Replica};
-use crate::rt::watch::WatchReceiver as _;
 use crate::types::MemberId;
 
 /// How many entries a member may lack when it gets its vote.
@@ -69,11 +69,6 @@ fn pending_change(members: &MemberList) -> Option<PendingMemberChange> {
     (!joining.is_empty()).then_some(PendingMemberChange::PendingVoters(joining))
 }
 
-/// The final voters of a joint configuration.
-fn final_voters(membership: &OpenraftMembership) -> BTreeSet<u64> {
-    membership.get_joint_config().last().cloned().unwrap_or_default()
-}
-
 /// One change that gives all these members their vote.
 fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64, Member> {
     let done = |view: &&MemberEntry| (view.id.0, Member { is_pending_voter: false, ..view.member.clone() });
@@ -107,8 +102,7 @@ impl Replica {
     }
 
     async fn leave_joint_config(&self) -> Result<(), MemberChangeError> {
-        let goal = final_voters(self.raft.server_metrics().borrow_watched().membership_config.membership());
-        self.propose(ChangeMembers::ReplaceAllVoters(goal)).await?;
+        self.commit_step(MembershipStep::LeaveJoint).await?;
         tracing::info!("joint membership completed");
         Ok(())
     }
@@ -143,7 +137,7 @@ impl Replica {
         let _changing = self.active_changes.begin_exclusive().ok_or(MemberChangeError::InProgress)?;
         let has_both = members.get(standby).is_some_and(MemberEntry::is_learner)
             && members.get(replaced).is_some_and(|entry| entry.is_voter);
-        if !has_both || pending_change(&members) == Some(PendingMemberChange::Joint) {
+        if !has_both {
             return Err(MemberChangeError::InProgress);
         }
         if !self.is_ready(standby) {
@@ -194,13 +188,5 @@ mod tests {
         assert_eq!(pending_change(&members), Some(PendingMemberChange::PendingVoters(vec![MemberId(4)])));
         members.members[0].is_voter = true;
         assert_eq!(pending_change(&members), None);
-    }
-
-    #[test]
-    fn final_voters_are_those_of_the_last_configuration() {
-        let (old, new) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 4]));
-        let nodes: BTreeMap<u64, Member> = (1..=4).map(|id| (id, Member::default())).collect();
-        let membership = OpenraftMembership::new(vec![old, new.clone()], nodes).unwrap();
-        assert_eq!(final_voters(&membership), new);
     }
 }

@@ -17,7 +17,6 @@ mod append_stream;
 mod bootstrap_record;
 mod candidacy;
 mod checkpoints;
-mod confirmations;
 #[cfg(test)]
 mod conformance;
 mod convert;
@@ -36,6 +35,7 @@ mod fsync_monitor;
 mod heartbeat;
 mod index_sync;
 mod invariants;
+mod joint_consensus;
 mod keep_connected;
 mod leadership;
 mod log_store;
@@ -203,6 +203,7 @@ pub struct RaftStatus {
 #[derive(Clone)]
 pub struct Replica {
     raft: Raft,
+    status_changes: rt::watch::Receiver<()>,
     peers: PeerPool,
     snapshot_receiver: SnapshotReceiver,
     checkpoints: Checkpoints,
@@ -323,7 +324,7 @@ impl Replica {
 
     /// Watches for changes from now on. Without marking the receiver as read, all earlier changes would count.
     pub fn watch_status(&self) -> RaftStatusWatcher {
-        let mut watcher = self.raft.server_metrics();
+        let mut watcher = self.status_changes.clone();
         drop(watcher.borrow_and_update());
         RaftStatusWatcher(watcher)
     }
@@ -424,16 +425,11 @@ impl Replica {
         // By itself, openraft ends the leader's stream only at the next entry.
         self.admission.close();
         rt::sleep(ANSWER_TIME).await;
-        // In a task, because the caller gives up on a hung core. If openraft's wait for its core is canceled, each
-        // later call of it panics.
-        let raft = self.raft.clone();
-        if let Err(error) = rt::spawn(async move { raft.shutdown().await }).await.and_then(|stopped| stopped) {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "raft shutdown failed");
         }
     }
 }
 
 /// Receives changes of term, leader and members.
-pub struct RaftStatusWatcher(
-    openraft::alias::WatchReceiverOf<TypeConfig, openraft::metrics::RaftServerMetrics<TypeConfig>>,
-);
+pub struct RaftStatusWatcher(rt::watch::Receiver<()>);

@@ -4,38 +4,36 @@
 //! it, so requests get one here, based on the follower's rate (`flow.rs`). The stream ends if the next entry cannot be
 //! read, and openraft then checks again what the follower needs.
 
-use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use holdfast_proto::peer;
 use holdfast_proto::peer::raft_client::RaftClient;
+use openraft::OptionalSend;
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{AnyError, OptionalSend};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
-use super::append_stream::{before_unreadable, with_answer_timeouts};
+use super::append_stream::{before_unreadable, read_ahead, with_answer_timeouts};
 use super::checkpoints::Checkpoints;
-use super::convert;
+use super::convert::{self, unreachable};
 use super::election_backoff::ElectionBackoff;
 use super::entry_admission;
 use super::flow::Flows;
 use super::peers::{PeerPool, Purpose};
 use super::reachability::PeerReachability;
-use super::runtime;
 use super::snapshot::{self, SnapshotFiles};
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{Member, TypeConfig};
@@ -44,8 +42,8 @@ use crate::metrics::{OnePeerMetrics, PeerMetrics, ReplicationMetrics};
 use crate::rt;
 use crate::types::MemberId;
 
-/// Delay before reopening a stream that failed.
-const REOPEN_INTERVAL: Duration = Duration::from_millis(100);
+/// A late answer still confirms the leader. But it delays the next heartbeat, and an election may start after three.
+const HEARTBEAT_TIMEOUT_INTERVALS: u32 = 2;
 
 /// After so many heartbeat intervals without an answer, a member is logged as unreachable: a second by default.
 const UNANSWERED_HEARTBEATS_MAX: u32 = 10;
@@ -92,7 +90,6 @@ impl PeerNetwork {
             peers: self.peers.clone(),
             target,
             purpose,
-            reached: true,
             unanswered_since: None,
             snapshot_fallback: self.snapshot_fallback.clone(),
             checkpoints: self.checkpoints.clone(),
@@ -127,8 +124,6 @@ pub struct PeerConnection {
     peers: PeerPool,
     target: u64,
     purpose: Purpose,
-    /// Whether the last call was answered.
-    reached: bool,
     /// When the first heartbeat after the last answered one was sent.
     unanswered_since: Option<rt::Instant>,
     snapshot_fallback: SnapshotFallback,
@@ -140,17 +135,9 @@ pub struct PeerConnection {
     peer_metrics: OnePeerMetrics,
 }
 
-pub(super) fn unreachable(status: &Status) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(status))
-}
-
-pub(super) fn broken(detail: impl ToString) -> RPCError<TypeConfig> {
-    RPCError::Network(NetworkError::new(&AnyError::error(detail.to_string())))
-}
-
 impl PeerConnection {
     fn client(&self, purpose: Purpose) -> Result<RaftClient<rt::Channel>, RPCError<TypeConfig>> {
-        self.peers.raft(self.target, purpose).map_err(|status| unreachable(&status))
+        self.peers.raft(self.target, purpose).map_err(unreachable)
     }
 
     /// Makes one call, with a deadline.
@@ -169,17 +156,16 @@ impl PeerConnection {
             }
             Ok(Err(status)) => {
                 self.note_failure(purpose, status.message());
-                Err(unreachable(&status))
+                Err(unreachable(status))
             }
             Err(_elapsed) => {
                 self.note_failure(purpose, "timeout");
-                Err(broken(format!("timeout: member {:x}, {deadline:?}", self.target)))
+                Err(unreachable(format!("timeout: member {:x}, {deadline:?}", self.target)))
             }
         }
     }
 
     fn note_answer(&mut self) {
-        self.reached = true;
         self.unanswered_since = None;
         let name = || self.peers.name_of(MemberId(self.target));
         match self.purpose {
@@ -189,7 +175,7 @@ impl PeerConnection {
         }
     }
 
-    /// Called before each heartbeat: openraft cancels those that get no answer in time, so they do not fail here.
+    /// Logs a member whose heartbeats have failed for a while. A single late answer is normal.
     fn check_heartbeats(&mut self, interval: Duration) {
         let since = *self.unanswered_since.get_or_insert_with(rt::now);
         if rt::elapsed_since(since) >= interval * UNANSWERED_HEARTBEATS_MAX {
@@ -204,7 +190,6 @@ impl PeerConnection {
         if self.purpose == Purpose::Heartbeat {
             self.metrics.heartbeat_send_failures.inc();
         }
-        self.reached = false;
         if self.purpose == Purpose::Append {
             let name = self.peers.name_of(MemberId(self.target));
             self.reachability.failed(self.target, &name, &self.peers.addresses_of(self.target), why);
@@ -216,7 +201,6 @@ impl PeerConnection {
         match status {
             Some(status) if entry_admission::is_rejection(&status) => {
                 // The member is healthy. Wait for its disk.
-                self.reached = false;
                 self.reachability.rejected_for_space(self.target, &self.peers.name_of(MemberId(self.target)));
             }
             Some(status) => self.note_failure(Purpose::Append, status.message()),
@@ -229,14 +213,14 @@ impl PeerConnection {
             envelope: Some(self.peers.envelope(self.target)),
             vote: Some(convert::vote_to_wire(&request.vote)),
             last_log: convert::optional_log_id_to_wire(request.last_log_id.as_ref()),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
     async fn open_append_stream<S>(
         &mut self,
         input: S,
-    ) -> Result<BoxStream<'_, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>
+    ) -> Result<BoxStream<'_, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -245,12 +229,13 @@ impl PeerConnection {
         let sent_bytes = self.peer_metrics.sent_bytes.clone();
         let is_stuck = Arc::new(AtomicBool::new(false));
         let sending = flow.clone();
-        // The follower answers each request, in order.
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
-        let (stamps, peers) = (Arc::clone(&unanswered), self.peers.clone());
+        // The same in all requests of a stream.
+        let term = Arc::new(AtomicU64::new(0));
+        let sent_term = Arc::clone(&term);
+        let input = read_ahead(input);
         let requests =
             before_unreadable(input, self.snapshot_fallback.clone(), Arc::clone(&is_stuck)).then(move |request| {
-                stamps.lock().push_back(peers.confirmations().stamp(convert::vote(&request.vote).term));
+                sent_term.store(convert::vote(&request.vote).term, Ordering::Relaxed);
                 let message = convert::append_to_wire(envelope, request);
                 let (flow, sent_bytes) = (sending.clone(), sent_bytes.clone());
                 async move {
@@ -261,36 +246,29 @@ impl PeerConnection {
             });
         let requests = flow.clone().close_after(requests);
         let mut client = self.client(Purpose::Append)?;
-        if !self.reached {
-            // openraft's own backoff is in `input`, which is not polled before the stream is open.
-            rt::sleep(REOPEN_INTERVAL).await;
-        }
         // Members of other clusters open the stream too, and only reject the requests.
         let deadline = flow.answer_timeout();
         let answers = match rt::timeout(deadline, client.append_stream(requests)).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 self.note_failure(Purpose::Append, status.message());
-                return Err(unreachable(&status));
+                return Err(unreachable(status));
             }
             Err(_elapsed) => {
                 self.note_failure(Purpose::Append, "timeout");
-                return Err(broken(format!("timeout: member {:x}, {deadline:?}", self.target)));
+                return Err(unreachable(format!("timeout: member {:x}, {deadline:?}", self.target)));
             }
         };
         let stuck = Arc::clone(&is_stuck);
-        let why_it_ended =
-            futures::stream::once(
-                async move { stuck.load(Ordering::Relaxed).then(|| Err(broken(NEXT_ENTRY_UNREADABLE))) },
-            );
+        let why_it_ended = futures::stream::once(async move {
+            stuck.load(Ordering::Relaxed).then(|| Err(unreachable(NEXT_ENTRY_UNREADABLE)))
+        });
         let (peers, target) = (self.peers.clone(), self.target);
         let failure = Arc::new(Mutex::new(None));
         let failed = Arc::clone(&failure);
         let answers = answers.map(move |answer| {
             let answer = answer.inspect_err(|status| *failed.lock() = Some(status.clone()))?;
-            let stamp = unanswered.lock().pop_front().ok_or_else(|| Status::internal("response without a request"))?;
-            peers.acknowledged().record_response(target, stamp.term, None, &answer)?;
-            peers.confirmations().record(target, stamp, &answer);
+            peers.acknowledged().record_response(target, term.load(Ordering::Relaxed), None, &answer)?;
             peers.follower_backlog().record(target, Duration::from_micros(answer.apply_wait_us));
             Ok::<_, Status>(answer)
         });
@@ -299,7 +277,7 @@ impl PeerConnection {
         Ok(Box::pin(answers.inspect(move |answer| match answer {
             Ok(_) => self.note_answer(),
             // The member is healthy. Wait for the snapshot.
-            Err(_) if is_stuck.load(Ordering::Relaxed) => self.reached = false,
+            Err(_) if is_stuck.load(Ordering::Relaxed) => {}
             Err(error) => self.record_stream_end(failure.lock().take(), error),
         })))
     }
@@ -308,24 +286,23 @@ impl PeerConnection {
 impl RaftNetworkV2<TypeConfig> for PeerConnection {
     type SnapshotData = SnapshotFiles;
 
+    /// Sends a heartbeat. Entries use a stream.
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if self.purpose == Purpose::Heartbeat {
-            self.check_heartbeats(option.hard_ttl());
-        }
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        debug_assert!(request.entries.is_empty());
+        self.check_heartbeats(option.hard_ttl());
         let mut client = self.client(self.purpose)?;
-        let (term, prev) = (convert::vote(&request.vote).term, request.prev_log_id.as_ref().map(|prev| prev.index));
+        let term = convert::vote(&request.vote).term;
         let mut request = convert::append_to_wire(self.peers.envelope(self.target), request);
-        let acknowledged = Arc::clone(self.peers.acknowledged());
+        let (prev, acknowledged) = (request.prev, Arc::clone(self.peers.acknowledged()));
         request.acknowledged = acknowledged.all(self.peers.member_id());
-        let stamp = self.peers.confirmations().stamp(term);
-        let answer = self.call(self.purpose, option.hard_ttl(), client.append(request)).await?;
-        acknowledged.record_response(self.target, term, prev, &answer).map_err(|status| unreachable(&status))?;
-        self.peers.confirmations().record(self.target, stamp, &answer);
-        convert::append_response_from_wire(answer).map_err(broken)
+        let answer =
+            self.call(self.purpose, option.hard_ttl() * HEARTBEAT_TIMEOUT_INTERVALS, client.append(request)).await?;
+        acknowledged.record_response(self.target, term, prev.map(|prev| prev.index), &answer).map_err(unreachable)?;
+        convert::append_result_from_wire(peer::AppendResponse { log_id: prev, ..answer }).map_err(unreachable)
     }
 
     fn stream_append<'s, S>(
@@ -334,7 +311,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -353,7 +330,6 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client(Purpose::Vote)?;
         self.reachability.begin_term(convert::vote(&request.vote).term);
-        runtime::cancel_enclosing_timeout();
         let timeout = option.hard_ttl() + self.election_backoff.extra_time();
         let answer = self.call(Purpose::Vote, timeout, client.vote(self.vote_request(&request))).await;
         if mutant_active!(QuorumOffByOne) && answer.is_err() {
@@ -373,7 +349,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if self.election_backoff.is_waiting() {
-            return Err(broken("election in progress"));
+            return Err(unreachable("election in progress"));
         }
         let mut client = self.client(Purpose::Vote)?;
         self.reachability.begin_term(convert::vote(&request.vote).term);
@@ -425,7 +401,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let (target_id, peer_name) = (MemberId(self.target), self.peers.name_of(MemberId(self.target)));
         tracing::info!(%target_id, peer_name, detail = answer.detail, "leadership transfer pending");
         let expected = *request.from_leader();
-        let actual = convert::vote_from_wire(answer.vote).map_err(broken)?;
+        let actual = convert::vote_from_wire(answer.vote).map_err(unreachable)?;
         Ok(Err(if expected == actual {
             TransferLeaderError::LogNotFlushed {
                 expected: request.last_log_id().copied(),
@@ -438,7 +414,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
 }
 
 fn vote_response(answer: peer::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-    let vote = convert::vote_from_wire(answer.vote).map_err(broken)?;
+    let vote = convert::vote_from_wire(answer.vote).map_err(unreachable)?;
     Ok(VoteResponse::new(vote, answer.last_log.map(convert::log_id_from_wire), answer.granted))
 }
 

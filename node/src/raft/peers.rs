@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::acknowledged::Acknowledged;
-use super::confirmations::Confirmations;
 use super::follower_backlog::FollowerBacklog;
 use super::peer_urls::PeerUrls;
 use crate::rt;
@@ -70,7 +69,6 @@ struct Inner {
     /// When each member last sent entries or a heartbeat, as leaders do.
     last_leader_messages: Mutex<BTreeMap<u64, rt::Instant>>,
     acknowledged: Arc<Acknowledged>,
-    confirmations: Confirmations,
     follower_backlog: FollowerBacklog,
 }
 
@@ -92,7 +90,6 @@ impl PeerPool {
             names: Mutex::default(),
             last_leader_messages: Mutex::default(),
             acknowledged,
-            confirmations: Confirmations::default(),
             follower_backlog: FollowerBacklog::default(),
         };
         Self { inner: Arc::new(inner) }
@@ -110,10 +107,6 @@ impl PeerPool {
 
     pub fn member_id(&self) -> MemberId {
         self.inner.member_id
-    }
-
-    pub(super) fn confirmations(&self) -> &Confirmations {
-        &self.inner.confirmations
     }
 
     /// This member's own, from its settings. The membership may not have it yet.

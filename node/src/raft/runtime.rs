@@ -1,65 +1,25 @@
-//! openraft's async runtime: [`crate::rt`] with supervision of panics, and with timeouts that a call can replace.
+//! openraft's async runtime: [`crate::rt`] with supervision of panics.
 //!
 //! openraft detects a failure of its core, but not a panic in its other tasks, for example one that replicates to a
 //! follower. So a panic in any of them halts the node. Tasks inherit their node's [`Halt`] from the task that started
 //! them.
 
-use std::cell::Cell;
-use std::convert::Infallible;
-use std::future::{Future, Pending, pending};
+use std::future::Future;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use pin_project_lite::pin_project;
 
 use crate::env::Halt;
 use crate::rt::Rt;
 
 tokio::task_local! {
     static HALT: Halt;
-    /// Set while a [`CancelableTimeout`] polls its future.
-    static IS_TIMEOUT_CANCELED: Cell<bool>;
 }
 
 /// Runs `future`. A panic in any task that openraft starts from it halts the node.
 pub async fn supervised<F: Future>(halt: Halt, future: F) -> F::Output {
     HALT.scope(halt, future).await
-}
-
-/// Cancels the timeout that openraft puts around the calling future, which must have its own. openraft has no setting
-/// for the timeout of votes.
-pub fn cancel_enclosing_timeout() {
-    let _no_timeout = IS_TIMEOUT_CANCELED.try_with(|is_canceled| is_canceled.set(true));
-}
-
-pin_project! {
-    /// See [`cancel_enclosing_timeout`].
-    pub struct CancelableTimeout<F> {
-        #[pin]
-        future: F,
-        #[pin]
-        timer: Option<<Rt as AsyncRuntime>::Timeout<Infallible, Pending<Infallible>>>,
-    }
-}
-
-impl<F: Future> Future for CancelableTimeout<F> {
-    type Output = Result<F::Output, <Rt as AsyncRuntime>::TimeoutError>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut this = self.project();
-        let poll = || (this.future.poll(context), IS_TIMEOUT_CANCELED.with(Cell::get));
-        match IS_TIMEOUT_CANCELED.sync_scope(Cell::new(false), poll) {
-            (Poll::Ready(output), _) => return Poll::Ready(Ok(output)),
-            (Poll::Pending, true) => this.timer.set(None),
-            (Poll::Pending, false) => {}
-        }
-        let Some(timer) = this.timer.as_pin_mut() else { return Poll::Pending };
-        let Err(elapsed) = ready!(timer.poll(context));
-        Poll::Ready(Err(elapsed))
-    }
 }
 
 #[derive(Debug)]
@@ -71,7 +31,7 @@ impl AsyncRuntime for RaftRuntime {
     type Sleep = <Rt as AsyncRuntime>::Sleep;
     type Instant = <Rt as AsyncRuntime>::Instant;
     type TimeoutError = <Rt as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = CancelableTimeout<T>;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = <Rt as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Rt as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <Rt as AsyncRuntime>::Mpsc;
     type Watch = <Rt as AsyncRuntime>::Watch;
@@ -99,11 +59,11 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        CancelableTimeout { future, timer: Some(Rt::timeout(duration, pending())) }
+        Rt::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        CancelableTimeout { future, timer: Some(Rt::timeout_at(deadline, pending())) }
+        Rt::timeout_at(deadline, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -148,15 +108,5 @@ mod tests {
         let outer = supervised(halt, async { RaftRuntime::spawn(inner).await }).await;
         outer.unwrap().unwrap_err();
         assert!(reasons.recv().await.unwrap().starts_with("task panicked: raft: lost"));
-    }
-
-    #[tokio::test]
-    async fn timeout_elapses_unless_its_future_cancels_it() {
-        let timeout = Duration::from_millis(1);
-        let canceling = async {
-            cancel_enclosing_timeout();
-            RaftRuntime::timeout(20 * timeout, pending::<()>()).await
-        };
-        assert!(matches!(RaftRuntime::timeout(timeout, canceling).await, Ok(Err(_))));
     }
 }

@@ -18,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::checkpoints::{Checkpoints, Snapshot};
 use super::entry_admission::{self, EntryAdmission};
+use super::flow::ANSWER_TIMEOUT;
 use super::fsync_monitor::FsyncMonitor;
 use super::peers::PeerPool;
 use super::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
@@ -99,7 +100,9 @@ impl RaftService {
             convert::vote_from_wire(message.vote).map_err(invalid_message)?,
             message.last_log.map(convert::log_id_from_wire),
         );
-        request.leadership_transfer = message.leadership_transfer;
+        if message.leadership_transfer {
+            request.leadership_transfer_from = transferring_leader(&request.vote, self.vote());
+        }
         Ok(request)
     }
 }
@@ -107,6 +110,12 @@ impl RaftService {
 /// This member's vote, if higher than the message's.
 fn higher_vote(offered: &OpenraftVote, current: &OpenraftVote) -> Option<peer::Vote> {
     (current > offered).then(|| convert::vote_to_wire(current))
+}
+
+/// This member's leader, if it is the one that started the transfer to `candidate`. The target of a transfer campaigns
+/// in the next term, and a term has only one leader.
+fn transferring_leader(candidate: &OpenraftVote, current: OpenraftVote) -> Option<OpenraftVote> {
+    (current.is_committed() && current.leader_id.term + 1 == candidate.leader_id.term).then_some(current)
 }
 
 /// The message is invalid.
@@ -192,7 +201,7 @@ impl RaftApi for RaftService {
                 if let Ok(Some(matched)) = &result {
                     corrupt_entries.wait_whole_through(matched.index).await;
                 }
-                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, ..convert::stream_result_to_wire(&result) })
+                Ok(peer::AppendResponse { data_dir_id, apply_wait_us, ..convert::append_result_to_wire(&result) })
             }
         });
         let last = futures::stream::once(rejection).filter_map(|reason| futures::future::ready(reason.ok().map(Err)));
@@ -208,12 +217,17 @@ impl RaftApi for RaftService {
         let request = convert::append_from_wire(message).map_err(invalid_message)?;
         self.admission.admit_append(request.entries.len(), bytes).await?;
         let last_index = request.entries.last().map(|entry| entry.log_id.index);
-        let response = heartbeat::answer(&self.raft, &self.log, &self.fsync_monitor, request).await.map_err(stopped)?;
-        if let Some(index) = last_index.filter(|_| response.is_success()) {
+        let result = heartbeat::answer(&self.raft, &self.log, request).await.map_err(stopped)?;
+        // A heartbeat waits for no sync. But a member whose disk hangs must not count toward the leader's quorum.
+        if result.is_ok() && self.fsync_monitor.current_wait(rt::now()) >= ANSWER_TIMEOUT {
+            return Err(Status::unavailable("disk stalled"));
+        }
+        if let Some(index) = last_index.filter(|_| result.is_ok()) {
             self.corrupt_entries.wait_whole_through(index).await;
         }
-        let data_dir_id = self.data_dir_id();
-        Ok(Response::new(peer::AppendResponse { data_dir_id, ..convert::append_response_to_wire(&response) }))
+        // The leader takes the position from its request.
+        let (data_dir_id, response) = (self.data_dir_id(), convert::append_result_to_wire(&result));
+        Ok(Response::new(peer::AppendResponse { data_dir_id, log_id: None, ..response }))
     }
 
     async fn vote(&self, request: Request<peer::VoteRequest>) -> Result<Response<peer::VoteResponse>, Status> {
@@ -444,6 +458,15 @@ async fn install(raft: &Raft, incoming: &SnapshotReceiver, transfer: &IncomingSn
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transfer_overrides_only_the_lease_of_the_previous_term() {
+        let (leader, candidate) = (OpenraftVote::new_committed(3, 1), OpenraftVote::new(4, 2));
+        assert_eq!(transferring_leader(&candidate, leader), Some(leader));
+        for other in [OpenraftVote::new(3, 1), OpenraftVote::new_committed(2, 1), OpenraftVote::new_committed(4, 3)] {
+            assert_eq!(transferring_leader(&candidate, other), None);
+        }
+    }
 
     #[test]
     fn only_an_outdated_leader_receives_the_higher_vote() {

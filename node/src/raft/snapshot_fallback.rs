@@ -136,18 +136,22 @@ impl SnapshotFallback {
 }
 
 /// Replaces unreadable entries by snapshots, until Raft stops.
-pub async fn run_snapshot_fallback(raft: Raft, unreadable: SnapshotFallback, witness: Option<WitnessLog>) {
-    let mut server_metrics = raft.server_metrics();
+pub async fn run_snapshot_fallback(
+    raft: Raft,
+    mut status_changes: rt::watch::Receiver<()>,
+    unreadable: SnapshotFallback,
+    witness: Option<WitnessLog>,
+) {
     let mut pause = RETRY_INTERVAL;
     loop {
         let Some(newest) = unreadable.newest() else {
             pause = RETRY_INTERVAL;
-            drop(server_metrics.borrow_and_update());
+            drop(status_changes.borrow_and_update());
             tokio::select! {
                 biased;
                 () = unreadable.inner.added.notified() => {}
                 // Only detects that Raft has stopped.
-                changed = server_metrics.changed() => if changed.is_err() { return },
+                changed = status_changes.changed() => if changed.is_err() { return },
             }
             continue;
         };

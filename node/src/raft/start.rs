@@ -11,7 +11,7 @@ use super::entry_admission::EntryAdmission;
 use super::log_store::LogStore;
 use super::network::PeerNetwork;
 use super::snapshot::{SnapshotReceiver, remove_abandoned};
-use super::snapshot_fallback::{self, SnapshotFallback};
+use super::snapshot_fallback::{SnapshotFallback, run_snapshot_fallback};
 use super::state_machine::StateMachineAdapter;
 use super::state_repair::StateRepair;
 use super::witness_log::WitnessLog;
@@ -39,11 +39,10 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         election_timeout_max: election_max,
         // A partitioned member must not depose the leader when it returns with a higher term.
         enable_pre_vote: Some(true),
-        // A leader without a quorum must stop its heartbeats, to allow an election. Otherwise a partial partition of
+        // A leader without a quorum must stop sending, to allow an election. Otherwise a partial partition of
         // five stalls forever (openraft #2080).
         quorum_loss_probe_interval: Some(2 * election_max),
-        // A restarted leader cannot resume: the state is not flushed before every response, and the stored commit index
-        // may lag, so only an election shows what is committed.
+        // A restarted leader would campaign at once, without a pre-vote and even with corrupt entries.
         enable_leader_restore: Some(false),
         enable_elect: corrupt_entries.is_empty(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.snapshot_entries),
@@ -57,7 +56,7 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         // At most one snapshot interval, so that each snapshot shortens the log.
         purge_batch_size: timing.snapshot_entries.clamp(1, 256),
         // Find members soon after they return: openraft would double a single value, up to a second.
-        backoff: "100ms 100ms 100ms".to_owned(),
+        backoff: Some("100ms 100ms 100ms".to_owned()),
         ..Config::default()
     }
 }
@@ -148,22 +147,18 @@ impl Replica {
         let (raft_metrics, peer_metrics) = (deps.metrics.raft.clone(), deps.metrics.peers.clone());
         let (peers, fallback, backoff) = (deps.peers.clone(), snapshot_fallback.clone(), log.election_backoff());
         let network = PeerNetwork::new(peers, fallback, checkpoints.clone(), backoff, raft_metrics, peer_metrics);
-        let machine = StateMachineAdapter::new(
-            Arc::clone(&deps.applier),
-            committed.clone(),
-            checkpoints.clone(),
-            deps.metrics.disk,
-        );
+        let applier = Arc::clone(&deps.applier);
+        let machine = StateMachineAdapter::new(applier, committed.clone(), checkpoints.clone(), deps.metrics.disk);
         let (halt, member_id) = (deps.halt, deps.peers.member_id().0);
         let raft = runtime::supervised(halt.clone(), Raft::new(member_id, Arc::new(config), network, log, machine))
             .await
             .map_err(|error| RaftStopped(error.to_string()))?;
         checkpoints.set_started();
-        halt.supervise("raft-monitor", core_monitor::run(raft.clone(), halt.clone()));
+        let status_changes = core_monitor::start(&raft, &halt);
         if rt::KEEPS_CONNECTIONS {
             halt.supervise_job("peer-connections", keep_connected::keep_connected(&deps.peers));
         }
-        let purging = snapshot_fallback::run_snapshot_fallback(raft.clone(), snapshot_fallback.clone(), witness);
+        let purging = run_snapshot_fallback(raft.clone(), status_changes.clone(), snapshot_fallback.clone(), witness);
         halt.supervise("unreadable-entries", purging);
         let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
@@ -186,8 +181,9 @@ impl Replica {
         halt.supervise("state-repair", repair.run());
         let leader_timeout = deps.timing.election_max() * 2;
         Ok(Self {
-            started_transfer: failed_transfer::watch(&raft, &deps.peers, &halt, leader_timeout),
+            started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
             raft,
+            status_changes,
             peers: deps.peers,
             snapshot_receiver,
             checkpoints,

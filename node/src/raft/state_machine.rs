@@ -55,7 +55,12 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachineAdapter {
         let started = rt::now();
         let built = self.checkpoints.make().await;
         self.metrics.checkpoint.observe(rt::elapsed_since(started).as_secs_f64());
-        self.halt_on_error("checkpoint failed", built)
+        let built = self.halt_on_error("checkpoint failed", built)?;
+        // A repair may have brought a state that is ahead of the commit index. openraft would never apply again.
+        if let Some(last) = built.meta.last_log_id.filter(|_| self.checkpoints.is_started()) {
+            self.committed.wait_includes(convert::log_id(&last)).await;
+        }
+        Ok(built)
     }
 }
 
@@ -87,7 +92,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
-        // openraft retries after the next entries.
+        // openraft retries after another snapshot interval.
         let is_near =
             || self.committed.covers(&self.applier) && self.committed.lag(&self.applier) <= CHECKPOINT_LAG_MAX;
         let may_build = || is_near() && self.checkpoints.may_make();

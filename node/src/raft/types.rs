@@ -1,10 +1,11 @@
-//! openraft's type parameters. openraft never serializes them: see `wire.rs`.
+//! openraft's type parameters. openraft never serializes them: see `convert.rs`.
 
 use std::fmt;
 
 use bytes::Bytes;
 use openraft::vote::leader_id_std;
 
+use super::joint_consensus::MembershipStep;
 use super::runtime::RaftRuntime;
 use crate::types::{FeatureLevel, MemberRole};
 
@@ -46,6 +47,7 @@ openraft::declare_raft_types!(
         R = (),
         NodeId = u64,
         Node = Member,
+        MembershipEdit = MembershipStep,
         Term = u64,
         // One leader per term, so <term, index> is unique.
         LeaderId = leader_id_std::LeaderId<u64, u64>,

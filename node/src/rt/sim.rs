@@ -202,6 +202,14 @@ impl openraft_rt::Instant for Instant {
         check_livelock(global_ns / 1_000_000_000);
         Self(current_conditions().local_ns(global_ns))
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration.as_nanos().try_into().ok()?).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration.as_nanos().try_into().ok()?).map(Self)
+    }
 }
 
 /// Ends livelocks, which would otherwise run forever.

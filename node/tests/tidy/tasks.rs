@@ -27,7 +27,7 @@ const PLAIN: [(&str, usize, &str); 15] = [
     ("ops/propose.rs", 1, "waits for the commit of one entry, awaited by its caller"),
     ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
     ("ops/disk_space.rs", 1, "one leadership transfer, repeated while space is short"),
-    ("raft/mod.rs", 1, "stops Raft's core, awaited by the node's shutdown"),
+    ("raft/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
     ("apply/metrics.rs", 1, "counts the keys once, for a metric"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),

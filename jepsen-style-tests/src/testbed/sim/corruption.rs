@@ -19,7 +19,7 @@ const SEGMENT_ENDING: &str = ".seg";
 const VOTE_FILES: [&str; 2] = ["meta.a", "meta.b"];
 /// The record at the end of each of them.
 const VOTE_BYTES: usize = 512;
-const STATE_DIR: &str = "/data/state";
+pub(super) const STATE_DIR: &str = "/data/state";
 /// After the header and the index records: see docs/FORMATS.md, "Raft log".
 const ENTRIES_START: usize = 4096 + 64 * LOG_SLOTS as usize;
 
@@ -166,12 +166,8 @@ pub async fn only_whole_copy_is_down(trace: Trace) {
 /// and while one of them loses power.
 pub async fn all_states_damaged(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
-    let (mut acked, mut written) = (Acked::new(), 0);
-    while (0..3).any(|node| purged_at(&cluster, node) <= Some(0)) {
-        put_many(&cluster, written..written + 30, &mut acked).await;
-        written += 30;
-    }
-    cluster.converge().await;
+    let mut acked = Acked::new();
+    let written = put_until_purged(&cluster, &mut acked).await;
     (0..3).for_each(|node| damage_rows(cluster.server(node).expect("it runs").ops().store(), node));
     let power_loss = async {
         madsim::time::sleep(Duration::from_millis(rt::random_u64() % 1000)).await;
@@ -206,6 +202,17 @@ fn damage_rows(store: &Store, node: NodeIndex) {
     }
     engine.write(batch).and_then(|()| engine.flush()).expect("a write");
     store.record_damage("rows damaged by the test");
+}
+
+/// Writes until all three members have purged entries and converged. Returns the number of writes.
+pub(super) async fn put_until_purged(cluster: &SimCluster, acked: &mut Acked) -> usize {
+    let mut written = 0;
+    while (0..3).any(|node| purged_at(cluster, node) <= Some(0)) {
+        put_many(cluster, written..written + 30, acked).await;
+        written += 30;
+    }
+    cluster.converge().await;
+    written
 }
 
 fn purged_at(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {

@@ -112,6 +112,28 @@ pub async fn slow_followers(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// The target of a leadership transfer takes longer for its vote than openraft waits. The old leader must not compete.
+pub async fn slow_transfer_target(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..5, &mut acked).await;
+    cluster.converge().await;
+    let leader = cluster.wait_leader(None).await;
+    let (target, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.server(third).expect("it runs").ops().replica().disable_elections();
+    let target_id = cluster.server(target).expect("it runs").ops().member_id();
+    nemesis::set_disk_stalled(cluster.machine_id(target), true);
+    let started = cluster.on_node(leader, Duration::from_secs(1), |node| async move {
+        node.ops().replica().transfer_to(target_id).await.is_ok()
+    });
+    assert_eq!(started.await, Some(true));
+    madsim::time::sleep(Duration::from_millis(500)).await;
+    nemesis::set_disk_stalled(cluster.machine_id(target), false);
+    madsim::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.leader(), Some(target));
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// A follower loses power again and again while it writes entries. It never takes a torn write for corruption.
 pub async fn torn_writes(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());

@@ -30,6 +30,7 @@ mod power_loss;
 mod replacement;
 mod scenarios;
 mod seed_sweep;
+mod snapshots;
 mod testbed;
 mod trace;
 mod upgrade;
@@ -43,7 +44,7 @@ pub use client::{Budget, client_copes, retry_storm};
 pub use cluster::SimCluster;
 pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
-pub use disks::{hung_disk, slow_disk_election, slow_followers, torn_writes};
+pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
@@ -51,8 +52,9 @@ pub use overload::{
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
 pub use replacement::interrupted_self_replacement;
-pub use scenarios::{catch_up, delayed_acks, failover};
+pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
+pub use snapshots::{checkpoint_across_repair, slow_snapshot_install, state_recovery_on_full_disk};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
 pub use upgrade::{initial_feature_level, rolling_upgrade};

@@ -103,6 +103,21 @@ pub async fn delayed_acks(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// Entries and heartbeats do not count as a change of leader or members, which would end the pauses between retries.
+pub async fn steady_status(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    let follower = (cluster.wait_leader(None).await + 1) % 3;
+    // Until the members have published themselves.
+    madsim::time::sleep(Duration::from_secs(5)).await;
+    let changed = cluster.on_node(follower, Duration::from_secs(2), |node| async move {
+        let replica = node.ops().replica();
+        rt::timeout(Duration::from_secs(1), replica.changed(&mut replica.watch_status())).await.is_ok()
+    });
+    assert_eq!(futures::join!(changed, put_many(&cluster, 0..10, &mut acked)).0, Some(false));
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// The leader is isolated and replaced, then a node loses power. No acknowledged write is lost, and the isolated leader
 /// returns no stale read.
 pub async fn failover(trace: Trace) {

@@ -1,0 +1,109 @@
+//! Scenarios of checkpoints and snapshots that meet a repair or a full disk.
+
+use std::path::Path;
+use std::time::Duration;
+
+use holdfast_node::env::Disk as _;
+use holdfast_node::rt::nemesis;
+use madsim::net::NetSim;
+use madsim::time::sleep;
+
+use super::changes::wait_for;
+use super::corruption::{STATE_DIR, put_until_purged};
+use super::scenarios::{Acked, check_everything, put_without};
+use super::{ClusterOptions, SimCluster, Trace};
+use crate::testbed::NodeIndex;
+
+/// Slow enough for a scenario to act between two disk calls.
+const DISK_LATENCY: Duration = Duration::from_millis(20);
+const ENOSPC: i32 = 28;
+
+/// Returns a cluster with purged logs, its leader and a follower.
+async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, NodeIndex) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    put_until_purged(&cluster, acked).await;
+    let leader = cluster.wait_leader(None).await;
+    (cluster, leader, (leader + 1) % 3)
+}
+
+/// The disk still reports free space, as if another program had filled it just after each check.
+fn fill_disk(cluster: &SimCluster, node: NodeIndex) {
+    cluster.disk(node).fail_writes(ENOSPC);
+}
+
+fn applied_index(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {
+    cluster.server(node).map(|server| server.ops().status().applied_index)
+}
+
+/// While a follower's checkpoint waits, a repair brings a state that is ahead of its log. It must go on applying.
+pub async fn checkpoint_across_repair(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    let link = (cluster.machine_id(leader), cluster.machine_id(follower));
+    NetSim::current().clog_link(link.0, link.1);
+    put_without(&cluster, follower, 1000..1003, &mut acked).await;
+    // The repair skips the leader once it is known to be unreachable.
+    sleep(Duration::from_secs(10)).await;
+
+    fill_disk(&cluster, follower);
+    let triggered = cluster.on_node(follower, Duration::from_secs(1), |node| async move {
+        node.ops().replica().trigger_snapshot().await.is_ok()
+    });
+    assert_eq!(triggered.await, Some(true));
+    sleep(Duration::from_millis(50)).await;
+    cluster.disk(follower).clear_faults();
+    let before = applied_index(&cluster, follower);
+    cluster.server(follower).expect("it runs").ops().store().record_damage("damaged by the test");
+    wait_for(&cluster, "a newer state", |cluster| applied_index(cluster, follower) > before).await;
+    // Until the checkpoint is retried.
+    sleep(Duration::from_secs(6)).await;
+
+    NetSim::current().unclog_link(link.0, link.1);
+    put_without(&cluster, follower, 1003..1006, &mut acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The install of a snapshot waits for disk space. The follower must answer heartbeats meanwhile.
+pub async fn slow_snapshot_install(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    cluster.kill(follower);
+    let server = cluster.server(leader).expect("it runs");
+    let behind = server.ops().status().last_log_index;
+    put_without(&cluster, follower, 1000..1250, &mut acked).await;
+    wait_for(&cluster, "a purge", |_| server.ops().status().purged_index > behind).await;
+    nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+    cluster.restart(follower);
+    wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
+
+    // The last step of the install is a checkpoint.
+    fill_disk(&cluster, follower);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(server.ops().replica().started().len(), 3, "heartbeats unanswered");
+    cluster.disk(follower).clear_faults();
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A member starts without its state, and its disk fills up while it replaces that. It must wait for space.
+pub async fn state_recovery_on_full_disk(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, _, follower) = start(&trace, &mut acked).await;
+    nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+    let repairs = || trace.text().matches("state repaired").count();
+    for (round, delay_ms) in (0..).step_by(10).enumerate() {
+        cluster.kill(follower);
+        cluster.disk(follower).remove_dir_all(Path::new(STATE_DIR)).expect("a state");
+        cluster.restart(follower);
+        sleep(Duration::from_millis(delay_ms)).await;
+        // From then on the member overwrites files of its log, and halts if even that fails.
+        if repairs() > round {
+            break;
+        }
+        fill_disk(&cluster, follower);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.take_halted(follower), None, "disk full after {delay_ms} ms");
+        cluster.disk(follower).clear_faults();
+        wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
+    }
+    check_everything(&cluster, &trace, &acked).await;
+}
