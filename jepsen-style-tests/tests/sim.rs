@@ -74,6 +74,11 @@ fn state_recovery_on_full_disk_under_many_seeds() {
 }
 
 #[test]
+fn snapshot_without_quorum_under_many_seeds() {
+    under_many_seeds(sim::snapshot_without_quorum);
+}
+
+#[test]
 fn slow_transfer_target_under_many_seeds() {
     under_many_seeds(sim::slow_transfer_target);
 }

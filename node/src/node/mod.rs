@@ -15,6 +15,7 @@
 mod bootstrap;
 #[cfg(test)]
 mod data_dir_tests;
+mod directories;
 mod error;
 mod file_check;
 mod identity;
@@ -151,7 +152,7 @@ impl Node {
     pub async fn start(settings: Settings, io: Io) -> Result<Self, StartError> {
         // Certificates first: if they are invalid, no directory has been created yet.
         let tls = NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
-        let locks = open::lock_directories(&settings, &io).await?;
+        let locks = directories::lock_directories(&settings, &io).await?;
         let settings = open::apply_markers(settings, &io).await?;
         open_journal(&settings, &io).await;
         let dial = tls.dial();

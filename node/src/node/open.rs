@@ -1,9 +1,7 @@
 //! Opens the data on disk: identity, log and state.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,17 +12,16 @@ use super::identity::{IdentityError, NodeIdentity};
 use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
-use super::{StartError, bootstrap, known_peers, lost_terms, restore, self_replacement, state_recovery};
+use super::{StartError, bootstrap, known_peers, lost_terms, self_replacement, state_recovery};
 use crate::api;
 use crate::apply::CorruptEntries;
 use crate::auth;
-use crate::env::{Disk, DiskLock, sometimes};
+use crate::env::sometimes;
 use crate::lease::LeaseTable;
 use crate::metrics::RepairMetrics;
 use crate::mvcc;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
-use crate::ops::start_reserve;
 use crate::policy::{self, PolicyCache};
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
 use crate::rt;
@@ -41,11 +38,6 @@ const RECOVERY_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const USABLE_STATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Without a state it cannot take part: a year.
 const UNUSABLE_STATE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Permission bits of the group and of other users.
-const OTHER_USERS: u32 = 0o077;
-/// Files of the data directory with their names in earlier versions.
-const RENAMED_FILES: [(&str, &str); 3] =
-    [("HAS-LOG", "WAL-CREATED"), ("FOUNDING", "BOOTSTRAP"), ("RESTORED", "RESTORE")];
 
 /// The identity of this node, and the initial members if it bootstraps a cluster.
 pub struct ResolvedIdentity {
@@ -58,68 +50,6 @@ pub struct ResolvedIdentity {
     pub bootstraps_cluster: bool,
     /// The peer URLs of all members, if this one has just joined them.
     pub joined_addresses: BTreeMap<u64, Vec<String>>,
-}
-
-/// Locks the directories for this process before anything in them is read or repaired. The locks are held until the
-/// values are dropped.
-pub async fn lock_directories(settings: &Settings, io: &Io) -> Result<Vec<Arc<dyn DiskLock>>, StartError> {
-    let disk = Arc::clone(&io.disk);
-    let mut dirs = vec![settings.data_dir.clone(), settings.wal_dir.clone()];
-    dirs.dedup();
-    spawn_disk_work(move || {
-        reject_foreign_data(disk.as_ref(), &dirs[0])?;
-        let locks = dirs.iter().map(|dir| lock(disk.as_ref(), dir)).collect::<Result<_, _>>()?;
-        rename_old_files(disk.as_ref(), &dirs[0])
-            .map_err(|source| StartError::Directory { path: dirs[0].clone(), source })?;
-        // If this fails, a later step reports the reason with the file that it needs.
-        let _still_reserved = start_reserve::release(disk.as_ref(), &dirs[0]);
-        Ok(locks)
-    })
-    .await
-}
-
-/// Without this, the loss of an earlier version's log could go unnoticed, and a restored directory would not start.
-fn rename_old_files(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
-    for (old, new) in RENAMED_FILES {
-        let (old, new) = (data_dir.join(old), data_dir.join(new));
-        if disk.exists(&old)? && !disk.exists(&new)? {
-            disk.rename(&old, &new)?;
-            disk.sync_dir(data_dir)?;
-        }
-    }
-    Ok(())
-}
-
-/// Rejects etcd's data, because an empty start would look like data loss, and directories of an incomplete restore.
-fn reject_foreign_data(disk: &dyn Disk, data_dir: &Path) -> Result<(), StartError> {
-    let failed = |source| StartError::Directory { path: data_dir.to_owned(), source };
-    let is_etcds = disk.exists(&data_dir.join("member").join("snap")).map_err(failed)?;
-    if restore::is_unfinished(disk, data_dir).map_err(failed)? {
-        return Err(StartError::IncompleteRestore { dir: data_dir.to_owned() });
-    }
-    if is_etcds && !NodeIdentity::exists(disk, data_dir).map_err(failed)? {
-        return Err(StartError::EtcdDataDir { dir: data_dir.to_owned() });
-    }
-    Ok(())
-}
-
-fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn DiskLock>, StartError> {
-    let failed = |source| StartError::Directory { path: dir.to_owned(), source };
-    disk.create_dir_all(dir).map_err(failed)?;
-    let permissions = disk.permissions(dir).map_err(failed)?;
-    if permissions & OTHER_USERS != 0 {
-        tracing::warn!(
-            dir = %dir.display(),
-            permissions = format!("{permissions:04o}"),
-            recommended = "0700",
-            doc = "docs/OPERATIONS.md#mount-points",
-            "data directory permissions too open"
-        );
-    }
-    disk.lock(&dir.join(wal::LOCK_NAME)).map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { dir: dir.to_owned() },
-        _ => failed(source),
-    })
 }
 
 /// The settings, adjusted if the directory was created by a restore, or if the member has replaced itself.
@@ -490,6 +420,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
             let in_log = |source| StartError::LogCorrupt { dir: settings.wal_dir.clone(), source };
             log.purge(*newest).map_err(in_log)?;
         }
+        // Left by an interrupted replacement of the state.
+        Store::remove_set_aside(io.disk.as_ref(), &settings.data_dir).map_err(in_state)?;
         log_corrupt_entries(&covered, &corrupt_entries);
         let (log, corrupt_entries) = (Arc::new(log), CorruptEntries::new(corrupt_entries));
         let store = Arc::new(store);
@@ -500,21 +432,10 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::env::{FaultyDisk, OpenMode};
+    use std::path::Path;
 
-    #[test]
-    fn files_of_earlier_versions_are_found_under_their_new_names() {
-        let (disk, dir) = (FaultyDisk::new(1), Path::new("/data"));
-        disk.create_dir_all(dir).unwrap();
-        for (old, _) in RENAMED_FILES {
-            disk.open(&dir.join(old), OpenMode::CreateNew).unwrap().sync().unwrap();
-        }
-        rename_old_files(&disk, dir).unwrap();
-        rename_old_files(&disk, dir).unwrap();
-        assert!(NodeIdentity::has_created_log(&disk, dir).unwrap() && marker::is_restored(&disk, dir).unwrap());
-        assert!(RENAMED_FILES.iter().all(|(old, _)| !disk.exists(&dir.join(old)).unwrap()));
-    }
+    use super::*;
+    use crate::env::FaultyDisk;
 
     #[test]
     fn entries_in_conflict_with_the_state_are_discarded() {

@@ -278,7 +278,9 @@ impl Acknowledged {
     fn has_lost(&self, member: u64, data_dir_id: u64, term: u64, index: u64) -> bool {
         let Some(known) = self.members.lock().get(&member).copied() else { return false };
         let is_same_disk = known.data_dir_id == data_dir_id;
-        if !is_same_disk || known.position.term != term || known.position.last.index < index {
+        // The record of a vote has the index 0 too, although the member's log may be empty.
+        let had_entry = known.position.last.index >= index.max(1);
+        if !is_same_disk || known.position.term != term || !had_entry {
             return false;
         }
         let on_disk = AckPosition { term, last: LogId { term: 0, index: index.saturating_sub(1) } };
@@ -555,6 +557,8 @@ mod tests {
     #[test]
     fn conflict_below_what_was_acknowledged_in_this_term_is_a_loss() {
         let leader = Acknowledged::in_memory(1);
+        leader.record(OTHER, DIR, AckPosition { term: 3, ..AckPosition::default() });
+        assert!(!leader.has_lost(OTHER, DIR, 3, 0), "it has only voted");
         leader.record(OTHER, DIR, at(3, 3, 9));
         assert!(!leader.has_lost(OTHER, DIR, 3, 10), "it never had that entry");
         assert!(!leader.has_lost(OTHER, DIR, 4, 9), "a new leader searches for the common entry");

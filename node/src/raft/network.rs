@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt};
+use futures::future::RemoteHandle;
+use futures::{FutureExt, Stream, StreamExt};
 use holdfast_proto::peer;
 use holdfast_proto::peer::raft_client::RaftClient;
 use openraft::OptionalSend;
@@ -42,8 +43,9 @@ use crate::metrics::{OnePeerMetrics, PeerMetrics, ReplicationMetrics};
 use crate::rt;
 use crate::types::MemberId;
 
-/// A late answer still confirms the leader. But it delays the next heartbeat, and an election may start after three.
-const HEARTBEAT_TIMEOUT_INTERVALS: u32 = 2;
+/// A late answer still confirms the leader. But a lost one delays the next heartbeat, whose answer must arrive before
+/// the leader's lease ends: after three intervals by default.
+const HEARTBEAT_TIMEOUT_INTERVALS: f64 = 1.5;
 
 /// After so many heartbeat intervals without an answer, a member is logged as unreachable: a second by default.
 const UNANSWERED_HEARTBEATS_MAX: u32 = 10;
@@ -91,6 +93,7 @@ impl PeerNetwork {
             target,
             purpose,
             unanswered_since: None,
+            snapshot_transfer: None,
             snapshot_fallback: self.snapshot_fallback.clone(),
             checkpoints: self.checkpoints.clone(),
             election_backoff: self.election_backoff.clone(),
@@ -126,6 +129,8 @@ pub struct PeerConnection {
     purpose: Purpose,
     /// When the first heartbeat after the last answered one was sent.
     unanswered_since: Option<rt::Instant>,
+    /// Canceled when it is dropped.
+    snapshot_transfer: Option<RemoteHandle<Result<SnapshotResponse<TypeConfig>, Status>>>,
     snapshot_fallback: SnapshotFallback,
     checkpoints: Checkpoints,
     election_backoff: ElectionBackoff,
@@ -217,6 +222,32 @@ impl PeerConnection {
         }
     }
 
+    /// Sends in a task that outlives this call. Without a quorum openraft cancels the call about once a second, and the
+    /// member that would restore the quorum might never get its snapshot.
+    async fn send_snapshot(
+        &mut self,
+        vote: VoteOf<TypeConfig>,
+        snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
+    ) -> Result<SnapshotResponse<TypeConfig>, Status> {
+        if let Some(earlier) = &mut self.snapshot_transfer {
+            let sent = earlier.await;
+            self.snapshot_transfer = None;
+            // openraft would take an old response for a confirmation of its leadership. A second offer is cheap.
+            let _outdated = sent?;
+        }
+        let (member, client) = (self.target, self.peers.raft(self.target, Purpose::Snapshot)?);
+        let (peers, log, checkpoints) = (self.peers.clone(), self.reachability.clone(), self.checkpoints.clone());
+        let sending = async move {
+            let target = snapshot::SnapshotTarget { member, client, peers: &peers, log: &log };
+            snapshot::send_to(target, &checkpoints, vote, snapshot).await
+        };
+        let (task, transfer) = sending.remote_handle();
+        rt::spawn(task);
+        let sent = self.snapshot_transfer.insert(transfer).await;
+        self.snapshot_transfer = None;
+        sent
+    }
+
     async fn open_append_stream<S>(
         &mut self,
         input: S,
@@ -299,8 +330,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let mut request = convert::append_to_wire(self.peers.envelope(self.target), request);
         let (prev, acknowledged) = (request.prev, Arc::clone(self.peers.acknowledged()));
         request.acknowledged = acknowledged.all(self.peers.member_id());
-        let answer =
-            self.call(self.purpose, option.hard_ttl() * HEARTBEAT_TIMEOUT_INTERVALS, client.append(request)).await?;
+        let timeout = option.hard_ttl().mul_f64(HEARTBEAT_TIMEOUT_INTERVALS);
+        let answer = self.call(self.purpose, timeout, client.append(request)).await?;
         acknowledged.record_response(self.target, term, prev.map(|prev| prev.index), &answer).map_err(unreachable)?;
         convert::append_result_from_wire(peer::AppendResponse { log_id: prev, ..answer }).map_err(unreachable)
     }
@@ -364,14 +395,10 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let client = self.client(Purpose::Snapshot).map_err(|error| to_streaming(&error))?;
-        let target =
-            snapshot::SnapshotTarget { member: self.target, client, peers: &self.peers, log: &self.reachability };
-        let sending = snapshot::send_to(target, &self.checkpoints, vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sending => sent.map_err(|error| {
+            sent = self.send_snapshot(vote, snapshot) => sent.map_err(|error| {
                 if rt::NotConnected::is_cause_of(&error) {
                     self.peers.record_failure(self.target, Purpose::Snapshot);
                 } else {
@@ -416,8 +443,4 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
 fn vote_response(answer: peer::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
     let vote = convert::vote_from_wire(answer.vote).map_err(unreachable)?;
     Ok(VoteResponse::new(vote, answer.last_log.map(convert::log_id_from_wire), answer.granted))
-}
-
-fn to_streaming(error: &RPCError<TypeConfig>) -> StreamingError<TypeConfig> {
-    StreamingError::Unreachable(Unreachable::new(error))
 }

@@ -105,7 +105,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFiles) -> io::Result<()> {
         let installing = self.checkpoints.install(Snapshot { meta: meta.clone(), snapshot }, Arc::clone(&self.applier));
-        if !self.halt_on_error("snapshot install failed", installing.await)? {
+        let is_installed = self.halt_on_error("snapshot install failed", installing.await)?;
+        self.committed.advance_to(meta.last_log_id.map_or(0, |last| last.index + 1));
+        if !is_installed {
             return Ok(());
         }
         // Entries after the snapshot may be waiting behind a corrupt one that it covers.

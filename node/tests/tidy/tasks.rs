@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 15] = [
+const PLAIN: [(&str, usize, &str); 16] = [
     ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -28,6 +28,7 @@ const PLAIN: [(&str, usize, &str); 15] = [
     ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
     ("ops/disk_space.rs", 1, "one leadership transfer, repeated while space is short"),
     ("raft/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
+    ("raft/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
     ("apply/metrics.rs", 1, "counts the keys once, for a metric"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),

@@ -54,7 +54,9 @@ pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot}
 pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
-pub use snapshots::{checkpoint_across_repair, slow_snapshot_install, state_recovery_on_full_disk};
+pub use snapshots::{
+    checkpoint_across_repair, slow_snapshot_install, snapshot_without_quorum, state_recovery_on_full_disk,
+};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
 pub use upgrade::{initial_feature_level, rolling_upgrade};

@@ -1,4 +1,4 @@
-//! Scenarios of checkpoints and snapshots that meet a repair or a full disk.
+//! Scenarios of checkpoints and snapshots that meet a repair, a full disk or a slow link.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,6 +24,16 @@ async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, Node
     put_until_purged(&cluster, acked).await;
     let leader = cluster.wait_leader(None).await;
     (cluster, leader, (leader + 1) % 3)
+}
+
+/// Stops the follower, and writes until it needs a snapshot. Returns the last index that it may have.
+async fn leave_behind(cluster: &SimCluster, leader: NodeIndex, follower: NodeIndex, acked: &mut Acked) -> u64 {
+    cluster.kill(follower);
+    let server = cluster.server(leader).expect("it runs");
+    let behind = server.ops().status().last_log_index;
+    put_without(cluster, follower, 1000..1250, acked).await;
+    wait_for(cluster, "a purge", |_| server.ops().status().purged_index > behind).await;
+    behind
 }
 
 /// The disk still reports free space, as if another program had filled it just after each check.
@@ -67,11 +77,7 @@ pub async fn checkpoint_across_repair(trace: Trace) {
 pub async fn slow_snapshot_install(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, follower) = start(&trace, &mut acked).await;
-    cluster.kill(follower);
-    let server = cluster.server(leader).expect("it runs");
-    let behind = server.ops().status().last_log_index;
-    put_without(&cluster, follower, 1000..1250, &mut acked).await;
-    wait_for(&cluster, "a purge", |_| server.ops().status().purged_index > behind).await;
+    let behind = leave_behind(&cluster, leader, follower, &mut acked).await;
     nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
     cluster.restart(follower);
     wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
@@ -79,8 +85,24 @@ pub async fn slow_snapshot_install(trace: Trace) {
     // The last step of the install is a checkpoint.
     fill_disk(&cluster, follower);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(server.ops().replica().started().len(), 3, "heartbeats unanswered");
+    assert_eq!(cluster.server(leader).expect("it runs").ops().replica().started().len(), 3, "heartbeats unanswered");
     cluster.disk(follower).clear_faults();
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The only follower needs a snapshot, over a link that is too slow for heartbeats. The snapshot must arrive.
+pub async fn snapshot_without_quorum(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    let behind = leave_behind(&cluster, leader, follower, &mut acked).await;
+    let (third, delay) = ((leader + 2) % 3, Duration::from_millis(350));
+    cluster.kill(third);
+    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    nemesis::set_link_faults(faults, [cluster.machine_id(leader), cluster.machine_id(follower)].into());
+    cluster.restart(follower);
+    wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
+    nemesis::set_link_faults(Default::default(), [].into());
+    cluster.restart(third);
     check_everything(&cluster, &trace, &acked).await;
 }
 
@@ -105,5 +127,11 @@ pub async fn state_recovery_on_full_disk(trace: Trace) {
         cluster.disk(follower).clear_faults();
         wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
     }
+    // As after a crash just before the last step of a replacement.
+    cluster.kill(follower);
+    let set_aside = Path::new(STATE_DIR).with_extension("damaged");
+    cluster.disk(follower).create_dir_all(&set_aside).expect("a directory");
+    cluster.restart(follower);
     check_everything(&cluster, &trace, &acked).await;
+    assert!(!cluster.disk(follower).exists(&set_aside).expect("a disk"), "the damaged state is kept");
 }
