@@ -37,7 +37,7 @@ fn is_durable(log: &Wal, vote: Vote, entry: Option<LogId>) -> bool {
 }
 
 /// Does not use `with_raft_state`, which logs an error when it is canceled.
-async fn has_vote(raft: &Raft, vote: OpenraftVote) -> bool {
+pub async fn has_vote(raft: &Raft, vote: OpenraftVote) -> bool {
     let (sender, current) = oneshot::channel();
     let sent = raft.external_request(move |state| {
         let _canceled = sender.send(*state.vote_ref());

@@ -309,7 +309,9 @@ impl RaftApi for RaftService {
         // Optional: saves sending files that exist here.
         let own_checkpoint = self.raft.get_snapshot().await.ok().flatten();
         // The leader repeats its offer if the answer to an install was lost, and a second copy may not fit on the disk.
-        if vote == self.vote() && own_checkpoint.as_ref().is_some_and(|own| self.covers(own, &offer)) {
+        let is_installed = own_checkpoint.as_ref().is_some_and(|own| self.covers(own, &offer));
+        // The answer confirms the leader for reads, so the core must have its vote too: the saved one may be outdated.
+        if is_installed && vote == self.vote() && heartbeat::has_vote(&self.raft, vote).await {
             tracing::info!(reason = "already installed", "snapshot transfer skipped");
             return Ok(Response::new(peer::SnapshotMissing { vote: offer.vote, ..Default::default() }));
         }
