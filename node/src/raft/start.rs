@@ -40,8 +40,9 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         // A partitioned member must not depose the leader when it returns with a higher term.
         enable_pre_vote: Some(true),
         // A leader without a quorum must stop sending, to allow an election. Otherwise a partial partition of
-        // five stalls forever (openraft #2080).
-        quorum_loss_probe_interval: Some(2 * election_max),
+        // five stalls forever (openraft #2080). The pause outlasts a follower's wait after a late last heartbeat. A
+        // much longer one prevents elections on slow disks: see decisions/0009.
+        quorum_loss_probe_interval: Some(2 * election_max + timing.heartbeat_ms),
         // A restarted leader would campaign at once, without a pre-vote and even with corrupt entries.
         enable_leader_restore: Some(false),
         enable_elect: corrupt_entries.is_empty(),
