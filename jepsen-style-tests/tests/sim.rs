@@ -79,6 +79,31 @@ fn snapshot_without_quorum_under_many_seeds() {
 }
 
 #[test]
+fn rejected_snapshot_under_many_seeds() {
+    under_many_seeds(sim::rejected_snapshot);
+}
+
+#[test]
+fn deaf_leader_under_many_seeds() {
+    under_many_seeds(sim::deaf_leader);
+}
+
+#[test]
+fn hung_followers_under_many_seeds() {
+    under_many_seeds(sim::hung_followers);
+}
+
+#[test]
+fn lost_transfer_under_many_seeds() {
+    under_many_seeds(sim::lost_transfer);
+}
+
+#[test]
+fn returning_follower_under_many_seeds() {
+    under_many_seeds(sim::returning_follower);
+}
+
+#[test]
 fn slow_transfer_target_under_many_seeds() {
     under_many_seeds(sim::slow_transfer_target);
 }

@@ -213,7 +213,12 @@ impl MaintenanceService {
     ) -> Result<MoveLeaderResponse, Status> {
         match self.context.ops().move_leader(MemberId(request.target_id), call.deadline).await {
             // As in etcd, without a header.
-            Ok(()) => Ok(MoveLeaderResponse { header: None }),
+            Ok(leader) if leader.0 == request.target_id => Ok(MoveLeaderResponse { header: None }),
+            // Clients do not retry this code: each attempt would pause writes again.
+            Ok(leader) => Err(Status::failed_precondition(format!(
+                "holdfast: leadership transfer failed: {} was elected instead; check the target's disk and network",
+                self.context.ops().peers().name_or_id(leader.0)
+            ))),
             Err(OpsError::Member(MemberChangeError::NotFound)) => Err(grpc_status::bad_transferee()),
             Err(OpsError::NotLeader { .. }) => Err(grpc_status::not_leader()),
             Err(error) => Err(error.into()),

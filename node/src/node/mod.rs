@@ -86,6 +86,8 @@ pub fn has_data(disk: &dyn Disk, data_dir: &Path) -> bool {
 const TRANSFER_TIMEOUT_MS: u64 = 2_000;
 /// Timeout for requests in progress at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same on the peer port, once Raft has stopped. Short, because a frozen peer never closes its connections.
+const PEER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the shutdown of Raft, which may be waiting for a stalled disk.
 const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the last upload to the archive. The other members upload the rest.
@@ -254,7 +256,7 @@ impl Node {
         }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
-        self.peers.stop(DRAIN_TIMEOUT).await;
+        self.peers.stop(PEER_DRAIN_TIMEOUT).await;
         let store = Arc::clone(&self.store);
         let flushing = rt::spawn_blocking(move || store.engine().flush());
         match in_time("state flush", FLUSH_TIMEOUT, flushing).await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::{Deadline, Ops, OpsError, SpaceLevel, SpaceStatus};
-use crate::raft::MemberChangeError;
+use crate::raft::{Leadership, MemberChangeError};
 use crate::rt;
 use crate::types::MemberId;
 
@@ -59,13 +59,13 @@ fn successor(candidates: &[TransferCandidate], last_index: u64) -> Option<Member
 }
 
 impl Ops {
-    /// Transfers leadership and waits for the new leader.
-    pub async fn move_leader(&self, to: MemberId, deadline: Deadline) -> Result<(), OpsError> {
+    /// Transfers leadership and returns the next leader, which is another member if the target lost the election.
+    pub async fn move_leader(&self, to: MemberId, deadline: Deadline) -> Result<MemberId, OpsError> {
         if !self.replica().is_leader() {
             return Err(OpsError::NotLeader { leader: self.replica().leader() });
         }
         if to == self.member_id() {
-            return Ok(());
+            return Ok(to);
         }
         let candidates = self.candidates(&[to], CANDIDATE_STATUS_TIMEOUT_MS).await;
         let last_index = self.status().last_log_index;
@@ -85,18 +85,29 @@ impl Ops {
         self.transfer(to, deadline).await
     }
 
-    async fn transfer(&self, to: MemberId, deadline: Deadline) -> Result<(), OpsError> {
+    async fn transfer(&self, to: MemberId, deadline: Deadline) -> Result<MemberId, OpsError> {
         let mut status_watcher = self.replica().watch_status();
+        let Leadership { term, leader, is_leader } = self.replica().leadership();
+        if !is_leader {
+            return Err(OpsError::NotLeader { leader });
+        }
         let peer_name = self.peers().name_of(to);
         tracing::info!(event = "leader", "transferee-member-id" = %to, peer_name, "leadership transfer starting");
         self.replica().transfer_to(to).await?;
         let moved = async {
-            while self.replica().leader() != Some(to) {
+            loop {
+                if let Some((_, leader)) = self.replica().elected_leader().filter(|(next, _)| *next > term) {
+                    return Ok(leader);
+                }
                 self.replica().changed(&mut status_watcher).await?;
             }
-            Ok::<(), OpsError>(())
         };
         match rt::timeout(deadline.remaining(), Box::pin(moved)).await {
+            Ok(Ok(leader)) if leader != to => {
+                let (elected, doc) = (self.peers().name_or_id(leader.0), "docs/OPERATIONS.md#moving-the-leader");
+                tracing::warn!(event = "leader", target_id = %to, elected, doc, "leadership transfer failed");
+                Ok(leader)
+            }
             Ok(result) => result,
             Err(_elapsed) => Err(OpsError::OutcomeUnknown),
         }
@@ -116,7 +127,10 @@ impl Ops {
         }
         let candidates = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
         match successor(&candidates, self.status().last_log_index) {
-            Some(successor) => self.transfer(successor, deadline).await,
+            Some(successor) => match self.transfer(successor, deadline).await {
+                Ok(_) | Err(OpsError::NotLeader { .. }) => Ok(()),
+                Err(error) => Err(error),
+            },
             None => {
                 tracing::warn!(
                     reason = "no candidate",

@@ -82,6 +82,7 @@ pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use membership_reconciler::PendingMemberChange;
 pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
 pub use purge_hold::PurgeHold;
+pub use reachability::STARTING;
 pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
 pub use types::{EncodedBatch, Member};

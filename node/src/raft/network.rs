@@ -92,7 +92,7 @@ impl PeerNetwork {
             peers: self.peers.clone(),
             target,
             purpose,
-            unanswered_since: None,
+            waiting_since: rt::now(),
             snapshot_transfer: None,
             snapshot_fallback: self.snapshot_fallback.clone(),
             checkpoints: self.checkpoints.clone(),
@@ -127,8 +127,8 @@ pub struct PeerConnection {
     peers: PeerPool,
     target: u64,
     purpose: Purpose,
-    /// When the first heartbeat after the last answered one was sent.
-    unanswered_since: Option<rt::Instant>,
+    /// The start of the current call, or its last answer.
+    waiting_since: rt::Instant,
     /// Canceled when it is dropped.
     snapshot_transfer: Option<RemoteHandle<Result<SnapshotResponse<TypeConfig>, Status>>>,
     snapshot_fallback: SnapshotFallback,
@@ -153,6 +153,7 @@ impl PeerConnection {
         call: impl Future<Output = Result<Response<T>, Status>> + Send,
     ) -> Result<T, RPCError<TypeConfig>> {
         let started = rt::now();
+        self.waiting_since = started;
         match rt::timeout(deadline, call).await {
             Ok(Ok(response)) => {
                 self.peer_metrics.round_trip_seconds.observe(rt::elapsed_since(started).as_secs_f64());
@@ -171,22 +172,19 @@ impl PeerConnection {
     }
 
     fn note_answer(&mut self) {
-        self.unanswered_since = None;
         let name = || self.peers.name_of(MemberId(self.target));
         match self.purpose {
             Purpose::Append => self.reachability.answered(self.target, name),
             Purpose::Heartbeat => self.reachability.heartbeat_answered(self.target, name),
             Purpose::Vote | Purpose::Snapshot | Purpose::Forwarding | Purpose::Proxy => {}
         }
+        self.waiting_since = rt::now();
     }
 
     /// Logs a member whose heartbeats have failed for a while. A single late answer is normal.
-    fn check_heartbeats(&mut self, interval: Duration) {
-        let since = *self.unanswered_since.get_or_insert_with(rt::now);
-        if rt::elapsed_since(since) >= interval * UNANSWERED_HEARTBEATS_MAX {
-            let name = self.peers.name_of(MemberId(self.target));
-            self.reachability.heartbeats_unanswered(self.target, &name, &self.peers.addresses_of(self.target));
-        }
+    fn note_failed_heartbeat(&self, interval: Duration) {
+        let (name, urls) = (self.peers.name_of(MemberId(self.target)), self.peers.addresses_of(self.target));
+        self.reachability.heartbeat_failed(self.target, &name, &urls, interval * UNANSWERED_HEARTBEATS_MAX);
     }
 
     fn note_failure(&mut self, purpose: Purpose, why: &str) {
@@ -195,7 +193,7 @@ impl PeerConnection {
         if self.purpose == Purpose::Heartbeat {
             self.metrics.heartbeat_send_failures.inc();
         }
-        if self.purpose == Purpose::Append {
+        if self.purpose == Purpose::Append && !self.reachability.has_returned_since(self.target, self.waiting_since) {
             let name = self.peers.name_of(MemberId(self.target));
             self.reachability.failed(self.target, &name, &self.peers.addresses_of(self.target), why);
         }
@@ -255,6 +253,7 @@ impl PeerConnection {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        self.waiting_since = rt::now();
         let flow = self.flows.open(self.target);
         let envelope = self.peers.envelope(self.target);
         let sent_bytes = self.peer_metrics.sent_bytes.clone();
@@ -324,14 +323,15 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         debug_assert!(request.entries.is_empty());
-        self.check_heartbeats(option.hard_ttl());
-        let mut client = self.client(self.purpose)?;
+        let interval = option.hard_ttl();
+        let mut client = self.client(self.purpose).inspect_err(|_| self.note_failed_heartbeat(interval))?;
         let term = convert::vote(&request.vote).term;
         let mut request = convert::append_to_wire(self.peers.envelope(self.target), request);
         let (prev, acknowledged) = (request.prev, Arc::clone(self.peers.acknowledged()));
         request.acknowledged = acknowledged.all(self.peers.member_id());
-        let timeout = option.hard_ttl().mul_f64(HEARTBEAT_TIMEOUT_INTERVALS);
-        let answer = self.call(self.purpose, timeout, client.append(request)).await?;
+        let timeout = interval.mul_f64(HEARTBEAT_TIMEOUT_INTERVALS);
+        let answer = self.call(self.purpose, timeout, client.append(request)).await;
+        let answer = answer.inspect_err(|_| self.note_failed_heartbeat(interval))?;
         acknowledged.record_response(self.target, term, prev.map(|prev| prev.index), &answer).map_err(unreachable)?;
         convert::append_result_from_wire(peer::AppendResponse { log_id: prev, ..answer }).map_err(unreachable)
     }
@@ -440,7 +440,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     }
 }
 
+/// Leaves out the voter's last entry. A member that knows of a longer log would delay its next candidacy beyond the
+/// pauses of a leader without a quorum, and never replace it. Pre-votes make that delay unnecessary.
 fn vote_response(answer: peer::VoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
     let vote = convert::vote_from_wire(answer.vote).map_err(unreachable)?;
-    Ok(VoteResponse::new(vote, answer.last_log.map(convert::log_id_from_wire), answer.granted))
+    Ok(VoteResponse::new(vote, None, answer.granted))
 }

@@ -6,7 +6,7 @@
 //!
 //! Shared by all connections, because openraft opens new ones at every change of leader or members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,13 +19,26 @@ use crate::types::MemberId;
 /// After this time without a rejection, the next one is logged again.
 const REJECTION_GAP: Duration = Duration::from_secs(60);
 
+/// The end of the message with which a member rejects calls until its data is open.
+pub const STARTING: &str = "member is starting; see its log";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Silence {
+    /// Too short for an outage so far.
+    Since(rt::Instant),
+    Logged,
+}
+
 /// The members last logged as unreachable or short of space. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct PeerReachability {
     unreachable: rt::KeyedLogLimit<u64>,
-    /// Those of them that answer no heartbeats either. Locked while an outage begins or ends and is logged, because
-    /// the lines of two tasks could otherwise swap, and the journal would show an outage without an end.
-    silent: Arc<Mutex<BTreeSet<u64>>>,
+    /// Members that have answered nothing since a failed heartbeat. Locked while an outage begins or ends and is
+    /// logged, because the lines of two tasks could otherwise swap, and the journal would show an outage without an
+    /// end.
+    silent: Arc<Mutex<BTreeMap<u64, Silence>>>,
+    /// The end of each member's last outage.
+    returned: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
     /// The last rejection by each member. Such a member answers heartbeats, so it is not unreachable.
     rejected: Arc<Mutex<BTreeMap<u64, rt::Instant>>>,
     started_snapshots: rt::KeyedLogLimit<u64>,
@@ -38,6 +51,7 @@ impl PeerReachability {
     /// Logs the next failure of each member at once: a follower sends nothing, so it misses the end of an outage.
     pub fn begin_term(&self, term: u64) {
         self.term.store(term, Ordering::Relaxed);
+        self.silent.lock().retain(|_, silence| *silence == Silence::Logged);
     }
 
     /// Records that a member answered a call with entries.
@@ -50,16 +64,25 @@ impl PeerReachability {
     /// Records that a member answered a heartbeat.
     pub fn heartbeat_answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
         let mut silent = self.silent.lock();
-        if silent.remove(&member) {
+        if silent.remove(&member) == Some(Silence::Logged) {
             self.log_answer(member, peer_name);
         }
     }
 
-    /// Records that a member has answered no heartbeat for some time.
-    pub fn heartbeats_unanswered(&self, member: u64, peer_name: &str, urls: &[String]) {
+    /// Records a failed heartbeat. Logs the member once it has answered neither heartbeats nor entries for `limit`.
+    pub fn heartbeat_failed(&self, member: u64, peer_name: &str, urls: &[String], limit: Duration) {
         let mut silent = self.silent.lock();
-        silent.insert(member);
+        let silence = silent.entry(member).or_insert_with(|| Silence::Since(rt::now()));
+        if matches!(*silence, Silence::Since(first) if rt::elapsed_since(first) < limit) {
+            return;
+        }
+        *silence = Silence::Logged;
         self.log_failure(member, peer_name, urls, "heartbeats unanswered");
+    }
+
+    /// Whether an outage has ended since then. A call from before its end may still time out, which is no new outage.
+    pub fn has_returned_since(&self, member: u64, since: rt::Instant) -> bool {
+        self.returned.lock().get(&member).is_some_and(|at| *at > since)
     }
 
     /// Records that a call with entries failed.
@@ -70,6 +93,7 @@ impl PeerReachability {
 
     fn log_answer(&self, member: u64, peer_name: impl FnOnce() -> String) {
         if self.ends_outage(member) {
+            self.returned.lock().insert(member, rt::now());
             let peer_name = peer_name();
             tracing::info!(event = "network", peer_id = %MemberId(member), peer_name, "peer reachable");
         }
@@ -104,8 +128,7 @@ impl PeerReachability {
 
     /// Records that a member rejected a snapshot, or that its transfer broke off.
     pub fn snapshot_failed(&self, member: u64, peer_name: &str, status: &tonic::Status) {
-        // By code, because the messages contain sizes that change.
-        if self.failed_snapshots.admit(member, status.code().description(), rt::now()).is_some() {
+        if self.is_first_snapshot_failure(member, status) {
             tracing::warn!(
                 event = "repair",
                 peer_id = %MemberId(member),
@@ -141,6 +164,13 @@ impl PeerReachability {
         self.unreachable.admit(member, &self.term.load(Ordering::Relaxed).to_string(), now).is_some()
     }
 
+    /// Not for a member that is starting: its heartbeats fail too, so it is logged as unreachable.
+    fn is_first_snapshot_failure(&self, member: u64, status: &tonic::Status) -> bool {
+        // By code, because the messages contain sizes that change.
+        !status.message().ends_with(STARTING)
+            && self.failed_snapshots.admit(member, status.code().description(), rt::now()).is_some()
+    }
+
     /// False while rejections continue: the leader causes one whenever it has entries to send.
     fn is_first_rejection(&self, member: u64, now: rt::Instant) -> bool {
         self.unreachable.clear(&member);
@@ -174,15 +204,23 @@ mod tests {
         let reach = PeerReachability::default();
         let is_down = || !reach.is_first_failure(2, rt::now());
         let answer_heartbeat = || reach.heartbeat_answered(2, String::new);
-        reach.heartbeats_unanswered(2, "n2", &[]);
+        reach.heartbeat_failed(2, "n2", &[], Duration::ZERO);
         assert!(is_down());
         answer_heartbeat();
         reach.failed(2, "n2", &[], "append timeout");
         answer_heartbeat();
         assert!(is_down(), "entries still fail: they may be too large for the link");
-        reach.heartbeats_unanswered(2, "n2", &[]);
+        reach.heartbeat_failed(2, "n2", &[], Duration::ZERO);
         answer_heartbeat();
         assert!(!is_down(), "it was down as a whole, and is back");
+    }
+
+    #[test]
+    fn starting_member_does_not_hide_a_failed_snapshot() {
+        let reach = PeerReachability::default();
+        let is_logged = |message: &str| reach.is_first_snapshot_failure(2, &tonic::Status::unavailable(message));
+        assert!(!is_logged(&format!("etcdserver: no leader: {STARTING}")));
+        assert!(is_logged("connection reset") && !is_logged("connection reset"));
     }
 
     #[test]
@@ -198,7 +236,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the race needs a second thread")]
     fn next_outage_waits_until_the_end_of_the_last_is_logged() {
         let reachability = PeerReachability::default();
-        let fail = || reachability.heartbeats_unanswered(2, "n2", &[]);
+        let fail = || reachability.heartbeat_failed(2, "n2", &[], Duration::ZERO);
         fail();
         std::thread::scope(|scope| {
             reachability.answered(2, || {

@@ -14,7 +14,7 @@ use crate::testbed::NodeIndex;
 const HANG: Duration = Duration::from_secs(60);
 /// Until writes succeed again and another member leads.
 const OUTAGE_MAX: Duration = Duration::from_secs(3);
-/// Each disk call takes 160 to 800 ms; openraft waits 150 ms for a vote.
+/// Each disk call takes 160 to 800 ms; the first timeout of a vote is 150 ms.
 const SLOW_DISK_LATENCY: Duration = Duration::from_millis(800);
 const SLOW_ELECTION_MAX: Duration = Duration::from_secs(30);
 const SLOW_PUT_TIMEOUT: Duration = Duration::from_secs(7);
@@ -60,8 +60,8 @@ pub async fn hung_disk(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
-/// The leader dies while one or both of the other members take longer for a vote than openraft waits. They elect one,
-/// which commits writes.
+/// The leader dies while one or both of the other members take longer for a vote than its first timeout. They elect
+/// one, which commits writes.
 pub async fn slow_disk_election(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     let mut acked = Acked::new();

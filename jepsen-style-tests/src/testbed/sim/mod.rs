@@ -21,6 +21,7 @@ mod cluster_options;
 mod corruption;
 mod disks;
 mod floods;
+mod leaders;
 mod limits;
 mod members;
 mod object_store;
@@ -46,6 +47,7 @@ pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
+pub use leaders::{deaf_leader, hung_followers, lost_transfer, returning_follower};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
     renewal_beside_slow_apply,
@@ -55,7 +57,8 @@ pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use snapshots::{
-    checkpoint_across_repair, slow_snapshot_install, snapshot_without_quorum, state_recovery_on_full_disk,
+    checkpoint_across_repair, rejected_snapshot, slow_snapshot_install, snapshot_without_quorum,
+    state_recovery_on_full_disk,
 };
 pub use testbed::SimTestbed;
 pub use trace::Trace;

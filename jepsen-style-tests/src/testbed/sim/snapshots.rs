@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_node::env::Disk as _;
+use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
 use madsim::net::NetSim;
 use madsim::time::sleep;
@@ -86,6 +87,26 @@ pub async fn slow_snapshot_install(trace: Trace) {
     fill_disk(&cluster, follower);
     sleep(Duration::from_secs(3)).await;
     assert_eq!(cluster.server(leader).expect("it runs").ops().replica().started().len(), 3, "heartbeats unanswered");
+    cluster.disk(follower).clear_faults();
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A follower has no space for the snapshot that it needs. It answers heartbeats, but must not count as up.
+pub async fn rejected_snapshot(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    leave_behind(&cluster, leader, follower, &mut acked).await;
+    nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+    cluster.restart(follower);
+    wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
+    fill_disk(&cluster, follower);
+    // Longer than the timeout of an offer that was sent while the follower was down.
+    sleep(Duration::from_secs(15)).await;
+    assert!(trace.text().contains("no space for snapshot"), "no offer was rejected");
+    let voters_up = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
+        node.ops().topology(Deadline::after_ms(1000)).await.assessment.voters_up
+    });
+    assert_eq!(voters_up.await, Some(2));
     cluster.disk(follower).clear_faults();
     check_everything(&cluster, &trace, &acked).await;
 }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-/// It opens its data, for example.
-const IN_PROGRESS: &str = "member is starting; see its log";
+use crate::raft::STARTING;
 
 /// Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
@@ -15,7 +14,7 @@ pub struct StartupStatus {
 
 impl Default for StartupStatus {
     fn default() -> Self {
-        Self { step: Arc::new(RwLock::new(IN_PROGRESS.to_owned())) }
+        Self { step: Arc::new(RwLock::new(STARTING.to_owned())) }
     }
 }
 
@@ -26,7 +25,7 @@ impl StartupStatus {
 
     /// The member no longer waits.
     pub fn clear(&self) {
-        self.set(IN_PROGRESS.to_owned());
+        self.set(STARTING.to_owned());
     }
 
     /// Begins like etcd's error, so that clients repeat the request on another member.

@@ -165,7 +165,7 @@ impl Rollout<'_> {
             let can_lead = |other: &&TopologyMember| other.role() == Role::Follower && other.health == "ok";
             let Some(successor) = topology.members.iter().find(can_lead) else { return };
             if let Err(error) = self.client.move_leader(successor.id).await {
-                warn(&format!("Note: leadership not moved: {error}"));
+                warn(&format!("Note: leadership not moved to {}: {error}", successor.name));
             }
         }
     }

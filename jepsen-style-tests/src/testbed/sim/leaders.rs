@@ -1,0 +1,109 @@
+//! Scenarios of leaders that lose their followers, or fail to transfer their leadership.
+
+use std::time::Duration;
+
+use holdfast_node::rt::nemesis;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::etcdserverpb::{MoveLeaderRequest, PutRequest};
+use madsim::net::NetSim;
+use madsim::time::{sleep, timeout};
+
+use super::changes::wait_for;
+use super::scenarios::{Acked, check_everything, put_many, put_without};
+use super::{ClusterOptions, SimCluster, Trace};
+use crate::testbed::NodeIndex;
+
+/// Enough for several elections.
+const ELECTIONS_TIME: Duration = Duration::from_secs(5);
+
+/// Returns an idle cluster, its leader and the followers.
+async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, [NodeIndex; 2]) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    put_many(&cluster, 0..5, acked).await;
+    // Until the members have written their own first entries.
+    sleep(Duration::from_secs(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    (cluster, leader, [(leader + 1) % 3, (leader + 2) % 3])
+}
+
+/// Has the leader append an entry, and does not wait for its commit.
+async fn append_entry(cluster: &SimCluster, leader: NodeIndex) {
+    let last_index = || cluster.server(leader).expect("it runs").ops().status().last_log_index;
+    let (before, request) = (last_index(), PutRequest { key: "uncommitted".into(), ..PutRequest::default() });
+    let _any_outcome = cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await });
+    wait_for(cluster, "an entry", |_| last_index() > before).await;
+}
+
+/// A new leader can send, but receives nothing. Its followers know that their logs are shorter, and must replace it.
+pub async fn deaf_leader(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, followers) = start(&trace, &mut acked).await;
+    followers.into_iter().for_each(|node| cluster.kill(node));
+    append_entry(&cluster, leader).await;
+    sleep(Duration::from_millis(100)).await;
+    cluster.kill(leader);
+
+    // The followers cannot elect one another, and the member with the longer log rejects their pre-votes.
+    let (net, [first, second]) = (NetSim::current(), followers.map(|node| cluster.machine_id(node)));
+    let between_followers = [(first, second), (second, first)];
+    between_followers.into_iter().for_each(|(from, to)| net.clog_link(from, to));
+    followers.into_iter().for_each(|node| cluster.restart(node));
+    sleep(ELECTIONS_TIME).await;
+    cluster.restart(leader);
+    wait_for(&cluster, "a leader", |cluster| cluster.leader() == Some(leader)).await;
+
+    [first, second].into_iter().for_each(|from| net.clog_link(from, cluster.machine_id(leader)));
+    between_followers.into_iter().for_each(|(from, to)| net.unclog_link(from, to));
+    timeout(ELECTIONS_TIME, cluster.wait_leader(Some(leader))).await.expect("the deaf leader is not replaced");
+    put_without(&cluster, leader, 5..10, &mut acked).await;
+    cluster.reconnect(leader);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// Followers whose disks hang do not count toward the quorum, although heartbeats need no disk.
+pub async fn hung_followers(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, followers) = start(&trace, &mut acked).await;
+    let has_quorum = |cluster: &SimCluster| cluster.server(leader).expect("it runs").ops().replica().is_live_leader();
+    followers.into_iter().for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), true));
+    append_entry(&cluster, leader).await;
+    wait_for(&cluster, "the loss of the quorum", |cluster| !has_quorum(cluster)).await;
+    followers.into_iter().for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), false));
+    put_many(&cluster, 5..10, &mut acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The target of a transfer cannot save its vote. The call fails as soon as another member leads, and names it.
+pub async fn lost_transfer(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, [target, _]) = start(&trace, &mut acked).await;
+    let request = MoveLeaderRequest { target_id: cluster.server(target).expect("it runs").ops().member_id().0 };
+    nemesis::set_disk_stalled(cluster.machine_id(target), true);
+    let moving = async move { MaintenanceClient::new(SimCluster::channel(leader)).move_leader(request).await };
+    let status = cluster.client().spawn(moving).await.expect("the client runs").expect_err("the target cannot lead");
+    let elected = cluster.wait_leader(Some(target)).await;
+    assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
+    assert!(status.message().contains(&format!("n{} was elected instead", elected + 1)), "{status}");
+    nemesis::set_disk_stalled(cluster.machine_id(target), false);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The leader logs each outage of a follower once. Calls from before its end do not start another one.
+pub async fn returning_follower(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, _, [follower, _]) = start(&trace, &mut acked).await;
+    let logged = || ["peer unreachable", "peer reachable"].map(|message| trace.text().matches(message).count());
+    // Its pre-votes would log outages of the others.
+    cluster.server(follower).expect("it runs").ops().replica().disable_elections();
+    for round in 5..10 {
+        let before = logged();
+        cluster.isolate(follower);
+        put_without(&cluster, follower, round..round + 1, &mut acked).await;
+        // Each outage ends at another point of the timeout of appends.
+        sleep(Duration::from_millis(450) * round as u32).await;
+        cluster.reconnect(follower);
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(logged(), before.map(|count| count + 1));
+    }
+    check_everything(&cluster, &trace, &acked).await;
+}
