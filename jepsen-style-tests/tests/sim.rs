@@ -94,6 +94,11 @@ fn hung_followers_under_many_seeds() {
 }
 
 #[test]
+fn automatic_transfers_under_many_seeds() {
+    under_many_seeds(sim::automatic_transfers);
+}
+
+#[test]
 fn lost_transfer_under_many_seeds() {
     under_many_seeds(sim::lost_transfer);
 }

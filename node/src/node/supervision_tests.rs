@@ -135,7 +135,7 @@ async fn leader_resumes_after_failed_transfer() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     let term = node.ops().replica().term();
-    node.ops().replica().transfer_to(MemberId(7)).await.unwrap();
+    node.ops().replica().transfer_to(MemberId(7), "test").await.unwrap();
     let written = node.ops().propose(command::put(put("a", 1)), Deadline::after_ms(30_000)).await.unwrap();
     assert!(matches!(written.result, Some(outcome::Result::Put(_))), "{written:?}");
     assert!(node.ops().replica().term() > term, "it was elected again");

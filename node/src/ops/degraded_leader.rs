@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::Ops;
+use super::{Ops, TransferReason};
 use crate::rt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -11,37 +11,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
-/// Why this member should give up leadership, and the section of the guide about it. `disk_stall.rs` handles the log.
-fn reason_to_transfer(ops: &Ops) -> Option<(&'static str, &'static str)> {
+/// Why this member should give up leadership. `disk_stall.rs` handles the log.
+fn reason_to_transfer(ops: &Ops) -> Option<TransferReason> {
     if !ops.replica().is_live_leader() || ops.is_disk_stalled() {
         None
     } else if ops.is_witness() {
-        Some(("witness", "docs/ZONES.md#witness"))
+        Some(TransferReason::Witness)
     } else if ops.store().damage().is_some() {
-        Some(("state corrupt", "docs/OPERATIONS.md#state-corrupt"))
+        Some(TransferReason::StateCorrupt)
     } else {
-        ops.inner.apply_lag.is_stalled().then_some(("apply stalled", "docs/OPERATIONS.md#member-lagging"))
+        ops.inner.apply_lag.is_stalled().then_some(TransferReason::ApplyStalled)
     }
 }
 
 pub async fn run(ops: Ops) {
     let mut retry_interval = RETRY_INTERVAL;
     loop {
-        let Some((reason, doc)) = reason_to_transfer(&ops) else {
+        let Some(reason) = reason_to_transfer(&ops) else {
             retry_interval = RETRY_INTERVAL;
             rt::sleep(POLL_INTERVAL).await;
             continue;
         };
-        match ops.transfer_to_healthy_voter().await {
-            Ok(Some(to)) => {
-                let peer_name = ops.peers().name_of(to);
-                tracing::warn!(event = "leader", target_id = %to, peer_name, reason, doc, "leadership transferred");
-            }
-            // Writes wait until a data member has caught up.
-            Ok(None) if ops.is_witness() => retry_interval = POLL_INTERVAL,
-            // Better this leader than none.
-            Ok(None) => {}
-            Err(error) => tracing::warn!(reason, %error, "leadership transfer failed"),
+        // Without a target, this leader stays. A witness asks again soon: writes wait until a data member leads.
+        if ops.transfer_to_healthy_voter(reason).await.is_none() && ops.is_witness() {
+            retry_interval = POLL_INTERVAL;
         }
         rt::sleep(retry_interval).await;
         retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);

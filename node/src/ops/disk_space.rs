@@ -238,7 +238,7 @@ pub async fn run(ops: Ops) {
         } else if ops.replica().is_leader() && offered.is_none_or(|at| rt::elapsed_since(at) >= TRANSFER_INTERVAL) {
             offered = Some(rt::now());
             // In its own task, so that slow candidates do not block this loop.
-            rt::spawn(transfer_leadership(ops.clone()));
+            rt::spawn(ops.clone().transfer_for_space());
         }
         rt::sleep(POLL_INTERVAL).await;
     }
@@ -276,20 +276,6 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
             let cause = (!cause.is_empty()).then_some(cause.as_str());
             tracing::error!(event = "disk", %dir, free_bytes, missing_bytes, cause, doc = DOC, "disk almost full");
         }
-    }
-}
-
-async fn transfer_leadership(ops: Ops) {
-    match ops.transfer_for_space().await {
-        Ok(Some(to)) => tracing::warn!(
-            target_id = %to,
-            peer_name = ops.peers().name_of(to),
-            reason = "disk space",
-            doc = "docs/OPERATIONS.md#disk-full",
-            "leadership transferred"
-        ),
-        Ok(None) => {}
-        Err(error) => tracing::warn!(reason = "disk space", %error, "leadership transfer failed"),
     }
 }
 

@@ -67,26 +67,7 @@ pub async fn run(ops: Ops) {
             stall.transfer_attempts = stall.transfer_attempts.saturating_add(1);
             stall.last_attempt_at = Some(rt::now());
             // In its own task, to detect the end of the stall.
-            rt::spawn(transfer_leadership(ops.clone()));
+            rt::spawn(ops.clone().transfer_from_slow_disk());
         }
-    }
-}
-
-async fn transfer_leadership(ops: Ops) {
-    match ops.transfer_from_slow_disk().await {
-        Ok(Some(to)) => {
-            let peer_name = ops.peers().name_of(to);
-            tracing::warn!(
-                event = "leader",
-                target_id = %to,
-                peer_name,
-                reason = "disk stall",
-                doc = "docs/OPERATIONS.md#disk-stall",
-                "leadership transferred"
-            );
-        }
-        // Already logged by `transfer_from_slow_disk`.
-        Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "leadership transfer failed"),
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Ops;
+use super::{Ops, TransferReason};
 use crate::rt;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,10 +36,6 @@ pub async fn run(ops: Ops) {
         }
         let Some(to) = successor.filter(|_| polls >= polls_needed) else { continue };
         (polls, polls_needed, transferred_at) = (0, HEALTHY_POLLS_MAX.min(polls_needed * 2), rt::now());
-        let (peer_name, reason) = (ops.peers().name_of(to), "preferred zone");
-        match ops.replica().transfer_to(to).await {
-            Ok(()) => tracing::info!(event = "leader", target_id = %to, peer_name, reason, "leadership transferred"),
-            Err(_raft_has_stopped) => return,
-        }
+        ops.transfer_automatically(to, TransferReason::PreferredZone).await;
     }
 }

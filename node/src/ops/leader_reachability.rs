@@ -118,22 +118,7 @@ pub async fn run(ops: Ops) {
             continue;
         }
         polls = 0;
-        match ops.transfer_to_one_of(&successors).await {
-            Ok(Some(to)) => {
-                let (peer_name, reason) = (ops.peers().name_of(to), "peer port unreachable");
-                tracing::warn!(
-                    event = "leader",
-                    target_id = %to,
-                    peer_name,
-                    reason,
-                    doc = DOC,
-                    "leadership transferred"
-                );
-            }
-            // Already logged by `transfer_to_one_of`.
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "leadership transfer failed"),
-        }
+        ops.transfer_to_one_of(&successors).await;
         rt::sleep(RETRY_INTERVAL).await;
     }
 }

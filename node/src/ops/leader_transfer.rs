@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 
 use super::{Deadline, Ops, OpsError, SpaceLevel, SpaceStatus};
 use crate::raft::{Leadership, MemberChangeError};
@@ -16,10 +17,43 @@ use crate::types::MemberId;
 const CANDIDATE_STATUS_TIMEOUT_MS: u64 = 1000;
 /// Same while this member's disk stalls, and writes with it.
 const STALLED_STATUS_TIMEOUT_MS: u64 = 300;
+/// How long a better candidate may take after a good one has answered.
+const BETTER_CANDIDATE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Entries that the target may lack. It must receive them within an election timeout.
 pub(super) const LAG_ENTRIES_MAX: u64 = 1000;
 /// States in which a member can lead.
 pub const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
+
+/// Why a leader transfers leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferReason {
+    Request,
+    Shutdown,
+    PreferredZone,
+    Witness,
+    DiskStall,
+    DiskSpace,
+    StateCorrupt,
+    ApplyStalled,
+    PeerPortUnreachable,
+}
+
+impl TransferReason {
+    /// The log field `reason`, and the guide's section if the reason is a problem.
+    fn text_and_doc(self) -> (&'static str, Option<&'static str>) {
+        match self {
+            Self::Request => ("request", None),
+            Self::Shutdown => ("shutdown", None),
+            Self::PreferredZone => ("preferred zone", None),
+            Self::Witness => ("witness", Some("docs/ZONES.md#witness")),
+            Self::DiskStall => ("disk stall", Some("docs/OPERATIONS.md#disk-stall")),
+            Self::DiskSpace => ("disk space", Some("docs/OPERATIONS.md#disk-full")),
+            Self::StateCorrupt => ("state corrupt", Some("docs/OPERATIONS.md#state-corrupt")),
+            Self::ApplyStalled => ("apply stalled", Some("docs/OPERATIONS.md#member-lagging")),
+            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/OPERATIONS.md#peer-unreachable")),
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TransferCandidate {
@@ -82,18 +116,34 @@ impl Ops {
             );
             return Err(OpsError::Member(MemberChangeError::NotFound));
         }
-        self.transfer(to, deadline).await
+        self.transfer(to, TransferReason::Request, deadline).await
     }
 
-    async fn transfer(&self, to: MemberId, deadline: Deadline) -> Result<MemberId, OpsError> {
-        let mut status_watcher = self.replica().watch_status();
+    /// Returns the term that the transfer ends. `raft/failed_transfer.rs` logs whether the target took over.
+    async fn start_transfer(&self, to: MemberId, reason: TransferReason) -> Result<u64, OpsError> {
         let Leadership { term, leader, is_leader } = self.replica().leadership();
         if !is_leader {
             return Err(OpsError::NotLeader { leader });
         }
-        let peer_name = self.peers().name_of(to);
-        tracing::info!(event = "leader", "transferee-member-id" = %to, peer_name, "leadership transfer starting");
-        self.replica().transfer_to(to).await?;
+        let (peer_name, (reason, doc)) = (self.peers().name_of(to), reason.text_and_doc());
+        if let Some(doc) = doc {
+            tracing::warn!(event = "leader", target_id = %to, peer_name, reason, doc, "leadership transfer starting");
+        } else {
+            tracing::info!(
+                event = "leader",
+                "transferee-member-id" = %to,
+                peer_name,
+                reason,
+                "leadership transfer starting"
+            );
+        }
+        self.replica().transfer_to(to, reason).await?;
+        Ok(term)
+    }
+
+    async fn transfer(&self, to: MemberId, reason: TransferReason, deadline: Deadline) -> Result<MemberId, OpsError> {
+        let mut status_watcher = self.replica().watch_status();
+        let term = self.start_transfer(to, reason).await?;
         let moved = async {
             loop {
                 if let Some((_, leader)) = self.replica().elected_leader().filter(|(next, _)| *next > term) {
@@ -113,6 +163,12 @@ impl Ops {
         }
     }
 
+    /// Does not wait for the outcome: the caller repeats the transfer for as long as its reason lasts.
+    pub(super) async fn transfer_automatically(&self, to: MemberId, reason: TransferReason) {
+        // A member that is deposed or stopping has no leadership left to transfer.
+        let _not_leader = self.start_transfer(to, reason).await;
+    }
+
     /// Transfers leadership before this member stops.
     pub async fn transfer_leadership(&self, deadline: Deadline) -> Result<(), OpsError> {
         if !self.replica().is_leader() {
@@ -125,9 +181,9 @@ impl Ops {
         if others.is_empty() {
             return Ok(());
         }
-        let candidates = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
+        let candidates = self.first_candidates(&others).await;
         match successor(&candidates, self.status().last_log_index) {
-            Some(successor) => match self.transfer(successor, deadline).await {
+            Some(successor) => match self.transfer(successor, TransferReason::Shutdown, deadline).await {
                 Ok(_) | Err(OpsError::NotLeader { .. }) => Ok(()),
                 Err(error) => Err(error),
             },
@@ -143,18 +199,16 @@ impl Ops {
         }
     }
 
-    /// Transfers leadership to a voter with a responsive disk. `None` if there is none.
-    pub async fn transfer_from_slow_disk(&self) -> Result<Option<MemberId>, OpsError> {
+    /// Transfers leadership to a voter with a responsive disk, if there is one.
+    pub(super) async fn transfer_from_slow_disk(self) {
         let others = self.other_voters();
         // Well below the stall threshold, or leadership would soon come back.
         let wait_max = self.stall_threshold() / 2;
         let all = self.candidates(&others, STALLED_STATUS_TIMEOUT_MS).await;
         let candidates: Vec<TransferCandidate> = all.iter().filter(|one| one.disk_wait < wait_max).cloned().collect();
         let last_index = self.status().last_log_index;
-        let successor = successor(&candidates, last_index);
-        if let Some(successor) = successor {
-            // Do not wait: this member's Raft may be blocked until its disk responds.
-            self.replica().transfer_to(successor).await?;
+        if let Some(successor) = successor(&candidates, last_index) {
+            self.transfer_automatically(successor, TransferReason::DiskStall).await;
         } else {
             tracing::warn!(
                 reason = "all disks slow",
@@ -164,18 +218,16 @@ impl Ops {
                 "leadership transfer skipped"
             );
         }
-        Ok(successor)
     }
 
-    /// Transfers leadership to a voter with a better level of disk space. `None` if there is none.
-    pub async fn transfer_for_space(&self) -> Result<Option<MemberId>, OpsError> {
+    /// Transfers leadership to a voter with a better level of disk space, if there is one.
+    pub(super) async fn transfer_for_space(self) {
         let others = self.other_voters();
         let all = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
         let with_space: Vec<TransferCandidate> =
             all.iter().filter(|one| one.space < self.space().level).cloned().collect();
-        let successor = successor(&with_space, self.status().last_log_index);
-        match successor {
-            Some(successor) => self.replica().transfer_to(successor).await?,
+        match successor(&with_space, self.status().last_log_index) {
+            Some(successor) => self.transfer_automatically(successor, TransferReason::DiskSpace).await,
             None if others.is_empty() => {}
             None if self.inner.space.record_no_successor() => {
                 tracing::warn!(
@@ -187,14 +239,14 @@ impl Ops {
             }
             None => {}
         }
-        Ok(successor)
     }
 
-    /// Transfers leadership to any voter that can lead. `None` if there is none.
-    pub(super) async fn transfer_to_healthy_voter(&self) -> Result<Option<MemberId>, OpsError> {
-        let others = self.other_voters();
-        let candidates = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
-        self.transfer_to_best(&candidates).await
+    /// Transfers leadership to any voter that can lead. Returns the target, or `None` if there is none.
+    pub async fn transfer_to_healthy_voter(&self, reason: TransferReason) -> Option<MemberId> {
+        let candidates = self.first_candidates(&self.other_voters()).await;
+        let successor = successor(&candidates, self.status().last_log_index)?;
+        self.transfer_automatically(successor, reason).await;
+        Some(successor)
     }
 
     /// The best voter in a zone that is preferred to this member's, if it would have no reason to give leadership back.
@@ -211,20 +263,12 @@ impl Ops {
         self.members().voters().map(|voter| voter.id).filter(|id| *id != self.member_id()).collect()
     }
 
-    async fn transfer_to_best(&self, candidates: &[TransferCandidate]) -> Result<Option<MemberId>, OpsError> {
-        let successor = successor(candidates, self.status().last_log_index);
-        if let Some(successor) = successor {
-            // Do not wait: the new leader cannot always inform this member.
-            self.replica().transfer_to(successor).await?;
-        }
-        Ok(successor)
-    }
-
-    /// Transfers leadership to the most up-to-date of these voters. `None` if none can lead.
-    pub(super) async fn transfer_to_one_of(&self, ids: &[MemberId]) -> Result<Option<MemberId>, OpsError> {
-        let candidates = self.candidates(ids, CANDIDATE_STATUS_TIMEOUT_MS).await;
-        let successor = self.transfer_to_best(&candidates).await?;
-        if successor.is_none() {
+    /// Transfers leadership to the best of these voters, which cannot reach this member's peer port.
+    pub(super) async fn transfer_to_one_of(&self, ids: &[MemberId]) {
+        let candidates = self.first_candidates(ids).await;
+        if let Some(successor) = successor(&candidates, self.status().last_log_index) {
+            self.transfer_automatically(successor, TransferReason::PeerPortUnreachable).await;
+        } else {
             tracing::warn!(
                 reason = "no candidate",
                 candidates = describe(&candidates),
@@ -232,11 +276,29 @@ impl Ops {
                 "leadership transfer skipped"
             );
         }
-        Ok(successor)
     }
 
     /// Queries the status of voters and omits those that do not answer.
     async fn candidates(&self, ids: &[MemberId], timeout_ms: u64) -> Vec<TransferCandidate> {
+        self.candidates_until(ids, timeout_ms, |_| false).await
+    }
+
+    /// Does not wait for a frozen voter if another one can lead.
+    async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
+        let is_good = |one: &TransferCandidate| {
+            let is_sound = one.space == SpaceLevel::Enough && one.disk_wait < self.stall_threshold() / 2;
+            is_sound && one.can_lead(self.status().last_log_index)
+        };
+        self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await
+    }
+
+    /// Collects answers until shortly after the first good one.
+    async fn candidates_until(
+        &self,
+        ids: &[MemberId],
+        timeout_ms: u64,
+        is_good: impl Fn(&TransferCandidate) -> bool,
+    ) -> Vec<TransferCandidate> {
         let members = self.members();
         let voters = ids.iter().filter(|id| members.voters().any(|voter| voter.id == **id));
         let progress = self.replica().replication();
@@ -256,7 +318,17 @@ impl Ops {
                 space: answer.space.map(SpaceStatus::from_wire).unwrap_or_default().level,
             })
         });
-        join_all(queries).await.into_iter().flatten().collect()
+        let mut answers: FuturesUnordered<_> = queries.collect();
+        let (mut candidates, mut deadline) = (Vec::new(), Deadline::after_ms(timeout_ms));
+        while let Ok(Some(answer)) = rt::timeout(deadline.remaining(), answers.next()).await {
+            if answer.as_ref().is_some_and(&is_good) {
+                deadline = Deadline::after(deadline.remaining().min(BETTER_CANDIDATE_TIMEOUT));
+            }
+            candidates.extend(answer);
+        }
+        // Otherwise the slowest of equal candidates would be chosen.
+        candidates.sort_by_key(|candidate| candidate.id);
+        candidates
     }
 }
 

@@ -72,7 +72,7 @@ pub use deadline::{Deadline, WriteDeadlines};
 pub use disk_space::{SpaceLevel, SpaceStatus, start_reserve};
 pub use error::OpsError;
 pub use internal_watch::InternalWatch;
-pub use leader_transfer::LEADER_CAPABLE_STATES;
+pub use leader_transfer::{LEADER_CAPABLE_STATES, TransferReason};
 pub use leases::LeaseTtl;
 pub use lock_wait::{LockWait, LockWaiter};
 pub use membership::{STALE_INCARNATION, STILL_RUNNING, change_error_name, change_from_wire, publish_change};

@@ -98,7 +98,7 @@ impl EntryAdmission {
     /// Fails once the member is shutting down.
     pub fn check_open(&self) -> Result<(), Status> {
         match self.end.is_reached.load(Ordering::SeqCst) {
-            true => Err(Status::unavailable("member stopping")),
+            true => Err(Status::unavailable(super::reachability::STOPPING)),
             false => Ok(()),
         }
     }

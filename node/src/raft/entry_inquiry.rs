@@ -151,7 +151,7 @@ fn voters_of(entry: LogId, log: &Wal, applier: &Applier) -> io::Result<Vec<BTree
 /// Saves a vote for a member that will not lead with it. False if this member follows another or has a higher vote.
 async fn promise(raft: &Raft, vote: Vote) -> Result<bool, Status> {
     let request = VoteRequest::new(convert::raft_vote(vote), Some(convert::raft_log_id(ANY_LOG)));
-    let response = raft.vote(request).await.map_err(|error| Status::unavailable(format!("raft stopped: {error}")))?;
+    let response = raft.vote(request).await.map_err(super::service::stopped)?;
     Ok(response.vote_granted)
 }
 

@@ -1,4 +1,4 @@
-//! Ends a leadership transfer that did not happen.
+//! Ends a leadership transfer that did not happen, and logs one that did.
 //!
 //! From the start of a transfer, openraft's leader rejects all proposals and sends no heartbeats. Normally the target,
 //! or else another member, wins an election soon. If none of them can lead (stopped, corrupt log, full disk), the
@@ -20,19 +20,24 @@ use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
 use crate::types::MemberId;
 
+const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
     /// The term of the leader that started it.
     pub term: u64,
     pub to: MemberId,
+    /// For the log.
+    pub reason: &'static str,
 }
 
 /// The newest transfer that this member has started.
 pub type StartedTransfer = rt::watch::Sender<Option<Transfer>>;
 
-/// Starts the task that ends failed transfers. `timeout` must leave time for an election.
+/// Starts the tasks that follow transfers. `timeout` must leave time for an election.
 pub fn watch(raft: &Raft, peers: &PeerPool, candidacy: &Candidacy, halt: &Halt, timeout: Duration) -> StartedTransfer {
     let (started_transfer, started) = rt::watch::channel(None);
+    halt.supervise_job("transfer-log", log_outcomes(peers.clone(), started.clone(), timeout));
     halt.supervise_job("failed-transfers", run(raft.clone(), peers.clone(), candidacy.clone(), started, timeout));
     started_transfer
 }
@@ -52,6 +57,26 @@ async fn run(
             step_down(&raft, &peers, transfer, timeout).await;
         }
         candidacy.set_transferring(false);
+    }
+}
+
+/// Logs a transfer once its target sends messages as a leader. Raft's status would not show that while the disk hangs.
+async fn log_outcomes(peers: PeerPool, mut started: rt::watch::Receiver<Option<Transfer>>, timeout: Duration) {
+    while started.changed().await.is_ok() {
+        let mut started_at = rt::now();
+        while rt::elapsed_since(started_at) < timeout {
+            match rt::timeout(OUTCOME_POLL_INTERVAL, started.changed()).await {
+                Ok(Ok(())) => started_at = rt::now(),
+                Ok(Err(_stopped)) => return,
+                Err(_elapsed) => {}
+            }
+            let Some(Transfer { to, reason, .. }) = *started.borrow_and_update() else { break };
+            if peers.has_recent_leader_message(to.0, rt::elapsed_since(started_at)) {
+                let peer_name = peers.name_of(to);
+                tracing::info!(event = "leader", target_id = %to, peer_name, reason, "leadership transferred");
+                break;
+            }
+        }
     }
 }
 

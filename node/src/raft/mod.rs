@@ -364,14 +364,14 @@ impl Replica {
     }
 
     /// Starts a leadership transfer, which is complete when the leader changes. If it does not, there is an election.
-    pub async fn transfer_to(&self, to: MemberId) -> Result<(), RaftStopped> {
+    pub async fn transfer_to(&self, to: MemberId, reason: &'static str) -> Result<(), RaftStopped> {
         let Leadership { term, is_leader, .. } = self.leadership();
         if !is_leader {
             return Ok(());
         }
         self.raft.trigger().transfer_leader(to.0).await.map_err(|error| RaftStopped(error.to_string()))?;
         // Fails if the node is stopping.
-        let _no_receiver = self.started_transfer.send(Some(Transfer { term, to }));
+        let _no_receiver = self.started_transfer.send(Some(Transfer { term, to, reason }));
         Ok(())
     }
 

@@ -21,6 +21,8 @@ const REJECTION_GAP: Duration = Duration::from_secs(60);
 
 /// The end of the message with which a member rejects calls until its data is open.
 pub const STARTING: &str = "member is starting; see its log";
+/// The start of the message with which a member rejects calls while it shuts down or halts.
+pub(super) const STOPPING: &str = "member stopping";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Silence {
@@ -164,10 +166,11 @@ impl PeerReachability {
         self.unreachable.admit(member, &self.term.load(Ordering::Relaxed).to_string(), now).is_some()
     }
 
-    /// Not for a member that is starting: its heartbeats fail too, so it is logged as unreachable.
+    /// Not for a member that starts or stops: its heartbeats fail too, so it is logged as unreachable.
     fn is_first_snapshot_failure(&self, member: u64, status: &tonic::Status) -> bool {
         // By code, because the messages contain sizes that change.
         !status.message().ends_with(STARTING)
+            && !status.message().starts_with(STOPPING)
             && self.failed_snapshots.admit(member, status.code().description(), rt::now()).is_some()
     }
 
@@ -216,10 +219,11 @@ mod tests {
     }
 
     #[test]
-    fn starting_member_does_not_hide_a_failed_snapshot() {
+    fn restarting_member_does_not_hide_a_failed_snapshot() {
         let reach = PeerReachability::default();
         let is_logged = |message: &str| reach.is_first_snapshot_failure(2, &tonic::Status::unavailable(message));
         assert!(!is_logged(&format!("etcdserver: no leader: {STARTING}")));
+        assert!(!is_logged(STOPPING) && !is_logged(crate::raft::service::stopped("halted").message()));
         assert!(is_logged("connection reset") && !is_logged("connection reset"));
     }
 

@@ -124,8 +124,8 @@ fn invalid_message(error: io::Error) -> Status {
 }
 
 /// This node's Raft has stopped.
-fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("raft stopped: {error}"))
+pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(format!("{}: {error}", super::reachability::STOPPING))
 }
 
 fn disk_failed(error: io::Error) -> Status {

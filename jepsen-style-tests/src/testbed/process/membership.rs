@@ -209,7 +209,11 @@ impl ProcessCluster {
     pub(super) async fn try_move_leader(&self, to: NodeIndex, limit: Duration) -> Result<(), ChangeError> {
         let not_member = || ChangeError::Rejected(format!("{} is not a member", self.name(to)));
         let id = self.id_of(to, limit).await?.ok_or_else(not_member)?;
-        let moved = self.watcher(limit).move_leader(id).await;
-        moved.map(drop).map_err(|error| ChangeError::Rejected(error.to_string()))
+        match self.watcher(limit).move_leader(id).await.map_err(|error| error.to_string()) {
+            Ok(_) => Ok(()),
+            // The leader has stepped down all the same.
+            Err(error) if error.contains("was elected instead") => Ok(()),
+            Err(error) => Err(ChangeError::Rejected(error)),
+        }
     }
 }

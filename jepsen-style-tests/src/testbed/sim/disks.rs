@@ -124,7 +124,7 @@ pub async fn slow_transfer_target(trace: Trace) {
     let target_id = cluster.server(target).expect("it runs").ops().member_id();
     nemesis::set_disk_stalled(cluster.machine_id(target), true);
     let started = cluster.on_node(leader, Duration::from_secs(1), |node| async move {
-        node.ops().replica().transfer_to(target_id).await.is_ok()
+        node.ops().replica().transfer_to(target_id, "test").await.is_ok()
     });
     assert_eq!(started.await, Some(true));
     madsim::time::sleep(Duration::from_millis(500)).await;

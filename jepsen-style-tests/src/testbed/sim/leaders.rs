@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_node::ops::TransferReason;
 use holdfast_node::rt::nemesis;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{MoveLeaderRequest, PutRequest};
@@ -85,6 +86,37 @@ pub async fn lost_transfer(trace: Trace) {
     assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
     assert!(status.message().contains(&format!("n{} was elected instead", elected + 1)), "{status}");
     nemesis::set_disk_stalled(cluster.machine_id(target), false);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// An automatic transfer is logged as done only if its target leads, and does not wait for a frozen voter.
+pub async fn automatic_transfers(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, followers) = start(&trace, &mut acked).await;
+    let logged = || ["transfer starting", "leadership transferred"].map(|text| trace.text().matches(text).count());
+    let transfer_from = async |node| {
+        let started = cluster.on_node(node, Duration::from_millis(500), |node| async move {
+            node.ops().transfer_to_healthy_voter(TransferReason::ApplyStalled).await.expect("a target")
+        });
+        started.await.expect("the transfer starts before the status of a frozen voter times out");
+        sleep(ELECTIONS_TIME).await;
+    };
+    transfer_from(followers[0]).await;
+    assert_eq!(logged(), [0, 0], "a follower has nothing to transfer");
+
+    followers.into_iter().for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), true));
+    transfer_from(leader).await;
+    assert_eq!(logged(), [1, 0], "no follower can save a vote");
+    followers.into_iter().for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), false));
+    // Until the members no longer report their disk waits.
+    sleep(Duration::from_secs(60)).await;
+
+    let (leader, before) = (cluster.wait_leader(None).await, logged());
+    let frozen = (leader + 1) % 3;
+    cluster.isolate(frozen);
+    transfer_from(leader).await;
+    assert_eq!(logged(), before.map(|count| count + 1));
+    cluster.reconnect(frozen);
     check_everything(&cluster, &trace, &acked).await;
 }
 

@@ -47,7 +47,7 @@ pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
-pub use leaders::{deaf_leader, hung_followers, lost_transfer, returning_follower};
+pub use leaders::{automatic_transfers, deaf_leader, hung_followers, lost_transfer, returning_follower};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
     renewal_beside_slow_apply,
