@@ -117,6 +117,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("snapshot-without-outcomes" | "reused-key-answered") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::outcome_in_snapshot))
             }
+            Some("minority-confirms-read") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::follower_reads_of_five))
+            }
             Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::late_write)),
             Some("renewal-misses-revocation") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_beside_slow_apply))

@@ -99,6 +99,12 @@ fn automatic_transfers_under_many_seeds() {
 }
 
 #[test]
+fn follower_reads_under_many_seeds() {
+    under_many_seeds(sim::follower_reads_of_three);
+    under_many_seeds(sim::follower_reads_of_five);
+}
+
+#[test]
 fn lost_transfer_under_many_seeds() {
     under_many_seeds(sim::lost_transfer);
 }

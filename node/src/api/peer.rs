@@ -90,10 +90,10 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
-        let position = self.ops.read_index_as_leader(deadline).await?;
+        let member = MemberId(request.envelope.map_or(0, |envelope| envelope.from_member));
+        let position = self.ops.read_index_for(member, request.raft_term, deadline).await?;
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
         // would wait in vain.
-        let member = MemberId(request.envelope.map_or(0, |envelope| envelope.from_member));
         if !self.ops.replica().has_member(member) {
             return Err(Status::failed_precondition(REMOVED));
         }

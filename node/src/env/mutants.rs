@@ -110,6 +110,8 @@ mutants! {
         "a leader answers reads without confirming its leadership with a quorum" "linearizability"
     FollowerReadsUnasked "follower-reads-unasked"
         "a follower answers reads without a read index from the leader" "linearizability"
+    MinorityConfirmsRead "minority-confirms-read"
+        "a follower's request for a read index confirms a leader with which it is no quorum" "scenario"
     LateReadersShareRound "late-readers-share-round"
         "a read that arrives during a read index request uses its result" "linearizability"
     ForwardedWriteRetried "forwarded-write-retried"

@@ -77,6 +77,7 @@ probes! {
     ReadWithoutQuorum "a read found no quorum"
     ReadRoundRepeated "a read index was requested again"
     ReadOnFollower "a follower requested a read index from the leader"
+    ReadConfirmedByRequest "a follower got a read index without a round of heartbeats"
     WriteForwarded "a write was handed to the leader"
     WriteRepeated "a write that was certainly not proposed was tried again"
     WriteUnknown "a write's outcome stayed unknown"

@@ -32,7 +32,7 @@ pub async fn run(ops: Ops) {
             rt::sleep(POLL_INTERVAL).await;
             continue;
         };
-        // Without a target, this leader stays. A witness asks again soon: writes wait until a data member leads.
+        // Without a target, this leader stays. A witness retries soon: writes wait until a data member leads.
         if ops.transfer_to_healthy_voter(reason).await.is_none() && ops.is_witness() {
             retry_interval = POLL_INTERVAL;
         }

@@ -16,6 +16,7 @@ use holdfast_proto::peer::HelloRequest;
 
 use super::propose::with_timeout;
 use super::{Deadline, Ops};
+use crate::raft::is_quorum;
 use crate::rt;
 use crate::types::MemberId;
 
@@ -32,12 +33,6 @@ struct CutOffFollower {
     id: MemberId,
     /// Voters that it can connect to, including itself.
     reaches: Vec<MemberId>,
-}
-
-/// `sets` are Raft's voter sets. A quorum is a majority of each.
-pub(super) fn is_quorum(ids: &[MemberId], sets: &[BTreeSet<MemberId>]) -> bool {
-    let is_majority = |set: &BTreeSet<MemberId>| ids.iter().filter(|id| set.contains(id)).count() > set.len() / 2;
-    !sets.is_empty() && sets.iter().all(is_majority)
 }
 
 /// Followers that would be better leaders. Empty if the leader should stay.

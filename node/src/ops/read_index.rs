@@ -1,7 +1,8 @@
 //! Linearizable reads, with one ReadIndex request for all that wait.
 //!
 //! The leader confirms its leadership with a round of heartbeats and returns its commit index; the reader waits until
-//! its own state has applied it. Reads that arrive during a round share the next one.
+//! its own state has applied it. Reads that arrive during a round share the next one. With three voters, a
+//! follower's request is confirmation enough (`Replica::read_index_for`).
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -12,7 +13,7 @@ use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, REMOVED};
 use crate::rt;
-use crate::types::LogId;
+use crate::types::{LogId, MemberId};
 use holdfast_proto::peer;
 
 const QUEUED_READS_MAX: usize = 65_536;
@@ -175,9 +176,20 @@ pub async fn index_as_leader(ops: &Ops, deadline: Deadline) -> Result<LogId, Ops
     }
 }
 
+impl Ops {
+    /// Answers a follower's request, which it has sent in `term`. Fails if this member is not the leader.
+    pub async fn read_index_for(&self, follower: MemberId, term: u64, deadline: Deadline) -> Result<LogId, OpsError> {
+        let confirmed = rt::timeout(deadline.remaining(), self.replica().read_index_for(follower, term)).await;
+        Ok(confirmed.map_err(|_elapsed| OpsError::NoLeader)??)
+    }
+}
+
 async fn index_from_leader(ops: &Ops, deadline: Deadline) -> Result<LogId, OpsError> {
     let leader = ops.replica().leader().ok_or(OpsError::NoLeader)?;
-    let request = peer::ReadIndexRequest { envelope: Some(ops.peers().envelope(leader.0)) };
+    let request = peer::ReadIndexRequest {
+        envelope: Some(ops.peers().envelope(leader.0)),
+        raft_term: ops.replica().confirming_term(leader),
+    };
     let mut client = ops.client_of(leader)?;
     let call = rt::timeout(deadline.remaining(), client.read_index(with_timeout(request, deadline)));
     let answer = match ops.unless_replaced(leader, Box::pin(call)).await {

@@ -54,7 +54,7 @@ async fn run(
         let Some(transfer) = *started.borrow_and_update() else { continue };
         candidacy.set_transferring(true);
         if rt::timeout(timeout, end_of_leadership(&raft, transfer.term)).await.is_err() {
-            step_down(&raft, &peers, transfer, timeout).await;
+            step_down(&raft, &peers, transfer).await;
         }
         candidacy.set_transferring(false);
     }
@@ -70,8 +70,8 @@ async fn log_outcomes(peers: PeerPool, mut started: rt::watch::Receiver<Option<T
                 Ok(Err(_stopped)) => return,
                 Err(_elapsed) => {}
             }
-            let Some(Transfer { to, reason, .. }) = *started.borrow_and_update() else { break };
-            if peers.has_recent_leader_message(to.0, rt::elapsed_since(started_at)) {
+            let Some(Transfer { term, to, reason }) = *started.borrow_and_update() else { break };
+            if peers.has_led_after(to.0, term) {
                 let peer_name = peers.name_of(to);
                 tracing::info!(event = "leader", target_id = %to, peer_name, reason, "leadership transferred");
                 break;
@@ -93,9 +93,9 @@ async fn end_of_leadership(raft: &Raft, term: u64) {
 
 /// Gives this member's vote in the next term to the target, as if the target had requested it. openraft has no other
 /// way to end its leadership without a candidacy. The target does not learn of the vote, so it does not count it.
-async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer, timeout: Duration) {
+async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
     // With a hung disk, Raft may only be late in processing the messages of the new leader.
-    if !peers.has_recent_leader_message(transfer.to.0, timeout) {
+    if !peers.has_led_after(transfer.to.0, transfer.term) {
         sometimes!(TransferFailed);
         let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
         let peer_name = peers.name_of(transfer.to);

@@ -1,10 +1,12 @@
 //! The leader, and whether it is in touch.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
+use tokio::sync::oneshot;
 
 use super::peers::PeerPool;
 use super::types::{OpenraftLogId, TypeConfig};
@@ -20,6 +22,12 @@ pub struct Leadership {
     pub leader: Option<MemberId>,
     /// Whether this member is the leader.
     pub is_leader: bool,
+}
+
+/// `sets` are Raft's voter sets. A quorum is a majority of each.
+pub fn is_quorum<Id: Ord>(ids: &[Id], sets: &[BTreeSet<Id>]) -> bool {
+    let is_majority = |set: &BTreeSet<Id>| set.iter().filter(|id| ids.contains(id)).count() > set.len() / 2;
+    !sets.is_empty() && sets.iter().all(is_majority)
 }
 
 /// The leader, if it was heard within `timeout`: by this member, or by a quorum if it is this member.
@@ -79,6 +87,42 @@ impl Replica {
             }
             Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Stopped(fatal.to_string())),
         }
+    }
+
+    /// The term on disk: this member has granted no vote and acknowledged no entry in a later one.
+    ///
+    /// 0 without a recent message of the leader, because those messages detect an old copy of the disk.
+    pub fn confirming_term(&self, leader: MemberId) -> u64 {
+        let is_checked = self.peers.has_recent_leader_message(leader.0, self.leader_timeout);
+        self.log.vote().filter(|_| is_checked).map_or(0, |vote| vote.term)
+    }
+
+    /// The read index for a follower whose saved term was `term` after its reads arrived.
+    ///
+    /// If the follower and the leader of that term are a quorum, no later leader was elected before those reads. So the
+    /// request replaces the round of heartbeats.
+    pub async fn read_index_for(&self, follower: MemberId, term: u64) -> Result<LogId, ReadIndexError> {
+        // Safety does not depend on openraft's lease. It only ends these reads once heartbeats go unanswered.
+        if self.leads_quorum_with(follower, term).await
+            && let Ok(linearizer) = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await
+        {
+            sometimes!(ReadConfirmedByRequest);
+            return Ok(convert::log_id(linearizer.read_log_id().log_id()));
+        }
+        self.read_index().await
+    }
+
+    /// Queries the core, because its metrics may lag behind its vote and its members.
+    async fn leads_quorum_with(&self, follower: MemberId, term: u64) -> bool {
+        let (sender, answer) = oneshot::channel();
+        let pair = [self.peers.member_id().0, follower.0];
+        let sent = self.raft.external_request(move |state| {
+            let leads = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term;
+            let memberships = [state.membership_state.committed(), state.membership_state.effective()];
+            let suffices = memberships.iter().all(|stored| is_quorum(&pair, stored.membership().get_joint_config()));
+            let _canceled = sender.send(leads && (suffices || mutant_active!(MinorityConfirmsRead)));
+        });
+        sent.await.is_ok() && answer.await == Ok(true)
     }
 
     /// Whether this member knows of no commit in the current term. Until then a leader serves no linearizable reads.

@@ -66,8 +66,8 @@ struct Inner {
     urls: Mutex<PeerUrls>,
     /// Member names, for log lines.
     names: Mutex<BTreeMap<u64, String>>,
-    /// When each member last sent entries or a heartbeat, as leaders do.
-    last_leader_messages: Mutex<BTreeMap<u64, rt::Instant>>,
+    /// When each member last sent entries or a heartbeat, as leaders do, and in which term.
+    last_leader_messages: Mutex<BTreeMap<u64, (rt::Instant, u64)>>,
     acknowledged: Arc<Acknowledged>,
     follower_backlog: FollowerBacklog,
 }
@@ -214,12 +214,17 @@ impl PeerPool {
         self.inner.urls.lock().record_failure(member, purpose);
     }
 
-    pub fn record_leader_message(&self, member: u64) {
-        self.inner.last_leader_messages.lock().insert(member, rt::now());
+    pub fn record_leader_message(&self, member: u64, term: u64) {
+        self.inner.last_leader_messages.lock().insert(member, (rt::now(), term));
     }
 
     pub fn has_recent_leader_message(&self, member: u64, within: Duration) -> bool {
-        self.inner.last_leader_messages.lock().get(&member).is_some_and(|at| rt::elapsed_since(*at) < within)
+        self.inner.last_leader_messages.lock().get(&member).is_some_and(|(at, _)| rt::elapsed_since(*at) < within)
+    }
+
+    /// Whether the member's last message as a leader is of a later term.
+    pub fn has_led_after(&self, member: u64, term: u64) -> bool {
+        self.inner.last_leader_messages.lock().get(&member).is_some_and(|(_, led)| *led > term)
     }
 
     pub fn set_names(&self, names: BTreeMap<u64, String>) {
@@ -427,7 +432,8 @@ mod tests {
     #[test]
     fn leader_counts_before_the_members_are_known() {
         let (peers, recently) = (PeerPool::in_memory(), Duration::from_secs(60));
-        peers.record_leader_message(2);
+        peers.record_leader_message(2, 5);
+        assert!(peers.has_led_after(2, 4) && !peers.has_led_after(2, 5));
         peers.set_addresses(BTreeMap::new());
         assert!(peers.has_recent_leader_message(2, recently));
         peers.set_addresses(BTreeMap::from([(3, vec!["http://127.0.0.1:3".to_owned()])]));

@@ -166,7 +166,7 @@ impl RaftApi for RaftService {
             peers.check(message.envelope.as_ref())?;
             let bytes = message.encoded_len();
             if let Some(envelope) = &message.envelope {
-                peers.record_leader_message(envelope.from_member);
+                peers.record_leader_message(envelope.from_member, message.vote.map_or(0, |vote| vote.term));
                 metrics.received(&MemberId(envelope.from_member).to_string(), bytes as u64);
             }
             convert::append_from_wire(message).map(|request| (request, bytes)).map_err(invalid_message)
@@ -211,7 +211,8 @@ impl RaftApi for RaftService {
     async fn append(&self, request: Request<peer::AppendRequest>) -> Result<Response<peer::AppendResponse>, Status> {
         let message = request.into_inner();
         self.admit(message.envelope.as_ref())?;
-        self.peers.record_leader_message(message.envelope.as_ref().map_or(0, |envelope| envelope.from_member));
+        let sender = message.envelope.as_ref().map_or(0, |envelope| envelope.from_member);
+        self.peers.record_leader_message(sender, message.vote.map_or(0, |vote| vote.term));
         let bytes = message.encoded_len();
         self.peers.acknowledged().merge(self.peers.member_id(), &message.acknowledged);
         let request = convert::append_from_wire(message).map_err(invalid_message)?;

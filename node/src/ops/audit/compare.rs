@@ -15,7 +15,7 @@ use holdfast_proto::v1::audited_member::Result as MemberResult;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
 
 use crate::mvcc::ChunkHash;
-use crate::ops::leader_reachability::is_quorum;
+use crate::raft::is_quorum;
 use crate::types::{MemberId, Revision};
 
 /// Ranges with differences that a result lists.
