@@ -20,6 +20,7 @@ use super::catch_up::CatchUp;
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::topology::{MemberHealth, TopologyMember};
 use super::{NodeState, Problem, Remedy, SpaceLevel};
+use crate::raft;
 use crate::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,9 +131,8 @@ impl Voter<'_> {
 /// lead.
 fn is_quorum<'a>(up: impl Iterator<Item = &'a Voter<'a>>, sets: &[BTreeSet<MemberId>]) -> bool {
     let up: Vec<&Voter<'_>> = up.filter(|voter| voter.acknowledges).collect();
-    let is_majority =
-        |set: &BTreeSet<MemberId>| up.iter().filter(|voter| set.contains(&voter.id)).count() * 2 > set.len();
-    up.iter().any(|voter| voter.can_lead) && sets.iter().all(is_majority)
+    let ids: Vec<MemberId> = up.iter().map(|voter| voter.id).collect();
+    up.iter().any(|voter| voter.can_lead) && raft::is_quorum(&ids, sets)
 }
 
 fn spare_voters(voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> usize {

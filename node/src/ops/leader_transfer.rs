@@ -119,6 +119,11 @@ impl Ops {
         self.transfer(to, TransferReason::Request, deadline).await
     }
 
+    /// Well below the stall threshold, or leadership would soon come back.
+    fn has_fast_disk(&self, candidate: &TransferCandidate) -> bool {
+        candidate.disk_wait < self.stall_threshold() / 2
+    }
+
     /// Returns the term that the transfer ends. `raft/failed_transfer.rs` logs whether the target took over.
     async fn start_transfer(&self, to: MemberId, reason: TransferReason) -> Result<u64, OpsError> {
         let Leadership { term, leader, is_leader } = self.replica().leadership();
@@ -129,6 +134,7 @@ impl Ops {
         if let Some(doc) = doc {
             tracing::warn!(event = "leader", target_id = %to, peer_name, reason, doc, "leadership transfer starting");
         } else {
+            // The field has its name in etcd's message.
             tracing::info!(
                 event = "leader",
                 "transferee-member-id" = %to,
@@ -202,10 +208,8 @@ impl Ops {
     /// Transfers leadership to a voter with a responsive disk, if there is one.
     pub(super) async fn transfer_from_slow_disk(self) {
         let others = self.other_voters();
-        // Well below the stall threshold, or leadership would soon come back.
-        let wait_max = self.stall_threshold() / 2;
         let all = self.candidates(&others, STALLED_STATUS_TIMEOUT_MS).await;
-        let candidates: Vec<TransferCandidate> = all.iter().filter(|one| one.disk_wait < wait_max).cloned().collect();
+        let candidates: Vec<TransferCandidate> = all.iter().filter(|one| self.has_fast_disk(one)).cloned().collect();
         let last_index = self.status().last_log_index;
         if let Some(successor) = successor(&candidates, last_index) {
             self.transfer_automatically(successor, TransferReason::DiskStall).await;
@@ -253,7 +257,7 @@ impl Ops {
     pub(super) async fn preferred_successor(&self) -> Option<MemberId> {
         let mut candidates = self.candidates(&self.other_voters(), CANDIDATE_STATUS_TIMEOUT_MS).await;
         candidates.retain(|one| {
-            let is_sound = one.is_connected && one.disk_wait < self.stall_threshold() / 2;
+            let is_sound = one.is_connected && self.has_fast_disk(one);
             is_sound && one.space <= self.space().level && one.priority > self.inner.leader_priority
         });
         successor(&candidates, self.status().last_log_index)
@@ -286,7 +290,7 @@ impl Ops {
     /// Does not wait for a frozen voter if another one can lead.
     async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
         let is_good = |one: &TransferCandidate| {
-            let is_sound = one.space == SpaceLevel::Enough && one.disk_wait < self.stall_threshold() / 2;
+            let is_sound = one.space == SpaceLevel::Enough && self.has_fast_disk(one);
             is_sound && one.can_lead(self.status().last_log_index)
         };
         self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await

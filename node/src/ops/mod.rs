@@ -469,7 +469,7 @@ impl Ops {
         }
     }
 
-    /// The index that another member must apply before a read. Fails if this member is not the leader.
+    /// The commit index, after a quorum has confirmed this member as the leader.
     pub async fn read_index_as_leader(&self, deadline: Deadline) -> Result<LogId, OpsError> {
         read_index::index_as_leader(self, deadline).await
     }

@@ -6,8 +6,8 @@
 
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
-use tokio::sync::oneshot;
 
+use super::leadership::holds_in_core;
 use super::types::{OpenraftVote, TypeConfig};
 use super::{Raft, convert};
 use crate::types::{LogId, Vote};
@@ -36,13 +36,8 @@ fn is_durable(log: &Wal, vote: Vote, entry: Option<LogId>) -> bool {
     log.vote() == Some(vote) && entry.is_none_or(|entry| log.log_id_at(entry.index) == Some(entry) && is_synced(entry))
 }
 
-/// Does not use `with_raft_state`, which logs an error when it is canceled.
 pub async fn has_vote(raft: &Raft, vote: OpenraftVote) -> bool {
-    let (sender, current) = oneshot::channel();
-    let sent = raft.external_request(move |state| {
-        let _canceled = sender.send(*state.vote_ref());
-    });
-    sent.await.is_ok() && current.await == Ok(vote)
+    holds_in_core(raft, move |state| *state.vote_ref() == vote).await
 }
 
 #[cfg(test)]

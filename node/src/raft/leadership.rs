@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use openraft::ServerState;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
+use openraft::{RaftState, ServerState};
 use tokio::sync::oneshot;
 
 use super::peers::PeerPool;
 use super::types::{OpenraftLogId, TypeConfig};
-use super::{ReadIndexError, Replica, convert};
+use super::{Raft, ReadIndexError, Replica, convert};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
@@ -28,6 +28,20 @@ pub struct Leadership {
 pub fn is_quorum<Id: Ord>(ids: &[Id], sets: &[BTreeSet<Id>]) -> bool {
     let is_majority = |set: &BTreeSet<Id>| set.iter().filter(|id| ids.contains(id)).count() > set.len() / 2;
     !sets.is_empty() && sets.iter().all(is_majority)
+}
+
+/// Checks the state of the core, behind which its metrics may lag. `false` if Raft has stopped.
+///
+/// Does not use `with_raft_state`, which logs an error when it is canceled.
+pub(super) async fn holds_in_core(
+    raft: &Raft,
+    condition: impl FnOnce(&RaftState<TypeConfig>) -> bool + Send + 'static,
+) -> bool {
+    let (sender, answer) = oneshot::channel();
+    let sent = raft.external_request(move |state| {
+        let _canceled = sender.send(condition(state));
+    });
+    sent.await.is_ok() && answer.await == Ok(true)
 }
 
 /// The leader, if it was heard within `timeout`: by this member, or by a quorum if it is this member.
@@ -112,17 +126,15 @@ impl Replica {
         self.read_index().await
     }
 
-    /// Queries the core, because its metrics may lag behind its vote and its members.
     async fn leads_quorum_with(&self, follower: MemberId, term: u64) -> bool {
-        let (sender, answer) = oneshot::channel();
         let pair = [self.peers.member_id().0, follower.0];
-        let sent = self.raft.external_request(move |state| {
+        holds_in_core(&self.raft, move |state| {
             let leads = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term;
             let memberships = [state.membership_state.committed(), state.membership_state.effective()];
             let suffices = memberships.iter().all(|stored| is_quorum(&pair, stored.membership().get_joint_config()));
-            let _canceled = sender.send(leads && (suffices || mutant_active!(MinorityConfirmsRead)));
-        });
-        sent.await.is_ok() && answer.await == Ok(true)
+            leads && (suffices || mutant_active!(MinorityConfirmsRead))
+        })
+        .await
     }
 
     /// Whether this member knows of no commit in the current term. Until then a leader serves no linearizable reads.
