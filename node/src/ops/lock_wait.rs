@@ -70,7 +70,9 @@ impl Ops {
     async fn catch_up(&self, revision: Revision) -> Result<(), OpsError> {
         while self.revision()? < revision {
             match self.read_barrier(Deadline::after_ms(CATCH_UP_MS)).await {
-                Ok(()) => {}
+                Ok(()) if self.revision()? >= revision => break,
+                // This state has diverged. Without a pause, each waiter would flood the leader until the repair.
+                Ok(()) => rt::sleep(CATCH_UP_RETRY_INTERVAL).await,
                 Err(
                     error @ (OpsError::Removed
                     | OpsError::Stopped(_)
