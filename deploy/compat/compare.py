@@ -4,7 +4,8 @@
     deploy/compat/compare.py OLD NEW... -- --workload put --clients 256 --value-bytes 256 --seconds 20
 
 Runs one benchmark for each build. They take turns of 100 ms, while the others are stopped, so that all see the same
-machine. Rates and CPU times are comparable; latencies, memory and the effect of the allocator's purge delay are not.
+machine. Rates and CPU times are comparable; latencies and memory are not. Members keep their freed pages, as under
+full load, unless MIMALLOC_PURGE_DELAY is set.
 BENCH_BIN names the load generator.
 """
 
@@ -29,6 +30,7 @@ START_S = 2.5
 def start(build, report, arguments):
     # Timers go on while a cluster is stopped. In a script, because the benchmark passes on no settings.
     timers = "HOLDFAST_HEARTBEAT_INTERVAL=600 HOLDFAST_ELECTION_TIMEOUT=4000"
+    timers += " MIMALLOC_PURGE_DELAY=" + shlex.quote(os.environ.get("MIMALLOC_PURGE_DELAY", "30000"))
     server = report.with_suffix(".sh")
     server.write_text(f'#!/bin/sh\nexec env {timers} {shlex.quote(os.path.abspath(build))} "$@"\n')
     server.chmod(0o700)

@@ -47,6 +47,8 @@ pub struct BenchRun {
     pub case: BenchCase,
     pub round: u32,
     pub measured: Measured,
+    /// Resident memory of all members, one warm-up time after the load and before history is compacted.
+    pub idle_resident_bytes: u64,
     /// The leader or its term changed, so part of the run is an outage.
     pub leader_changed: bool,
     pub background: BackgroundLoad,
@@ -210,7 +212,9 @@ impl BenchRunner<'_> {
         let after = cluster.wait_replicated().await?;
         let leader_changed = before.leader != after.leader;
         let kind = cluster.contender.kind;
-        let mut run = BenchRun { kind, case: *case, round, measured, leader_changed, background };
+        tokio::time::sleep(self.plan.warm_up).await;
+        let idle_resident_bytes = proc_stat::resident_bytes(&cluster.pids());
+        let mut run = BenchRun { kind, case: *case, round, measured, idle_resident_bytes, leader_changed, background };
         if kind != BenchKind::Null && case.workload.writes() {
             if let Some(lost) = lost_writes(run.measured.acknowledged_puts, before.revision, after.revision) {
                 add_errors(&mut run.measured.errors, "lost", lost);
@@ -262,6 +266,7 @@ impl BenchRun {
             case,
             round,
             measured,
+            idle_resident_bytes: 0,
             leader_changed: false,
             background: BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 },
         }

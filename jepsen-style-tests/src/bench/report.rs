@@ -64,7 +64,7 @@ fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cas
     let mut details = Table::new(
         ["value", "clients", "server", "op/s by round", "p99.9 ms", "max ms", "server CPU µs/op"]
             .into_iter()
-            .chain(["generator CPU µs/op", "server RSS MiB", "errors", "leader changes"])
+            .chain(["generator CPU µs/op", "server RSS MiB", "RSS afterwards", "errors", "leader changes"])
             .map(str::to_owned)
             .collect(),
     );
@@ -164,6 +164,7 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
         number(rounds.median(|run| run.measured.server_cpu_us()), 0),
         number(rounds.median(|run| run.measured.generator_cpu_us()), 0),
         number(rounds.median(|run| run.measured.server_resident_bytes as f64 / f64::from(1 << 20)), 0),
+        number(rounds.median(|run| run.idle_resident_bytes as f64 / f64::from(1 << 20)), 0),
         errors.to_string(),
         changes.to_string(),
     ]

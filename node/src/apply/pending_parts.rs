@@ -105,7 +105,7 @@ impl PendingParts {
                 // The receiver may be gone.
                 let _gone = waiter.answer.send(PartOutcome::Applied { log_id, outcomes: of_part });
             } else if position == 0 && !of_part.is_empty() && !self.is_own(part) {
-                pending.of_leader.push(*part, log_id, of_part);
+                pending.of_leader.push(*part, log_id, &of_part);
             }
         }
     }

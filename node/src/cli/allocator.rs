@@ -1,6 +1,16 @@
-//! The program's memory allocator.
+//! The program's memory allocator, and when it returns freed pages to the system.
+//!
+//! A page that was returned costs a page fault at its next use. A busy member frees and allocates the buffers of a
+//! flush every second, so it keeps its pages. mimalloc's own timer ignores the load, and it does not
+//! run in a process that allocates nothing. So a thread decides, like the background thread of jemalloc.
+//!
+//! `.cargo/config.toml` has a build option of mimalloc.
 
 use std::ffi::{c_int, c_long};
+use std::time::Duration;
+
+use holdfast_node::metrics::ProcessUsage;
+use holdfast_node::rt;
 
 /// A server allocates on every request and thread; mimalloc takes a third of the time of the C library's allocator.
 #[global_allocator]
@@ -8,32 +18,124 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// `mi_option_purge_delay` of mimalloc.h, for which the crate has no constant.
 const OPTION_PURGE_DELAY: c_int = 15;
-/// Long enough that the next log entries reuse the buffers of the last ones.
-const PURGE_DELAY_MS: c_long = 50;
+/// mimalloc's own timer. It expires only if the thread does not run.
+const FALLBACK_PURGE_DELAY_MS: c_long = 30_000;
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A process is busy if it uses this share of a core. Below it, the page faults delay nothing.
+const BUSY_CORES_MIN: f64 = 0.25;
+/// A busy process purges every ten seconds.
+const BUSY_CHECKS_PER_PURGE: u32 = 40;
+/// It purges earlier after this growth, because large buffers may not fit into the pages that it keeps.
+const GROWTH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-#[expect(unsafe_code, reason = "the crate has no safe call for it")]
+#[expect(unsafe_code, reason = "the crate has no safe calls for them")]
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
+    /// With `force`, purges the free pages of all threads.
+    safe fn mi_collect(force: bool);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// Returns freed memory to the system sooner than after a second, in which a busy member frees the buffers of several
-/// flushes. `MIMALLOC_PURGE_DELAY` takes precedence. Call it before other threads start.
+/// Starts the thread that returns freed pages, unless `MIMALLOC_PURGE_DELAY` is set. Call it before other threads
+/// start.
 #[expect(unsafe_code, reason = "the crate has no safe call for it")]
-pub fn shorten_purge_delay() {
-    // SAFETY: the call takes numbers only, and checks that of the option.
-    unsafe { mi_option_set_default(OPTION_PURGE_DELAY, PURGE_DELAY_MS) }
+pub fn start_purging() {
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
+        return;
+    }
+    // SAFETY: the call takes numbers only, and no other thread reads the option yet.
+    unsafe { mi_option_set_default(OPTION_PURGE_DELAY, FALLBACK_PURGE_DELAY_MS) }
+    let _has_fallback = rt::spawn_thread("memory-purge", async {
+        let mut schedule = PurgeSchedule::default();
+        loop {
+            rt::sleep_blocking(CHECK_INTERVAL).await;
+            if ProcessUsage::read().is_none_or(|usage| schedule.is_due(usage)) {
+                mi_collect(true);
+                schedule.record_purge(ProcessUsage::read().map_or(0, |usage| usage.resident_bytes));
+            }
+        }
+    });
+}
+
+#[derive(Default)]
+struct PurgeSchedule {
+    /// At the last check.
+    cpu_seconds: f64,
+    checks_since_purge: u32,
+    resident_bytes_after_purge: u64,
+}
+
+impl PurgeSchedule {
+    /// Call it once in each [`CHECK_INTERVAL`], and purge if it returns `true`.
+    fn is_due(&mut self, ProcessUsage { cpu_seconds, resident_bytes }: ProcessUsage) -> bool {
+        let cores = (cpu_seconds - self.cpu_seconds) / CHECK_INTERVAL.as_secs_f64();
+        self.cpu_seconds = cpu_seconds;
+        self.checks_since_purge += 1;
+        cores < BUSY_CORES_MIN
+            || self.checks_since_purge >= BUSY_CHECKS_PER_PURGE
+            || resident_bytes >= self.resident_bytes_after_purge + GROWTH_BYTES_MAX
+    }
+
+    fn record_purge(&mut self, resident_bytes: u64) {
+        (self.checks_since_purge, self.resident_bytes_after_purge) = (0, resident_bytes);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const MIB: u64 = 1024 * 1024;
+
+    /// The checks that purge, from 0. Each sample has the cores in use and the resident MiB. A purge leaves 50.
+    fn purges(samples: &[(f64, u64)]) -> Vec<usize> {
+        let (mut schedule, mut cpu_seconds) = (PurgeSchedule::default(), 0.0);
+        let is_due = |check: &usize| {
+            let (cores, mib) = samples[*check];
+            cpu_seconds += cores * CHECK_INTERVAL.as_secs_f64();
+            let is_due = schedule.is_due(ProcessUsage { cpu_seconds, resident_bytes: mib * MIB });
+            if is_due {
+                schedule.record_purge(50 * MIB);
+            }
+            is_due
+        };
+        (0..samples.len()).filter(is_due).collect()
+    }
+
+    #[test]
+    fn busy_process_purges_rarely_and_when_its_load_ends() {
+        assert_eq!(purges(&[(0.5, 100); 100]), [39, 79]);
+        assert_eq!(purges(&[(0.5, 100), (0.5, 100), (0.1, 100), (0.0, 50), (0.5, 100)]), [2, 3]);
+    }
+
+    #[test]
+    fn busy_process_purges_after_it_has_grown() {
+        assert_eq!(purges(&[1000, 1000, 100, 300, 310, 300].map(|mib| (1.0, mib))), [0, 1, 4]);
+    }
+
     /// No other option has this default, so the test fails if a new version of mimalloc renumbers them.
     #[test]
     fn option_number_is_that_of_the_purge_delay() {
         let configured = std::env::var("MIMALLOC_PURGE_DELAY").map_or(1000, |ms| ms.parse().unwrap());
         assert_eq!(mi_option_get(OPTION_PURGE_DELAY), configured);
+    }
+
+    /// mimalloc documents the call only for the pages of its own thread.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn purge_returns_the_pages_of_other_threads() {
+        let resident_bytes = || ProcessUsage::read().unwrap().resident_bytes;
+        let allocate = move || {
+            let _buffers = std::hint::black_box(vec![vec![1_u8; MIB as usize]; 128]);
+            resident_bytes()
+        };
+        let peak = rt::spawn_blocking(allocate).await.unwrap();
+        // A call does nothing while another thread purges.
+        for _ in 0..10 {
+            mi_collect(true);
+            rt::sleep(Duration::from_millis(10)).await;
+        }
+        assert!(resident_bytes() < peak - 64 * MIB, "{} of {peak} bytes are left", resident_bytes());
     }
 }

@@ -45,8 +45,8 @@ pub const EXIT_START_FAILED: u8 = 1;
 pub const EXIT_USAGE: u8 = 2;
 
 pub fn run() -> ExitCode {
-    allocator::shorten_purge_delay();
     disable_huge_pages();
+    allocator::start_purging();
     make_files_private();
     // If this fails, fewer client connections are allowed; the log has the number.
     let _raised_or_not = raise_open_files_limit();

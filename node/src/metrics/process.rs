@@ -14,6 +14,21 @@ const PAGE_BYTES: u64 = 4096;
 /// Larger than any file read here.
 const FILE_BYTES_MAX: usize = 16 * 1024;
 
+/// What this process uses.
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessUsage {
+    /// Of all threads since the start, in steps of 10 ms.
+    pub cpu_seconds: f64,
+    pub resident_bytes: u64,
+}
+
+impl ProcessUsage {
+    /// `None` without `/proc`, or without a free file descriptor.
+    pub fn read() -> Option<Self> {
+        Some(Self { cpu_seconds: cpu_seconds()?, resident_bytes: memory_bytes(1)? as u64 })
+    }
+}
+
 /// Appends the available metrics in Prometheus' text format.
 pub fn append(text: &mut String) {
     let values = [

@@ -5,8 +5,10 @@ use std::ops::Range;
 
 use super::RawEntry;
 
-/// [`EntryCache::shrink`] keeps this many, so that apply finds large entries here too.
-const KEPT_ENTRIES_MIN: usize = 16;
+/// Entries that a follower keeps beyond an eighth of the limit, so that apply finds large entries here too.
+pub(super) const FOLLOWER_ENTRIES: usize = 16;
+/// The same on the leader: twice its longest pipeline. A follower that lags more is served from the files.
+pub(super) const LEADER_ENTRIES: usize = 128;
 
 /// Contiguous entries, limited in bytes; the oldest are dropped first.
 #[derive(Debug)]
@@ -32,9 +34,9 @@ impl EntryCache {
         }
     }
 
-    /// Drops the oldest entries beyond an eighth of the limit.
-    pub fn shrink(&mut self) {
-        while self.bytes > self.bytes_max / 8 && self.entries.len() > KEPT_ENTRIES_MIN {
+    /// Drops the oldest entries beyond an eighth of the limit, but keeps `entries_min`.
+    pub fn shrink(&mut self, entries_min: usize) {
+        while self.bytes > self.bytes_max / 8 && self.entries.len() > entries_min {
             self.drop_first();
         }
     }
@@ -94,10 +96,10 @@ mod tests {
 
     #[test]
     fn shrinking_keeps_an_eighth_or_the_last_entries() {
-        for (entry_bytes, kept) in [(10, 100), (100, KEPT_ENTRIES_MIN), (1000, 8)] {
+        for (entry_bytes, kept) in [(10, 100), (100, 16), (1000, 8)] {
             let mut cache = EntryCache::new(8000);
             (0..1000).for_each(|index| cache.push(entry(index, entry_bytes)));
-            cache.shrink();
+            cache.shrink(16);
             assert_eq!((cache.entries.len(), cache.get(999).is_some()), (kept, true));
         }
     }

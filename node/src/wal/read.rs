@@ -184,13 +184,32 @@ mod tests {
     use crate::types::{ClusterId, MemberId, Vote};
     use crate::wal::{WalIdentity, WalOptions};
 
+    /// The log of member 1.
+    fn open(leader: u64, cache_bytes_max: usize) -> Wal {
+        let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
+        let options = WalOptions { slots: 8, data_bytes: 640, cache_bytes_max, ..WalOptions::default() };
+        let (log, _) = Wal::open(Arc::new(FaultyDisk::new(1)), Path::new("/log"), options, identity).unwrap();
+        log.save_vote(Vote { term: 1, node: leader, committed: true }).unwrap();
+        log
+    }
+
+    fn entry(index: u64) -> RawEntry {
+        RawEntry { log_id: LogId { term: 1, index }, kind: 0, payload: Bytes::from_static(b"x") }
+    }
+
+    #[test]
+    fn leader_caches_its_pipeline_and_a_follower_an_eighth_of_the_limit() {
+        for (leader, expected) in [(1, 128), (2, 20)] {
+            let log = open(leader, 160);
+            log.append(&(0..200).map(entry).collect::<Vec<_>>()).unwrap();
+            log.sync().unwrap();
+            assert_eq!((0..200).filter_map(|index| log.read_cached(index..index + 1, 1)).count(), expected);
+        }
+    }
+
     #[test]
     fn entry_truncated_during_a_read_is_not_corrupt() {
-        let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
-        let options = WalOptions { slots: 8, data_bytes: 640, cache_bytes_max: 0, ..WalOptions::default() };
-        let (log, _) = Wal::open(Arc::new(FaultyDisk::new(1)), Path::new("/log"), options, identity).unwrap();
-        log.save_vote(Vote { term: 1, node: 1, committed: true }).unwrap();
-        let entry = |index| RawEntry { log_id: LogId { term: 1, index }, kind: 0, payload: Bytes::from_static(b"x") };
+        let log = open(1, 0);
         log.append(&[entry(0), entry(1)]).unwrap();
         log.sync().unwrap();
 

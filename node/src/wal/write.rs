@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::RawEntry;
+use super::entry_cache::{FOLLOWER_ENTRIES, LEADER_ENTRIES};
 use super::error::WalError;
 use super::frame::{self, FRAME_HEAD_BYTES, FrameHead};
 use super::index_record::{INDEX_RECORD_BYTES, IndexRecord};
@@ -159,10 +160,8 @@ impl Wal {
             shared.pending_bytes -= entry.payload.len();
             shared.cache.push(entry);
         }
-        // A follower replicates nothing, and each of its entries keeps a receive buffer of twice the size in memory.
-        if shared.vote.is_some_and(|vote| vote.node != self.member.0) {
-            shared.cache.shrink();
-        }
+        let is_follower = shared.vote.is_some_and(|vote| vote.node != self.member.0);
+        shared.cache.shrink(if is_follower { FOLLOWER_ENTRIES } else { LEADER_ENTRIES });
         if let Some(active) = shared.segments.last_mut() {
             active.entries.extend(records);
             active.cursor = cursor;

@@ -74,7 +74,8 @@ impl<S: AsyncWrite + Unpin> BatchedWrites<S> {
                 length => self.buffer.advance(length),
             }
         }
-        if self.buffer.capacity() > IDLE_BYTES_MAX {
+        // The capacity alone excludes the bytes that were sent, whose memory the buffer still has.
+        if self.buffer.try_reclaim(IDLE_BYTES_MAX + 1) {
             self.buffer = BytesMut::new();
         }
         Poll::Ready(Ok(()))
@@ -185,8 +186,16 @@ mod tests {
         stream.write_all(&vec![1; BUFFER_BYTES_MAX]).await.unwrap();
         stream.write_all(b"one more").await.unwrap();
         assert_eq!(stream.get_ref().writes.len(), 3, "the buffer is bounded");
-        stream.flush().await.unwrap();
-        assert!(stream.buffer.capacity() <= IDLE_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn idle_connection_keeps_only_a_small_buffer() {
+        for (bytes, is_kept) in [(IDLE_BYTES_MAX, true), (BUFFER_BYTES_MAX, false)] {
+            let mut stream = recorder(usize::MAX);
+            stream.write_all(&vec![1; bytes]).await.unwrap();
+            stream.flush().await.unwrap();
+            assert_eq!(stream.buffer.try_reclaim(bytes), is_kept, "{bytes} bytes");
+        }
     }
 
     #[tokio::test]
