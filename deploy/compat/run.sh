@@ -16,7 +16,7 @@
 #
 # shellcheck disable=SC2015 # `a && b || skip`: skip if either fails.
 # shellcheck disable=SC2016 # Quoted scripts are expanded by the shell that runs them.
-# shellcheck disable=SC2317 # Suites are called by name.
+# shellcheck disable=SC2317,SC2329 # Suites are called by name.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
