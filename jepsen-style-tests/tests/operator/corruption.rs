@@ -209,11 +209,15 @@ pub async fn uncommitted_entries() {
     write_values(&cluster).await;
     cluster.wait_equal_hashes().await;
     let header = cluster.status(0).await.expect("a status").header.expect("a header");
-    let members = [cluster.member_id(0).await, cluster.member_id(1).await];
+    let members = [cluster.member_id(0).await, cluster.member_id(1).await, cluster.member_id(2).await];
     (0..3).for_each(|index| cluster.kill9(index));
-    for (index, member) in members.into_iter().enumerate() {
-        let identity = WalIdentity { cluster: ClusterId(header.cluster_id), member: MemberId(member) };
-        append_uncommitted(&wal(&cluster, index), identity, header.raft_term + 1 + index as u64);
+    let logs = [0, 1, 2].map(|index| {
+        let identity = WalIdentity { cluster: ClusterId(header.cluster_id), member: MemberId(members[index]) };
+        Wal::open(Arc::new(RealDisk), &wal(&cluster, index), WalOptions::default(), identity).expect("the log opens").0
+    });
+    complete_logs(&logs);
+    for (index, log) in logs.into_iter().enumerate().take(2) {
+        append_uncommitted(log, members[index], header.raft_term + 1 + index as u64);
         cluster.flip_logged_value(index, UNCOMMITTED);
     }
     (0..3).for_each(|index| cluster.spawn(index));
@@ -233,11 +237,25 @@ pub async fn uncommitted_entries() {
 
 const UNCOMMITTED: &[u8] = b"uncommitted";
 
-/// As by a leader that failed before it sent the entry.
-fn append_uncommitted(dir: &Path, identity: WalIdentity, term: u64) {
-    let (log, _) = Wal::open(Arc::new(RealDisk), dir, WalOptions::default(), identity).expect("the log opens");
-    log.save_vote(Vote { term, node: identity.member.0, committed: true }).expect("a later term");
-    let index = log.last().expect("a log with entries").index + 1;
+fn next_index(log: &Wal) -> u64 {
+    log.last().expect("a log with entries").index + 1
+}
+
+/// Copies the entries that were still in flight, such as a member's own first one. A member without a committed entry
+/// could not have become the leader.
+fn complete_logs(logs: &[Wal]) {
+    let longest = logs.iter().max_by_key(|log| next_index(log)).expect("there are members");
+    for log in logs.iter().filter(|log| next_index(log) < next_index(longest)) {
+        let missing = longest.read(next_index(log)..next_index(longest), usize::MAX).expect("intact entries");
+        log.append(&missing).expect("the next entries");
+        log.sync().expect("a disk with space");
+    }
+}
+
+/// As by a leader that failed before it sent the entry. Closes the log.
+fn append_uncommitted(log: Wal, member: u64, term: u64) {
+    log.save_vote(Vote { term, node: member, committed: true }).expect("a later term");
+    let index = next_index(&log);
     let payload = Bytes::from_static(UNCOMMITTED);
     log.append(&[RawEntry { log_id: LogId { term, index }, kind: 1, payload }]).expect("the next entry");
     log.sync().expect("a disk with space");
