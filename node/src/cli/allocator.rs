@@ -31,7 +31,7 @@ const GROWTH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 #[expect(unsafe_code, reason = "the crate has no safe calls for them")]
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
-    /// With `force`, purges the free pages of all threads.
+    /// With `force`, also purges the pages that other threads have released. Those that they still own stay.
     safe fn mi_collect(force: bool);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;
@@ -132,10 +132,12 @@ mod tests {
         };
         let peak = rt::spawn_blocking(allocate).await.unwrap();
         // A call does nothing while another thread purges.
-        for _ in 0..10 {
-            mi_collect(true);
-            rt::sleep(Duration::from_millis(10)).await;
-        }
-        assert!(resident_bytes() < peak - 64 * MIB, "{} of {peak} bytes are left", resident_bytes());
+        let purged = rt::timeout(Duration::from_secs(30), async {
+            while resident_bytes() >= peak - 64 * MIB {
+                mi_collect(true);
+                rt::sleep(Duration::from_millis(10)).await;
+            }
+        });
+        assert!(purged.await.is_ok(), "{} of {peak} bytes are left", resident_bytes());
     }
 }

@@ -46,7 +46,6 @@ pub const EXIT_USAGE: u8 = 2;
 
 pub fn run() -> ExitCode {
     disable_huge_pages();
-    allocator::start_purging();
     make_files_private();
     // If this fails, fewer client connections are allowed; the log has the number.
     let _raised_or_not = raise_open_files_limit();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 
 use super::signals::StopSignals;
-use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, flags_of, logging, notify, print, traces};
+use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, traces};
 use holdfast_node::config::{CompatMode, Config, ConfigError, Sources, config_file_of, resolve};
 use holdfast_node::env::{RealDisk, exit_now, read_file};
 use holdfast_node::journal::Journal;
@@ -38,6 +38,7 @@ pub fn run(matches: &ArgMatches) -> u8 {
             return EXIT_USAGE;
         }
     };
+    allocator::start_purging();
     let journal = match logging::install(&config.log, &config.settings.name) {
         Ok(journal) => journal,
         Err(error) => {

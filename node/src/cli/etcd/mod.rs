@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use holdfast_node::config::{CompatMode, Config, ConfigError, Source, config_file_of};
 
 use self::flags::{FlagError, ParsedArgs};
-use super::{EXIT_START_FAILED, EXIT_USAGE, etcd_version_text, logging, print, serve};
+use super::{EXIT_START_FAILED, EXIT_USAGE, allocator, etcd_version_text, logging, print, serve};
 
 /// Whether the program was called as `etcd`.
 pub fn is_called_as_etcd(program: Option<&OsStr>) -> bool {
@@ -50,6 +50,7 @@ pub fn run(words: &[String]) -> u8 {
 }
 
 fn start(config: Config, words: &[String]) -> u8 {
+    allocator::start_purging();
     let journal = match logging::install(&config.log, &config.settings.name) {
         Ok(journal) => journal,
         Err(error) => return report_invalid_flags(words, &format!("logging could not be set up: {error}")),
