@@ -34,5 +34,13 @@ train --no-ceiling --seconds 2 --clients 200 --value-bytes 3000 --workload put,g
 train kubernetes --no-maximum --seconds 10 --nodes 2000 --pods 5000
 "$profdata" merge --output "$out/holdfast.profdata" "$out"/counters/*.profraw
 
-build holdfast "-Cprofile-use=$out/holdfast.profdata"
+# Puts the functions that have run side by side, so that fewer pages of the program are resident. This needs lld.
+"$profdata" show --covered "$out/holdfast.profdata" | sed 's/.*;//' >"$out/order"
+order=("-Clink-arg=-Wl,--no-warn-symbol-ordering,--symbol-ordering-file=$out/order")
+if ! rustc - -o "$out/probe" "${order[@]}" <<<'fn main() {}' 2>/dev/null; then
+    echo "the linker cannot order functions; going on without it" >&2
+    order=()
+fi
+
+build holdfast "-Cprofile-use=$out/holdfast.profdata" "${order[@]}"
 echo "built target/pgo/holdfast"
