@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom as _;
 use rand::{Rng, RngExt, SeedableRng};
 
 use crate::bench::args::{BenchCase, BenchWorkload};
@@ -46,6 +47,13 @@ impl Dataset {
             value: dataset.value(&mut rng),
             ..PutRequest::default()
         })
+    }
+
+    /// Every key once, in random order, which is the expensive case for an LSM tree.
+    pub fn scattered(&self) -> impl Iterator<Item = (&Bytes, Bytes)> {
+        let (mut rng, mut order) = (SmallRng::seed_from_u64(self.seed), Vec::from_iter(&self.keys));
+        order.shuffle(&mut rng);
+        order.into_iter().map(move |key| (key, self.value(&mut rng)))
     }
 
     pub fn requests(self: &Arc<Self>, case: &BenchCase, round: u32, client: u32) -> Requests {

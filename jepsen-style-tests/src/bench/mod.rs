@@ -16,7 +16,7 @@
 //!   document   the section of docs/BENCHMARKS.md
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
-//!   overhead   another benchmark: Holdfast with and without its archive, or a running audit
+//!   overhead   another benchmark: Holdfast with and without its archive, a running audit, or a large state
 //!   overload   another benchmark: open-loop load beyond capacity
 //! ```
 //!

@@ -1,4 +1,4 @@
-//! What the archive, the audit and idempotency keys cost clients.
+//! What the archive, the audit, idempotency keys and a large state cost clients.
 //!
 //! The cost is smaller than the difference between two equal runs. So this takes many short pairs of runs, one with the
 //! feature and one without, and reports the geometric mean of their ratios with its confidence interval.
@@ -57,6 +57,12 @@ pub struct OverheadArgs {
     /// For the audit: at the end, time a whole one at the pace of the daily one; 10 GiB take hours
     #[arg(long)]
     whole: bool,
+    /// For growth: keys in the large state
+    #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u32).range(i64::from(KEYS)..=100_000_000))]
+    keys: u32,
+    /// For growth: size of the values
+    #[arg(long, default_value_t = VALUE_BYTES, value_parser = value_parser!(u32).range(1..=BALLAST_BYTES as i64))]
+    value_bytes: u32,
     #[command(flatten)]
     pub setup: BenchSetup,
 }
@@ -69,6 +75,8 @@ enum Feature {
     Audit,
     /// Each client numbers its writes in a session of its own
     IdempotencyKeys,
+    /// A state with many keys, against one with 10,000
+    Growth,
 }
 
 /// The runs of one workload.
@@ -106,6 +114,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
         Feature::Archive => "archive-overhead",
         Feature::Audit => "audit-overhead",
         Feature::IdempotencyKeys => "keys-overhead",
+        Feature::Growth => "growth-overhead",
     };
     let output = BenchOutput::open(&args.setup, section)?;
     let folder = create_data_folder(&args.setup)?;
@@ -115,6 +124,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
         Feature::Archive => bench.archive().await?,
         Feature::Audit => bench.audit().await?,
         Feature::IdempotencyKeys => bench.idempotency_keys().await?,
+        Feature::Growth => bench.growth().await?,
     };
     output.write(&text, &all)?;
     Ok(all.iter().flat_map(|pairs| pairs.with.iter().chain(&pairs.without)).map(Measured::error_count).sum())
@@ -160,10 +170,7 @@ impl Overhead<'_> {
 
     /// One cluster, on which an audit is started and canceled in turns.
     async fn audit(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
-        let quota = (4 * self.args.state_mib + 8192) << 20;
-        // With the defaults and such large requests, the log would be as large as the state.
-        let flags = format!("--quota-backend-bytes={quota} --snapshot-count=500 --snapshot-catchup-entries=100");
-        let cluster = self.start("members", &flags).await?;
+        let cluster = self.start("members", &large_state_flags(self.args.state_mib)).await?;
         let (client, url) = connect(&cluster).await?;
         fill(&client, self.args.state_mib).await.map_err(|error| failed("fill", &url, error))?;
         let mut summary = String::new();
@@ -203,6 +210,50 @@ impl Overhead<'_> {
         Ok((all, text))
     }
 
+    /// Two clusters. The idle one is stopped, so that its compactions do not run during the turn of the other.
+    async fn growth(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+        let OverheadArgs { keys, value_bytes, .. } = self.args;
+        let [few, many] = [KEYS, keys].map(|keys| Dataset::new(keys, value_bytes, self.args.setup.seed));
+        self.dataset = Arc::clone(&few);
+        let flags = large_state_flags((u64::from(keys) * u64::from(value_bytes)) >> 20);
+        let mut clusters = [self.start("small", &flags).await?, self.start("large", &flags).await?];
+        let (client, url) = connect(&clusters[1]).await?;
+        fill_scattered(&client, &many).await.map_err(|error| failed("fill", &url, error))?;
+        let (mut all, mut text) = (Vec::new(), String::new());
+        for (used, used_keys) in [(&many, keys), (&few, KEYS)] {
+            let cases =
+                [BenchWorkload::Put, BenchWorkload::Get].map(|workload| BenchCase { workload, value_bytes, ..PUTS });
+            let mut some = cases.map(Pairs::new);
+            for pairs in &mut some {
+                self.take_turns(&mut clusters, [&few, used], pairs).await?;
+            }
+            // Writing to a String cannot fail.
+            let _written = write!(text, "Clients use {used_keys} of {keys} keys:\n\n{}\n", render(&some));
+            all.extend(some);
+        }
+        Ok((all, text))
+    }
+
+    async fn take_turns(
+        &self,
+        clusters: &mut [BenchCluster; 2],
+        datasets: [&Arc<Dataset>; 2],
+        pairs: &mut Pairs,
+    ) -> Result<(), BenchError> {
+        // Gets draw other keys than the puts before them, which would be cached.
+        let first_round = if pairs.case.workload == BenchWorkload::Put { 0 } else { self.args.pairs };
+        for round in first_round..first_round + self.args.pairs {
+            for at in target_order(2, round) {
+                clusters[1 - at].pause()?;
+                clusters[at].resume().await?;
+                let load = self.load(&clusters[at], pairs.case, round).await?;
+                let measured = run_and_log(BenchLoad { dataset: Arc::clone(datasets[at]), ..load }).await?;
+                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
+            }
+        }
+        Ok(())
+    }
+
     fn create_folder(&self, name: &str) -> Result<std::path::PathBuf, BenchError> {
         let path = self.folder.join(name);
         let created = std::fs::create_dir(&path).and_then(|()| std::path::absolute(&path));
@@ -237,6 +288,12 @@ impl Overhead<'_> {
     }
 }
 
+fn large_state_flags(mib: u64) -> String {
+    let quota = (4 * mib + 8192) << 20;
+    // With the defaults and such large requests, the log would be as large as the state.
+    format!("--quota-backend-bytes={quota} --snapshot-count=500 --snapshot-catchup-entries=100")
+}
+
 async fn run_and_log(load: BenchLoad) -> Result<Measured, BenchError> {
     let (case, round) = (load.case, load.round);
     let measured = load::run(load).await?;
@@ -265,6 +322,12 @@ async fn fill(client: &Client, mib: u64) -> Result<(), holdfast_client::Error> {
         (0..BALLAST_PUTS).map(put).fold(client.txn(), Txn::then).into_future()
     };
     stream::iter(0..mib).map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
+}
+
+async fn fill_scattered(client: &Client, dataset: &Dataset) -> Result<(), holdfast_client::Error> {
+    let puts = stream::iter(dataset.scattered()).map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
+    let write = |puts: Vec<Put>| puts.into_iter().fold(client.txn(), Txn::then).into_future();
+    puts.chunks(BALLAST_PUTS as usize).map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
 }
 
 /// Audits at the background pace for as long as `run` takes.
