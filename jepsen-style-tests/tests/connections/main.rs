@@ -7,12 +7,9 @@ mod descriptor_limit;
 mod incomplete_requests;
 mod network;
 
-use std::fmt::Write as _;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::{holdfast_bin, try_http_get};
+use holdfast_jepsen::testbed::process::{server_behind, try_http_get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_do_not_stop_writes_when_the_soft_limit_is_low() {
@@ -42,16 +39,6 @@ async fn unfinished_requests_do_not_fill_the_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_that_vanished_are_noticed_and_slow_ones_are_kept() {
     dead_clients::dead_watchers_are_closed().await;
-}
-
-/// A script that runs the server behind `command`.
-fn server_behind(folder: &Path, command: &str) -> PathBuf {
-    let path = folder.join("server.sh");
-    let mut script = "#!/bin/sh\n".to_owned();
-    writeln!(script, "{command} {} \"$@\"", holdfast_bin().display()).expect("a string takes all");
-    std::fs::write(&path, script).expect("the script is written");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("it can be run");
-    path
 }
 
 /// `series` is the metric's name with labels.

@@ -4,6 +4,9 @@
 
 #![cfg(not(madsim))]
 
+#[cfg(target_os = "linux")]
+mod hung_reads;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -24,8 +24,9 @@ use super::{ApiOptions, grpc_status};
 use crate::archive::{ArchiveError, Progress};
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::ops::{Archiver, Ops};
+use crate::storage::View;
 use crate::types::{FeatureLevel, MemberId};
-use crate::{mvcc, rt, state, storage};
+use crate::{mvcc, rt, state};
 
 const SERVICE: &str = "holdfast.v1.Backup";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -108,15 +109,16 @@ impl BackupService {
         }
         self.context.read_barrier(&call).await?;
         let ops = self.context.ops();
-        let engine = ops.store().engine();
-        let view = engine.view();
-        let compacted = mvcc::compacted(&*view)?;
-        match state::revision_at(&*view, unix_s)?.filter(|(revision, _)| *revision >= compacted) {
+        let find = move |view: &dyn View| -> Result<_, Status> {
+            let compacted = mvcc::compacted(view)?;
+            Ok(state::revision_at(view, unix_s)?.filter(|(revision, _)| *revision >= compacted))
+        };
+        match ops.lookup(call.class, call.deadline, find).await?? {
             Some((revision, next_unix_s)) => {
                 ArchiveError::check_clock(revision, next_unix_s.saturating_mul(1000)).map_err(to_status)?;
-                Ok(FindRevisionResponse { header: Some(ops.header_at(mvcc::revision(&*view)?)), revision: revision.0 })
+                Ok(FindRevisionResponse { header: Some(ops.header_at(ops.revision()?)), revision: revision.0 })
             }
-            None if storage::feature_level(&*view)? < FeatureLevel::TIME_INDEX => {
+            None if ops.feature_level()? < FeatureLevel::TIME_INDEX => {
                 Err(Status::out_of_range("holdfast: the cluster records no times until `upgrade finish` has run"))
             }
             None => Err(Status::out_of_range(format!("holdfast: the cluster's history begins after {time}"))),

@@ -217,9 +217,10 @@ impl From<EngineError> for Status {
         match error {
             EngineError::Corrupt { .. } => from_damage(ReadError::Engine(error)),
             EngineError::NoSpace { .. } => with_detail(&no_space(), &error.to_string()),
-            EngineError::Format { .. } | EngineError::Unsupported { .. } | EngineError::Io(_) => {
-                Status::internal(format!("holdfast: {error}"))
-            }
+            EngineError::Format { .. }
+            | EngineError::Unsupported { .. }
+            | EngineError::Io(_)
+            | EngineError::NotCached => Status::internal(format!("holdfast: {error}")),
         }
     }
 }

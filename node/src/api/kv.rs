@@ -23,7 +23,7 @@ use super::shutdown::TerminationSignal;
 use super::{ApiOptions, range_stream, transport};
 use crate::auth::{self, Caller, KeyRequest};
 use crate::metrics::RpcKind::{ServerStream, Unary};
-use crate::mvcc::PageCounts;
+use crate::mvcc::{self, PageCounts};
 use crate::ops::range_kind;
 use crate::state::{command, read_txn, validate};
 use crate::storage::{CountedView, View};
@@ -112,8 +112,8 @@ impl KvService {
         let ops = self.context.ops();
         let tenants = ops.admit_tenants(call.requester(), || auth::required_access(KeyRequest::Range(&request)))?;
         ops.state_metrics().ranges.inc();
-        // The newest version of one key is cheap to read on the async thread. Ranges may be large, and old revisions
-        // may skip many deleted rows.
+        // The newest version of one key takes two lookups. Ranges may be large, and old revisions may skip many
+        // deleted rows.
         let is_cheap = request.range_end.is_empty() && request.revision <= 0;
         let kind = || range_kind(&request);
         match (request.serializable, is_cheap) {
@@ -124,17 +124,25 @@ impl KvService {
         let (start_by, class, state_id) = (call.deadline, call.class, ops.store().installs());
         if is_cheap {
             self.context.check_debt(&tenants, &call)?;
-            // Loading the auth state would take as long as the read.
-            let caller_to_authorize = ops.auth_cache().is_enabled().then_some(&call.caller);
-            let engine = ops.store().engine();
-            let mut response = read_range(&*engine.view(), &self.page_counts, state_id, &request, caller_to_authorize)?;
+            let (auth_cache, caller) = (Arc::clone(ops.auth_cache()), call.caller.clone());
+            let read = move |view: &dyn View| -> Result<_, Status> {
+                // Loading the auth state would take as long as the read.
+                if auth_cache.is_enabled() {
+                    authorize_range(view, &caller, &request)?;
+                }
+                Ok(mvcc::range(view, &request)?)
+            };
+            let mut response = ops.lookup(class, start_by, read).await??;
+            // Again, because other responses may have used up the rate while this read waited.
+            self.context.check_debt(&tenants, &call)?;
             self.context.complete_header(&mut response.header);
             return tenants.count_response_if_ok(response, convert_key);
         }
         let (kind, context, page_counts) = (kind(), self.context.clone(), Arc::clone(&self.page_counts));
         let read = move |view: &CountedView<'_>| {
             context.check_debt(&tenants, &call)?;
-            let mut response = read_range(view, &page_counts, state_id, &request, Some(&call.caller))?;
+            authorize_range(view, &call.caller, &request)?;
+            let mut response = page_counts.range(view, state_id, &request)?;
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };
@@ -281,19 +289,9 @@ impl KvService {
     }
 }
 
-/// Checks permissions in the view that is read, so a revocation never leaks later writes. `None`: authentication is
-/// disabled. A read that waits for a thread cannot know that.
-fn read_range(
-    view: &dyn View,
-    page_counts: &PageCounts,
-    state_id: u64,
-    request: &RangeRequest,
-    caller_to_authorize: Option<&Caller>,
-) -> Result<RangeResponse, Status> {
-    if let Some(caller) = caller_to_authorize {
-        authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))?;
-    }
-    Ok(page_counts.range(view, state_id, request)?)
+/// Checks permissions in the view that is read, so a revocation never leaks later writes.
+fn authorize_range(view: &dyn View, caller: &Caller, request: &RangeRequest) -> Result<(), Status> {
+    authorize_in(view, caller, &auth::required_access(KeyRequest::Range(request)))
 }
 
 fn first_key(txn: &TxnRequest) -> Option<Bytes> {

@@ -1,6 +1,7 @@
 //! Recognizes writes that release a lock or a lease. Limits and switches let them pass, because other tenants may wait
 //! for the lock.
 
+use bytes::Bytes;
 use holdfast_proto::etcdserverpb::RequestOp;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::log::command::Request;
@@ -11,7 +12,7 @@ use super::rpc::{CallContext, RpcContext};
 use crate::admission::Hold;
 use crate::lock::key;
 use crate::ops::Ops;
-use crate::types::LeaseId;
+use crate::types::{LeaseId, RequestClass};
 use crate::{auth, mvcc};
 
 /// Whether a write passes although a limit or a switch would reject it.
@@ -24,12 +25,12 @@ pub(super) async fn is_exempt_release(
     if !ops.is_permitted(&call.caller, &auth::required_access_of_command(request, None))? {
         return Ok(false);
     }
-    match release.target(ops)? {
+    match release.target(ops, call).await? {
         Target::Held(hold) => Ok(ops.admit_release(Some(hold))),
         Target::Absent if ops.admit_release(None) => {
             // It may be an ordinary key that this member has not applied yet.
             context.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
-            Ok(!matches!(release.target(ops)?, Target::OtherKey))
+            Ok(!matches!(release.target(ops, call).await?, Target::OtherKey))
         }
         Target::Absent | Target::OtherKey => Ok(false),
     }
@@ -44,7 +45,7 @@ enum Target {
 
 enum Release<'r> {
     Lease(LeaseId),
-    Lock(&'r [u8]),
+    Lock(&'r Bytes),
 }
 
 impl<'r> Release<'r> {
@@ -65,13 +66,17 @@ impl<'r> Release<'r> {
         (is_lock_key && is_plain && delete.range_end.is_empty()).then_some(Self::Lock(&delete.key))
     }
 
-    fn target(&self, ops: &Ops) -> Result<Target, Status> {
+    async fn target(&self, ops: &Ops, call: &CallContext) -> Result<Target, Status> {
         let name = match *self {
             Self::Lease(id) if ops.has_lease(id) => return Ok(Target::Held(Hold::Lease(id))),
             Self::Lease(_) => return Ok(Target::Absent),
             Self::Lock(name) => name,
         };
-        let Some(meta) = mvcc::key_meta(&*ops.store().engine().view(), name)? else { return Ok(Target::Absent) };
+        let key = name.clone();
+        // Overload must not reject it either.
+        let found =
+            ops.lookup(RequestClass::Completion, call.deadline, move |view| mvcc::key_meta(view, &key)).await??;
+        let Some(meta) = found else { return Ok(Target::Absent) };
         let is_lock = key::is_waiter_key(name, meta.lease);
         Ok(if is_lock { Target::Held(Hold::Lock(meta.create_revision)) } else { Target::OtherKey })
     }

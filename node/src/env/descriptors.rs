@@ -13,6 +13,8 @@
 
 /// The state, one being installed, and four snapshots being sent to clients.
 const OPEN_ENGINES_MAX: u64 = 6;
+/// Each open table takes some kilobytes of memory.
+const ENGINE_FILES_MAX: u64 = 4096;
 /// Besides tables: manifest, log, directories, files being written.
 const ENGINE_OTHER_FILES: u64 = 12;
 /// Standard streams, the runtime, listeners, segments of the log, certificates, log files.
@@ -42,7 +44,8 @@ pub struct DescriptorBudget {
 impl DescriptorBudget {
     /// Divides `open_files_max` descriptors.
     pub fn new(open_files_max: u64) -> Self {
-        let engine_files = (open_files_max / 16).clamp(20, 512);
+        // A state has up to 200 files for each gigabyte, and opening one costs half as much as a get.
+        let engine_files = (open_files_max / 16).clamp(20, 512).max(open_files_max / 32).min(ENGINE_FILES_MAX);
         let peer_connections = (open_files_max / 16).clamp(24, 512);
         let reserved = OPEN_ENGINES_MAX * (engine_files + ENGINE_OTHER_FILES)
             + PROCESS_FILES
@@ -80,7 +83,9 @@ mod tests {
     #[test]
     fn storage_and_peers_get_descriptors_before_clients() {
         let clients = |open_files_max| DescriptorBudget::new(open_files_max).client_connections;
-        assert_eq!([256, 400, 1024, 20_000, 65_536].map(clients), [32, 50, 392, 16_232, 50_000]);
+        assert_eq!([256, 400, 1024, 20_000, 65_536].map(clients), [32, 50, 392, 15_554, 50_000]);
+        let tables = |open_files_max| DescriptorBudget::new(open_files_max).engine_files;
+        assert_eq!([1024, 8192, 65_536, u64::MAX].map(tables), [64, 512, 2048, 4096]);
         for open_files_max in [256, 400, 1024, 4096, 65_536, u64::MAX] {
             let budget = DescriptorBudget::new(open_files_max);
             let used = budget.client_connections_max + budget.peer_connections + budget.metrics_connections;

@@ -6,18 +6,14 @@ use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use tokio::sync::{Notify, SemaphorePermit};
+use tokio::sync::Notify;
 
 use super::{Ops, OpsError};
-use crate::rt;
-use crate::watch::{Step, StreamOptions, WatchError, WatchStream};
+use crate::types::Priority;
+use crate::watch::{Step, StreamOptions, WatchStream};
 
 /// Internal watchers request no progress notices.
 const NO_PROGRESS: Duration = Duration::from_secs(3600);
-
-/// Watch streams that read history concurrently. After an outage hundreds of clients resume at once, and Raft needs the
-/// CPU more.
-pub(super) const HISTORY_READERS_MAX: usize = 2;
 
 /// Internal watchers, canceled on drop.
 pub struct InternalWatch {
@@ -26,7 +22,7 @@ pub struct InternalWatch {
     watchers: Option<WatchStream>,
     woken: Arc<Notify>,
     received: VecDeque<WatchResponse>,
-    is_essential: bool,
+    priority: Priority,
 }
 
 impl InternalWatch {
@@ -42,13 +38,13 @@ impl InternalWatch {
             let reply = watchers.handle(request, &engine, Duration::ZERO)?;
             arrived.extend(reply.filter(|reply| reply.canceled));
         }
-        Ok(Self { ops: ops.clone(), watchers: Some(watchers), woken, received: arrived, is_essential: false })
+        Ok(Self { ops: ops.clone(), watchers: Some(watchers), woken, received: arrived, priority: Priority::P1 })
     }
 
     /// For the waiter of a lock. It reads a few revisions of history at most, and must not wait behind other watchers.
     #[must_use]
     pub fn essential(self) -> Self {
-        Self { is_essential: true, ..self }
+        Self { priority: Priority::P0, ..self }
     }
 
     /// Waits for events, or for cancellation because of compacted history. Not cancel-safe.
@@ -65,42 +61,7 @@ impl InternalWatch {
         }
     }
 
-    /// Runs one step. Reading history runs on a thread for reads.
     async fn step(&mut self) -> Result<Step, OpsError> {
-        let mut watchers = self.watchers.take().ok_or_else(|| OpsError::Stopped("the watchers are gone".to_owned()))?;
-        let (watchers, step) = if watchers.has_unsynced() {
-            let (pool, _permit) = if self.is_essential {
-                (rt::essential_reads(), None)
-            } else {
-                (rt::reads(), self.ops.acquire_history_permit().await)
-            };
-            let engine = self.ops.store().engine();
-            let work = move || {
-                let step = watchers.next(&engine, Duration::ZERO);
-                (watchers, step)
-            };
-            pool.run_step(work).await?
-        } else {
-            let step = watchers.next(&self.ops.store().engine(), Duration::ZERO);
-            (watchers, step)
-        };
-        self.watchers = Some(watchers);
-        Ok(step?)
-    }
-}
-
-impl Ops {
-    /// Waits for a permit to read history, in FIFO order.
-    pub async fn acquire_history_permit(&self) -> Option<SemaphorePermit<'_>> {
-        // The semaphore is never closed, and reading without a permit would be harmless.
-        self.inner.history_readers.acquire().await.ok()
-    }
-}
-
-impl From<WatchError> for OpsError {
-    fn from(error: WatchError) -> Self {
-        match error {
-            WatchError::State(error) => OpsError::Read(error),
-        }
+        self.ops.step_watchers(&mut self.watchers, self.priority, || Duration::ZERO).await
     }
 }

@@ -52,6 +52,7 @@ mod removal;
 mod standby;
 mod topology;
 mod upstreams;
+mod watch_steps;
 #[cfg(test)]
 mod wire_names_tests;
 
@@ -62,7 +63,6 @@ use std::time::Duration;
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 pub use admission::Requester;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
@@ -187,8 +187,7 @@ struct Inner {
     data_dir: std::path::PathBuf,
     wal_dir: std::path::PathBuf,
     _locks: Vec<Arc<dyn DiskLock>>,
-    /// Limits concurrent watch streams that read history.
-    history_readers: Semaphore,
+    watch_permits: watch_steps::WatchPermits,
     leases: Arc<Mutex<LeaseTable>>,
     lease_epoch: rt::Instant,
     hub: Arc<WatchHub>,
@@ -244,7 +243,7 @@ impl Ops {
             data_dir: deps.data_dir,
             wal_dir: deps.wal_dir,
             _locks: deps.locks,
-            history_readers: Semaphore::new(internal_watch::HISTORY_READERS_MAX),
+            watch_permits: watch_steps::WatchPermits::default(),
             leases: deps.leases,
             lease_epoch: deps.lease_epoch,
             hub: deps.hub,

@@ -1,4 +1,4 @@
-//! Reads of many rows for clients. They run in a pool of their own, see [`rt::reads`].
+//! Reads for clients. They run in pools of their own, see [`rt::reads`] and [`rt::lookups`].
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use holdfast_proto::v1::switch::Feature;
 
 use super::{Deadline, Ops, OpsError};
 use crate::rt::{self, NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::storage::{CountedView, EngineError};
+use crate::storage::{CountedView, EngineError, NonBlockingView, View};
 use crate::types::{Priority, RequestClass};
 
 /// What a read may touch while large ranges are switched off: about 10,000 keys with their values.
@@ -92,6 +92,26 @@ impl Ops {
         };
         let pool = if class == RequestClass::Essential { rt::essential_reads() } else { rt::reads() };
         pool.read(self.read_info(kind, class, start_by), read).await.map_err(|not_run| self.not_run(not_run))
+    }
+
+    /// Runs a read of a few rows: on this thread if they are cached, otherwise again on one that may wait for the disk.
+    /// There it is rejected if it does not start by `start_by`.
+    pub async fn lookup<T: Send + 'static>(
+        &self,
+        class: RequestClass,
+        start_by: Deadline,
+        read: impl Fn(&dyn View) -> T + Send + 'static,
+    ) -> Result<T, OpsError> {
+        if let Some(result) = NonBlockingView::new(self.store().engine().view()).try_read(&read) {
+            return Ok(result);
+        }
+        let store = Arc::clone(self.store());
+        let read = move |_attempt: &ReadAttempt<'_>| read(&*store.engine().view());
+        // The pool would treat P2 as a long scan.
+        let class = if class == RequestClass::Data(Priority::P2) { RequestClass::Data(Priority::P1) } else { class };
+        // Boxed, to keep the future small for cached rows.
+        let result = Box::pin(rt::lookups().read(self.read_info(None, class, start_by), read)).await;
+        result.map_err(|not_run| self.not_run(not_run))
     }
 
     fn read_info(&self, kind: ReadKind, class: RequestClass, start_by: Deadline) -> ReadInfo {

@@ -52,8 +52,8 @@ pub use backend::{
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
 pub use client_pool::{
-    HeldBytes, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions, essential_reads,
-    passwords, reads, response_memory,
+    HeldBytes, LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions,
+    essential_reads, lookups, passwords, reads, response_memory,
 };
 pub use injected::{
     InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk, wait_for_injected_scan,

@@ -128,6 +128,10 @@ impl View for CheckedView<'_> {
         self.damage.check(self.view.get(column, key))
     }
 
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {
+        self.damage.check(self.view.get_cached(column, key))
+    }
+
     fn seek_scan(
         &self,
         column: Column,

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{Batch, Checkpoint, Column};
 use crate::types::UnsupportedLevel;
 
-/// Each puts the node into a defined state; only [`EngineError::NoSpace`] is retried.
+/// Each fault puts the node into a defined state; only [`EngineError::NoSpace`] is retried.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// A failed checksum, or contradictory files.
@@ -27,6 +27,9 @@ pub enum EngineError {
     Unsupported { path: PathBuf, source: UnsupportedLevel },
     #[error("storage I/O failed: {0}")]
     Io(#[from] io::Error),
+    /// Only from [`View::get_cached`]. No fault: the caller repeats the read on a thread that may block.
+    #[error("row not cached")]
+    NotCached,
 }
 
 impl EngineError {
@@ -103,6 +106,11 @@ impl Scan<'_> {
 /// A consistent view of the state.
 pub trait View {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Like [`View::get`], but fails with [`EngineError::NotCached`] instead of reading a file.
+    fn get_cached(&self, _column: Column, _key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Err(EngineError::NotCached)
+    }
 
     /// Calls `visit` with each key and value, and continues as it returns.
     fn seek_scan(

@@ -14,7 +14,7 @@
 //!
 //! - A [`Batch`] is atomic.
 //! - A [`View`] shows the state after one batch. Never hold it across an await or a write, which would block the memory
-//!   engine.
+//!   engine. Async threads read keys and values only through a [`NonBlockingView`].
 //! - Engines have no write-ahead log. After a crash, all columns are at the same batch, no older than the last
 //!   [`Engine::flush`], and the Raft log replays the rest. So each batch includes the applied index.
 //! - A [`Store`] installs received states atomically.
@@ -35,6 +35,7 @@ mod image;
 mod manifest;
 mod memory;
 mod merged_scan;
+mod non_blocking_view;
 #[cfg(not(madsim))]
 mod rocks;
 mod row_cache;
@@ -52,6 +53,7 @@ pub use format::{ROW as FORMAT_ROW, feature_level, feature_level_row};
 pub use manifest::{CheckpointManifest, FileDigest, MANIFEST, ManifestError, ManifestFile};
 pub use memory::MemoryEngineFactory;
 pub use merged_scan::{Change, ChangeCursor, merged_scan};
+pub use non_blocking_view::NonBlockingView;
 #[cfg(not(madsim))]
 pub use rocks::{RocksEngineFactory, RocksLimits};
 pub use row_cache::{CachedRows, RowCache};

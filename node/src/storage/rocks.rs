@@ -35,8 +35,8 @@ use std::sync::Arc;
 use librocksdb_sys as ffi;
 use rocksdb::{
     AsRawPtr, BlockBasedOptions, BottommostLevelCompaction, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, InfoLogger, LogLevel,
-    Options, WriteBatch, WriteBufferManager, WriteOptions, properties,
+    CompactOptions, DB, DBCompactionStyle, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
+    InfoLogger, LogLevel, Options, WriteBatch, WriteBufferManager, WriteOptions, properties,
 };
 
 use self::view::RocksView;
@@ -251,9 +251,9 @@ impl RocksEngineFactory {
                 blocks.set_block_size(8 * 1024);
                 options.set_level_zero_file_num_compaction_trigger(VERSIONS_FLUSHES_PER_COMPACTION);
             }
-            Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth | Column::Times => {
-                blocks.set_block_size(4 * 1024);
-            }
+            // Keys only increase here too. Leveled compaction would keep a file with a few rows for every flush.
+            Column::Times => options.set_compaction_style(DBCompactionStyle::Universal),
+            Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth => blocks.set_block_size(4 * 1024),
         }
         options.set_block_based_table_factory(&blocks);
         options

@@ -57,7 +57,10 @@ pub fn is_no_space(error: &(dyn Error + 'static)) -> bool {
         return match engine {
             EngineError::NoSpace { .. } => true,
             EngineError::Io(error) => is_no_space(error),
-            EngineError::Corrupt { .. } | EngineError::Format { .. } | EngineError::Unsupported { .. } => false,
+            EngineError::Corrupt { .. }
+            | EngineError::Format { .. }
+            | EngineError::Unsupported { .. }
+            | EngineError::NotCached => false,
         };
     }
     if let Some(CheckpointError::Engine(engine)) = error.downcast_ref() {

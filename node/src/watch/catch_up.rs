@@ -65,6 +65,10 @@ impl WatchStream {
             self.history = None;
             return Ok(CatchUpResult::Done);
         }
+        // The shared history would block too, because another stream locks it while it reads.
+        if !state.may_block() {
+            return Ok(CatchUpResult::More);
+        }
         let mut view = LazyView::new(state);
         let (_, bounds) = view.open()?;
         let (oldest, newest) = (bounds.oldest(), bounds.revision);

@@ -54,7 +54,7 @@ mod tests;
 
 pub use filter::watched_range;
 pub use hub::{WatchCounts, WatchHub};
-pub use state_source::StateSource;
+pub use state_source::{CachedState, StateSource};
 pub use step::Step;
 pub use stream::{PROGRESS_INTERVAL_MIN, StreamOptions, WatchError, WatchStream};
 pub use stream_queues::Wake;

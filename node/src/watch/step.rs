@@ -10,6 +10,8 @@ use super::state_source::StateSource;
 use super::stream::{WatchError, WatchStream};
 use super::stream_queues::PopResult;
 use super::watch_id::WatchId;
+use crate::mvcc::ReadError;
+use crate::storage::EngineError;
 use crate::types::Revision;
 
 /// Synced watchers per step.
@@ -19,7 +21,7 @@ const STEP_WATCHERS_MAX: usize = 4096;
 pub enum Step {
     /// Send these in order, then call again.
     Responses(Vec<WatchResponse>),
-    /// History had no events for these watchers. Yield, then call again.
+    /// History had no events for these watchers, or a row was not cached. Yield, then call again.
     Reading,
     /// Sleep until woken or until `wake_at`, then call again.
     Idle { wake_at: Option<Duration> },
@@ -39,6 +41,8 @@ impl WatchStream {
             out.set_budget(self.options.step_bytes_max);
             self.catch_up(state, now, &mut out)
         });
+        self.needs_disk = matches!(reading, Err(WatchError::State(ReadError::Engine(EngineError::NotCached))));
+        let reading = if self.needs_disk { Ok(CatchUpResult::More) } else { reading };
         self.record_sent(out.newest());
         out.set_budget(self.options.step_bytes_max);
         let wake_at = self.report_progress(published, now, &mut out);
@@ -67,8 +71,9 @@ impl WatchStream {
             if !out.has_space() {
                 break;
             }
-            self.last_ready = Some(id);
             self.serve(id, published, &mut view, now, out)?;
+            // Not after an error, so that the next step begins with this watcher.
+            self.last_ready = Some(id);
         }
         Ok(())
     }
@@ -84,15 +89,17 @@ impl WatchStream {
     ) -> Result<(), WatchError> {
         let watcher = self.watchers.get_mut(&id).expect("a queue has a watcher");
         let mut builder = ResponseBuilder::new(watcher.prev_kv);
-        let (mut first, mut through) = (None, Revision(0));
+        let (mut taken, mut through) = (Vec::new(), Revision(0));
         while builder.bytes() < out.free_bytes() {
             match self.queues.pop(id, published) {
                 PopResult::Batch(batch) => {
-                    let first = *first.get_or_insert(batch.revision);
-                    for event in batch.events.iter() {
-                        builder.add(event, view).inspect_err(|_| self.queues.rewind(id, first))?;
-                    }
+                    let added = batch.events.iter().try_for_each(|event| builder.add(event, view));
                     through = batch.revision;
+                    taken.push(batch);
+                    if added.is_err() {
+                        self.queues.put_back(id, taken, self.hub.limits());
+                        return added;
+                    }
                 }
                 PopResult::Drained => {
                     through = published;

@@ -90,6 +90,7 @@ pub struct WatchStream {
     /// Round-robin positions.
     pub(super) last_ready: Option<WatchId>,
     pub(super) last_unsynced: Option<WatchId>,
+    pub(super) needs_disk: bool,
     /// Set while the stream has unsynced watchers.
     pub(super) history: Option<Arc<SharedHistory>>,
     /// When to check which watcher for a notice. May be early, never late.
@@ -146,6 +147,7 @@ impl WatchStream {
             watchers: BTreeMap::new(),
             last_ready: None,
             last_unsynced: None,
+            needs_disk: false,
             history: None,
             due: BTreeSet::new(),
             progress_request: None,
@@ -228,6 +230,11 @@ impl WatchStream {
     /// Whether the next step reads history, which may take long.
     pub fn has_unsynced(&self) -> bool {
         self.queues.has_unsynced()
+    }
+
+    /// Whether the last step has stopped at a row that a [`CachedState`](super::CachedState) lacks.
+    pub fn needs_disk(&self) -> bool {
+        self.needs_disk
     }
 
     fn create(

@@ -200,13 +200,19 @@ impl StreamQueues {
         }
     }
 
-    /// Undoes [`pop`](Self::pop): the watcher reads history from `next` on.
-    pub fn rewind(&self, id: WatchId, next: Revision) {
+    /// Undoes the calls of [`pop`](Self::pop) that returned `batches`, at least one.
+    pub fn put_back(&self, id: WatchId, batches: Vec<EventBatch>, limits: &Limits) {
         let queues = &mut *self.queues.lock();
-        let before = queues.by_id.insert(id, WatcherQueue::Unsynced { next });
-        queues.pending_events -= before.expect("the stream names its own watchers").events();
-        queues.ready.remove(&id);
-        queues.unsynced.insert(id);
+        let queue = queues.by_id.get_mut(&id).expect("the stream names its own watchers");
+        queues.pending_events -= queue.events();
+        batches.into_iter().rev().for_each(|batch| queue.put_back(batch, limits));
+        queues.pending_events += queue.events();
+        if matches!(queue, WatcherQueue::Unsynced { .. }) {
+            queues.ready.remove(&id);
+            queues.unsynced.insert(id);
+        } else {
+            queues.ready.insert(id);
+        }
     }
 
     /// The first revision that the watcher has not taken. `published` must have been read before this call.

@@ -89,6 +89,11 @@ impl EventQueue {
         self.batches.push_back(batch);
     }
 
+    fn push_front(&mut self, batch: EventBatch) {
+        self.push(batch);
+        self.batches.rotate_right(1);
+    }
+
     fn pop(&mut self) -> Option<EventBatch> {
         let batch = self.batches.pop_front()?;
         self.events -= batch.events.len();
@@ -167,6 +172,14 @@ impl WatcherQueue {
     pub fn pop(&mut self, upto: Revision) -> Option<EventBatch> {
         let WatcherQueue::Synced { queue, .. } = self else { return None };
         if queue.front()? > upto { None } else { queue.pop() }
+    }
+
+    /// Undoes the last [`pop`](Self::pop). The hub may have filled or dropped the queue since then.
+    pub fn put_back(&mut self, batch: EventBatch, limits: &Limits) {
+        match self {
+            WatcherQueue::Synced { queue, .. } if queue.has_space(&batch, limits) => queue.push_front(batch),
+            _ => *self = WatcherQueue::Unsynced { next: batch.revision },
+        }
     }
 
     /// The first revision that was not taken, if the queue is complete through `published`.

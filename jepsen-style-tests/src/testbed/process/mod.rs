@@ -48,7 +48,7 @@ pub use disk::{DiskError, SmallDisk};
 pub use http::{http_get, try_http_get};
 pub use links::{End, LinkMode, Links, Rule};
 pub use load::{Load, Outages, WriteAvailability, WriterEndpoints};
-pub use node_process::{JoinMode, send_signal};
+pub use node_process::{JoinMode, send_signal, server_behind};
 pub use observe::Hash;
 pub use program::{Program, find, holdfast_bin, holdfastctl_bin, named_by};
 pub use run::{CommandOutput, run};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -65,6 +66,15 @@ pub(super) fn server_program(server: Server) -> PathBuf {
         Server::Holdfast => holdfast_bin(),
         Server::Etcd => find(Program::Etcd).expect("etcd is not installed; set HOLDFAST_ETCD_BIN"),
     }
+}
+
+/// Writes a script into `folder` that runs the server behind the shell text `command`.
+pub fn server_behind(folder: &Path, command: &str) -> PathBuf {
+    let path = folder.join("server.sh");
+    let script = format!("#!/bin/sh\n{command} {} \"$@\"\n", holdfast_bin().display());
+    std::fs::write(&path, script).expect("the script is written");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).expect("it can be run");
+    path
 }
 
 /// By name, such as TERM. Uses the shell's `kill`, which minimal systems have too.

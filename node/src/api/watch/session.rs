@@ -1,6 +1,6 @@
 //! A watch stream that is served from this member's state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::api::grpc_status;
 use crate::api::leader_monitor::LeaderMonitor;
 use crate::api::rpc::{RpcContext, RpcMethod, StreamCaller, requires_leader};
 use crate::auth::{self, Caller, KeyRequest};
-use crate::ops::{Deadline, OpsError, Requester};
+use crate::ops::{Deadline, Requester};
 use crate::rt;
 use crate::types::{KeyRange, Priority, RequestClass, Revision};
 use crate::watch::{Step, StreamOptions, WatchError, WatchId, WatchStream, watched_range};
@@ -114,7 +114,7 @@ impl Session {
                 break revoked;
             }
             let wake_at = match self.step().await {
-                Ok(Step::Responses(responses)) => break responses,
+                Ok(Step::Responses(responses)) => break self.without_revoked(responses).await?,
                 Ok(Step::Reading) => continue,
                 Ok(Step::Idle { wake_at }) => wake_at,
                 Err(status) if self.context.record_damage(&status) => return Ok(SessionStep::Damaged(status)),
@@ -170,23 +170,21 @@ impl Session {
         self.watchers.as_mut().expect("the thread for reads has returned them")
     }
 
-    /// Runs one step. Reading history needs a permit and runs on a thread for reads.
     async fn step(&mut self) -> Result<Step, Status> {
-        let ops = self.context.ops();
-        let watchers = self.watchers.as_mut().expect("the blocking thread gave them back");
-        if !watchers.has_unsynced() {
-            return Ok(watchers.next(&ops.store().engine(), rt::elapsed_since(self.epoch))?);
+        let now = || rt::elapsed_since(self.epoch);
+        tokio::select! {
+            biased;
+            step = self.context.ops().step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
+            () = wait_leader_lost(self.leader_monitor.as_mut()) => Err(grpc_status::no_leader()),
         }
-        let _permit = ops.acquire_history_permit().await;
-        let (engine, now) = (ops.store().engine(), rt::elapsed_since(self.epoch));
-        let mut watchers = self.watchers.take().expect("checked above");
-        let read = rt::reads().run_step(move || {
-            let step = watchers.next(&engine, now);
-            (watchers, step)
-        });
-        let (watchers, step) = read.await.map_err(OpsError::from)?;
-        self.watchers = Some(watchers);
-        Ok(step?)
+    }
+
+    /// A step may wait for a thread, and then take events that were written after a permission was revoked.
+    async fn without_revoked(&mut self, responses: Vec<WatchResponse>) -> Result<Vec<WatchResponse>, Status> {
+        let Some(canceled) = self.recheck_access().await? else { return Ok(responses) };
+        let ids: BTreeSet<i64> = canceled.iter().map(|response| response.watch_id).collect();
+        // Cancellations come first, because a progress notice of the stream would cover the dropped events.
+        Ok(canceled.into_iter().chain(responses.into_iter().filter(|kept| !ids.contains(&kept.watch_id))).collect())
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<Vec<WatchResponse>, Status> {

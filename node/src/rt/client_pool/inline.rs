@@ -47,6 +47,10 @@ pub fn essential_reads() -> &'static ClientPool {
     &ClientPool { name: "reads-p0" }
 }
 
+pub fn lookups() -> &'static ClientPool {
+    &ClientPool { name: "lookups" }
+}
+
 pub fn passwords() -> &'static ClientPool {
     &ClientPool { name: "passwords" }
 }

@@ -1,4 +1,4 @@
-//! Threads for work that clients cause: reads of many rows, password hashes, conversions of large messages.
+//! Threads for work that clients cause: reads of many or uncached rows, password hashes, conversions of large messages.
 //!
 //! The node's own blocking work (log, apply, snapshots) runs on other threads, see [`super::spawn_blocking`]. So
 //! clients cannot delay it, however much they request. Steps and short reads have one thread less than the machine has
@@ -46,8 +46,11 @@ use inline as backend;
 #[cfg(not(madsim))]
 use threads as backend;
 
-pub use backend::{conversions, essential_reads, passwords, reads, response_memory};
+pub use backend::{conversions, essential_reads, lookups, passwords, reads, response_memory};
 pub use memory::{HeldBytes, ResponseKind};
+
+/// Threads of [`lookups`]. They mostly wait for the disk, so their number does not depend on the cores.
+pub const LOOKUP_THREADS: usize = 16;
 
 /// Rows between two pauses.
 const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };

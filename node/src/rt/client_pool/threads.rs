@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
 use super::submit::submit;
-use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
+use super::{LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use crate::rt::{self, ThreadPriority};
 use crate::types::Priority;
 
@@ -24,6 +24,7 @@ const PASSWORD_THREADS: usize = 2;
 static READS: LazyLock<ClientPool> =
     LazyLock::new(|| ClientPool::new("reads", threads_max(), Some(ThreadPriority::Background)));
 static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1, None));
+static LOOKUPS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("lookups", LOOKUP_THREADS, None));
 static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS, None));
 static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max(), None));
 static SHORT_READ_MEMORY: LazyLock<Arc<ResponseMemory>> =
@@ -42,6 +43,11 @@ pub fn reads() -> &'static ClientPool {
 /// For the reads of locks and elections. A thread of [`reads`] may wait long for a processor, as it is always busy.
 pub fn essential_reads() -> &'static ClientPool {
     &ESSENTIAL_READS
+}
+
+/// For reads of single keys that are not cached.
+pub fn lookups() -> &'static ClientPool {
+    &LOOKUPS
 }
 
 /// For password hashes, which take 50 ms each.

@@ -1,4 +1,4 @@
-//! Needs RocksDB's own interface: the cost of deletions for scans, and column families of newer versions.
+//! Needs RocksDB's own interface: the cost of deletions for scans, caches, files, and newer column families.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -10,7 +10,7 @@ use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{DB, Options};
 use tempfile::TempDir;
 
-use super::{DELETIONS_WINDOW, RocksEngineFactory, message_error, write_error};
+use super::{DELETIONS_WINDOW, RocksEngineFactory, RocksLimits, message_error, write_error};
 use crate::storage::{Batch, Column, Engine, EngineError, EngineFactory, Scan, is_no_space};
 
 const KEYS: usize = 20_000;
@@ -139,4 +139,45 @@ fn defragmentation_frees_deleted_rows_that_an_earlier_view_had_kept() {
     engine.defragment().unwrap();
     drop(engine);
     assert_eq!(table_files(&dir.path().join("state")), 0);
+}
+
+fn flush_row(engine: &dyn Engine, column: Column, key: u8) {
+    let mut batch = Batch::default();
+    batch.put(column, vec![key], "value");
+    engine.write(batch).unwrap();
+    engine.flush().unwrap();
+}
+
+/// With more files than descriptors, because RocksDB has another path for a file that is not open.
+#[test]
+fn row_in_a_file_is_cached_only_after_a_read() {
+    for column in [Column::Current, Column::History] {
+        let dir = TempDir::new().unwrap();
+        let factory = RocksEngineFactory::new(RocksLimits { open_files_max: 20, ..RocksLimits::default() });
+        let engine = factory.open(dir.path()).unwrap();
+        (0..40).for_each(|key| flush_row(&*engine, column, key));
+        drop(engine);
+        let engine = factory.open(dir.path()).unwrap();
+        let view = engine.view();
+        for key in 0..40 {
+            let cached = view.get_cached(column, &[key]);
+            assert!(matches!(cached, Err(EngineError::NotCached)), "{column:?} {key}: {cached:?}");
+        }
+        assert_eq!(view.get(column, &[0]).unwrap(), Some("value".into()));
+        let mut deletion = Batch::default();
+        deletion.delete(column, vec![0]);
+        engine.write(deletion).unwrap();
+        assert_eq!(view.get_cached(column, &[0]).unwrap(), Some("value".into()));
+        assert_eq!(engine.view().get_cached(column, &[0]).unwrap(), None);
+    }
+}
+
+#[test]
+fn time_index_keeps_no_file_for_each_flush() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(&dir.path().join("state"));
+    (0..80).for_each(|second| flush_row(&*engine, Column::Times, second));
+    // If compactions fall behind, RocksDB stops writes at 36 files.
+    let files = engine.checkpoint(&dir.path().join("copy")).unwrap().files;
+    assert!(files.len() < 50, "{files:?}");
 }

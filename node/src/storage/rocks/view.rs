@@ -1,7 +1,7 @@
 //! Consistent reads from RocksDB.
 
 use bytes::Bytes;
-use rocksdb::{ReadOptions, Snapshot};
+use rocksdb::{ErrorKind, ReadOptions, ReadTier, Snapshot};
 
 use super::RocksEngine;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View};
@@ -28,6 +28,17 @@ impl View for RocksView<'_> {
         let found = self.engine.db.get_pinned_cf_opt(self.engine.family(column), key, &self.read);
         let found = found.map_err(|error| self.engine.error(error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let mut read = ReadOptions::default();
+        read.set_snapshot(&self.snapshot);
+        read.set_read_tier(ReadTier::BlockCache);
+        match self.engine.db.get_pinned_cf_opt(self.engine.family(column), key, &read) {
+            Ok(found) => Ok(found.map(|value| Bytes::copy_from_slice(&value))),
+            Err(error) if error.kind() == ErrorKind::Incomplete => Err(EngineError::NotCached),
+            Err(error) => Err(self.engine.error(error)),
+        }
     }
 
     fn seek_scan(

@@ -40,16 +40,29 @@ const CACHED_LOOKUPS_MAX: usize = 8;
 const CACHED_ROW_BYTES_MAX: usize = 2048;
 
 impl BufferedView<'_> {
-    /// For a row that is in no memtable of this view.
-    fn get_from_base(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    /// Calls `get_from_base` if no memtable has the row, or has cached it.
+    fn get_or_else(
+        &self,
+        column: Column,
+        key: &[u8],
+        get_from_base: impl FnOnce() -> Result<Option<Bytes>, EngineError>,
+    ) -> Result<Option<Bytes>, EngineError> {
+        for MemtableView { table, batch } in std::iter::once(&self.active).chain(&self.frozen) {
+            if let Some(change) = table.get(column, key, *batch) {
+                return Ok(change);
+            }
+        }
+        if column == RESIDENT {
+            return Ok(None);
+        }
         if self.base_lookups.replace(self.base_lookups.get() + 1) >= CACHED_LOOKUPS_MAX {
-            return self.base.get(column, key);
+            return get_from_base();
         }
         let cache = &self.active.table.earlier_rows;
         if let Some(cached) = cache.get(column, key) {
             return Ok(cached);
         }
-        let value = self.base.get(column, key)?;
+        let value = get_from_base()?;
         if key.len() + value.as_ref().map_or(0, Bytes::len) <= CACHED_ROW_BYTES_MAX {
             cache.put(column, key, value.as_deref());
         }
@@ -62,12 +75,11 @@ pub(super) const RESIDENT: Column = Column::Meta;
 
 impl View for BufferedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        for MemtableView { table, batch } in std::iter::once(&self.active).chain(&self.frozen) {
-            if let Some(change) = table.get(column, key, *batch) {
-                return Ok(change);
-            }
-        }
-        if column == RESIDENT { Ok(None) } else { self.get_from_base(column, key) }
+        self.get_or_else(column, key, || self.base.get(column, key))
+    }
+
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get_or_else(column, key, || self.base.get_cached(column, key))
     }
 
     fn seek_scan(

@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
 use super::fixture::{WatchFixture, create, progress_request, put};
 use crate::storage::{Batch, Column, Scan, ScanStep};
 use crate::types::Limits;
-use crate::watch::{Step, StreamOptions, WatchStream};
+use crate::watch::{CachedState, Step, StreamOptions, WatchStream};
 
 fn open(fixture: &WatchFixture, requests: &[WatchCreateRequest]) -> WatchStream {
     let options = StreamOptions::new(&Limits::default(), Duration::from_secs(600));
@@ -99,4 +99,19 @@ fn failed_read_loses_no_event() {
     damaged.engine.write(garbage).unwrap();
     assert_eq!(events(&mut stream, &damaged), [(0, 2), (0, 3)], "only the previous value needs the state");
     assert_eq!(events(&mut moved(&stream, &whole), &whole), [(1, 2), (1, 3)]);
+}
+
+/// An unsynced watcher would read all history, and a compaction could cancel it.
+#[test]
+fn watcher_that_needs_the_disk_stays_synced_and_is_served_first() {
+    let fixture = WatchFixture::new(Limits::default());
+    let mut stream = open(&fixture, &[key_a(), WatchCreateRequest { prev_kv: true, ..key_a() }]);
+    write(&fixture, 3);
+    let step = stream.next(&CachedState(&fixture.engine), Duration::ZERO).unwrap();
+    assert!(matches!(&step, Step::Responses(responses) if responses.len() == 1), "{step:?}");
+    assert!(stream.needs_disk() && !stream.has_unsynced());
+    assert_eq!(fixture.hub.counts().pending_events, 3);
+    write(&fixture, 1);
+    assert_eq!(events(&mut stream, &fixture), [(1, 2), (1, 3), (1, 4), (1, 5), (0, 5)]);
+    assert!(!stream.needs_disk());
 }

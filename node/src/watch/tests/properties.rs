@@ -23,7 +23,7 @@ use super::reached_paths::ReachedPaths;
 use crate::mvcc::RevisionEvents;
 use crate::rt::TestRng;
 use crate::types::{KeyRange, Limits, Revision};
-use crate::watch::{Step, StreamOptions, WatchHub, WatchStream};
+use crate::watch::{CachedState, StateSource, Step, StreamOptions, WatchHub, WatchStream};
 
 const SEEDS: u64 = 2000;
 const ACTIONS: usize = 250;
@@ -361,7 +361,10 @@ impl Run {
     fn step(&mut self, at: usize) {
         let client = &mut self.clients[at];
         client.woken.store(false, Ordering::Relaxed);
-        let step = client.stream.next(&self.busy_engine, self.now).unwrap();
+        // This engine caches nothing, so each read of such a step fails.
+        let is_async = !client.stream.needs_disk() && self.rng.index(2) == 0;
+        let state: &dyn StateSource = if is_async { &CachedState(&self.busy_engine) } else { &self.busy_engine };
+        let step = client.stream.next(state, self.now).unwrap();
         client.busy = !matches!(step, Step::Idle { .. });
         match step {
             Step::Responses(responses) => responses.into_iter().for_each(|response| self.receive(at, response)),

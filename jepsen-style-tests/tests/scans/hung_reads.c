@@ -1,0 +1,28 @@
+// Preloaded into a member. While the file $HANG_MARKER exists, reads of RocksDB's tables hang, and each appends a byte
+// to that file. The apply thread is exempt, because it may need a table for any write.
+
+#include <fcntl.h>
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
+    char link[32], path[PATH_MAX] = "", thread[16] = "";
+    prctl(PR_GET_NAME, thread);
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    const char *marker = getenv("HANG_MARKER");
+    int is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != NULL;
+    int counter = is_table && strcmp(thread, "apply") != 0 ? open(marker, O_WRONLY | O_APPEND) : -1;
+    if (counter >= 0) {
+        dprintf(counter, ".");
+        close(counter);
+        while (access(marker, F_OK) == 0) {
+            usleep(10000);
+        }
+    }
+    return syscall(SYS_pread64, file, buffer, length, offset);
+}

@@ -1,0 +1,71 @@
+//! Chooses the thread for each step of a watch stream.
+//!
+//! ```text
+//!   queued events, with previous values that are cached    the caller's
+//!   previous values that are not cached                    rt::lookups
+//!   history                                                rt::reads
+//! ```
+
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+
+use super::{Ops, OpsError};
+use crate::rt;
+use crate::types::Priority;
+use crate::watch::{CachedState, Step, WatchError, WatchStream};
+
+/// Streams that read history concurrently. After an outage hundreds of clients resume at once, and Raft needs the CPU
+/// more.
+const HISTORY_READERS_MAX: usize = 2;
+/// The same for previous values. A step may read thousands, so most threads stay free for gets.
+const VALUE_READERS_MAX: usize = rt::LOOKUP_THREADS / 4;
+
+/// Streams wait for them in FIFO order.
+pub(super) struct WatchPermits {
+    history: Semaphore,
+    values: Semaphore,
+}
+
+impl Default for WatchPermits {
+    fn default() -> Self {
+        Self { history: Semaphore::new(HISTORY_READERS_MAX), values: Semaphore::new(VALUE_READERS_MAX) }
+    }
+}
+
+impl Ops {
+    /// Runs [`WatchStream::next`]. P0 waits behind no other stream. Not cancel-safe: `slot` is empty while another
+    /// thread has the stream, and stays so if that thread fails.
+    pub async fn step_watchers(
+        &self,
+        slot: &mut Option<WatchStream>,
+        priority: Priority,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Step, OpsError> {
+        let mut stream = slot.take().ok_or_else(|| OpsError::Stopped("the watchers are gone".to_owned()))?;
+        if !stream.has_unsynced() && !stream.needs_disk() {
+            return Ok(slot.insert(stream).next(&CachedState(&self.store().engine()), now())?);
+        }
+        // The semaphores are never closed.
+        let WatchPermits { history, values } = &self.inner.watch_permits;
+        let (pool, _permit) = if priority == Priority::P0 {
+            (rt::essential_reads(), None)
+        } else if stream.has_unsynced() {
+            (rt::reads(), history.acquire().await.ok())
+        } else {
+            (rt::lookups(), values.acquire().await.ok())
+        };
+        let (engine, now) = (self.store().engine(), now());
+        let (step, stream) = pool.run_step(move || (stream.next(&engine, now), stream)).await?;
+        *slot = Some(stream);
+        Ok(step?)
+    }
+}
+
+impl From<WatchError> for OpsError {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::State(error) => OpsError::Read(error),
+        }
+    }
+}
