@@ -120,6 +120,7 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("minority-confirms-read") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::follower_reads_of_five))
             }
+            Some("late-readers-share-round") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::late_reader)),
             Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::late_write)),
             Some("renewal-misses-revocation") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_beside_slow_apply))

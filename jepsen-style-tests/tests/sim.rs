@@ -105,6 +105,11 @@ fn follower_reads_under_many_seeds() {
 }
 
 #[test]
+fn late_reader_under_many_seeds() {
+    under_many_seeds(sim::late_reader);
+}
+
+#[test]
 fn lost_transfer_under_many_seeds() {
     under_many_seeds(sim::lost_transfer);
 }

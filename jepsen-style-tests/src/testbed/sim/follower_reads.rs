@@ -1,13 +1,15 @@
-//! Scenarios of read indexes that a follower's request confirms, without heartbeats.
+//! Scenarios of read indexes: which requests confirm one without heartbeats, and which reads may share one.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_node::env::probe::{self, Probe};
 use holdfast_node::ops::Deadline;
+use holdfast_node::rt::nemesis;
 use holdfast_node::types::MemberId;
 
 use super::changes::wait_for;
+use super::overload::put;
 use super::scenarios::{Acked, put_many, read};
 use super::{ClusterOptions, SimCluster, Trace};
 
@@ -55,4 +57,34 @@ async fn follower_reads(trace: Trace, zones: &[&str]) {
     cluster.restart(follower);
     wait_for(&cluster, "the restart", |cluster| cluster.server(follower).is_some()).await;
     assert_eq!(cluster.server(follower).expect("it runs").ops().replica().confirming_term(leader_id), 0);
+}
+
+/// A read that arrives during a round needs the next one, because another leader may have been elected meanwhile.
+pub async fn late_reader(trace: Trace) {
+    const PAUSE: Duration = Duration::from_millis(100);
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace);
+    put_many(&cluster, 0..5, &mut Acked::new()).await;
+    madsim::time::sleep(Duration::from_secs(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    let barrier = || {
+        cluster.on_node(leader, Duration::from_secs(5), |node| async move {
+            node.ops().read_barrier(Deadline::after_ms(2000)).await.is_ok()
+        })
+    };
+
+    // The first round gets its index, and then waits until the leader has applied this put.
+    nemesis::set_disk_stalled(cluster.machine_id(leader), true);
+    let follower = (leader + 1) % cluster.len();
+    put(&cluster, follower, "key", &[], Duration::from_secs(1)).await.expect("the followers are a quorum");
+    let late = async {
+        madsim::time::sleep(PAUSE).await;
+        cluster.isolate(leader);
+        barrier().await
+    };
+    let recovery = async {
+        madsim::time::sleep(2 * PAUSE).await;
+        nemesis::set_disk_stalled(cluster.machine_id(leader), false);
+    };
+    let (early, late, ()) = futures::join!(barrier(), late, recovery);
+    assert_eq!((early, late), (Some(true), Some(false)));
 }

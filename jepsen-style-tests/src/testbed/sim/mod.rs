@@ -48,7 +48,7 @@ pub use cluster_options::ClusterOptions;
 pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
-pub use follower_reads::{follower_reads_of_five, follower_reads_of_three};
+pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
 pub use leaders::{automatic_transfers, deaf_leader, hung_followers, lost_transfer, returning_follower};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
