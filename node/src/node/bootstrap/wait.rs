@@ -83,9 +83,13 @@ impl InitialMember {
         HelloRequest { initial_member_id: self.member.0, incarnation: self.incarnation.0, ..HelloRequest::default() }
     }
 
+    /// A member that has run before may not know its history until it has opened its state, so it has not answered yet.
     fn is_answered_by_all(&self, answers: &[HelloResponse]) -> bool {
+        let is_final = |hello: &HelloResponse| {
+            hello.is_fresh || hello.recorded_incarnation == self.incarnation.0 || hello.history_id != 0
+        };
         let others = self.initial_members.iter().filter(|id| **id != self.member.0);
-        others.copied().all(|id| answers.iter().any(|hello| hello.member_id == id))
+        others.copied().all(|id| answers.iter().any(|hello| hello.member_id == id && is_final(hello)))
     }
 
     /// Evaluates the answers of initial members of the same cluster.
@@ -323,6 +327,13 @@ mod tests {
         assert_eq!(initial_member(1).decide(&[]), Ok(StartDecision::Start));
         assert_eq!(initial_member(3).decide(&[]), Ok(StartDecision::Wait { fresh: 1, quorum: 2 }));
         assert_eq!(initial_member(5).decide(&[fresh(2)]), Ok(StartDecision::Wait { fresh: 2, quorum: 3 }));
+    }
+
+    #[test]
+    fn fresh_quorum_waits_for_a_member_that_opens_its_state() {
+        let is_answered = |third| initial_member(3).is_answered_by_all(&[fresh(2), third]);
+        assert!(!is_answered(HelloResponse { member_id: 3, ..Default::default() }));
+        assert!(is_answered(fresh(3)) && is_answered(running(3, OWN, None)));
     }
 
     #[test]
