@@ -18,9 +18,12 @@ use crate::bench::args::{BenchCase, BenchWorkload};
 const NOISE_BYTES: usize = 4 * 1024 * 1024;
 const MIXED_PUT_PERCENT: u32 = 20;
 
+#[derive(Clone)]
 pub struct Dataset {
     pub value_bytes: u32,
-    keys: Vec<Bytes>,
+    keys: Arc<[Bytes]>,
+    /// Whether each put creates a key beside the one that it has drawn.
+    is_growing: bool,
     noise: Bytes,
     seed: u64,
 }
@@ -35,7 +38,12 @@ impl Dataset {
         let mut noise = vec![0; NOISE_BYTES + value_bytes as usize];
         SmallRng::seed_from_u64(seed).fill_bytes(&mut noise);
         let keys = (0..keys).map(|number| format!("bench/{value_bytes}/{number:08}").into()).collect();
-        Arc::new(Self { value_bytes, keys, noise: noise.into(), seed })
+        Arc::new(Self { value_bytes, keys, is_growing: false, noise: noise.into(), seed })
+    }
+
+    /// The same, but puts create keys all over the existing ones.
+    pub fn growing(&self) -> Arc<Self> {
+        Arc::new(Self { is_growing: true, ..self.clone() })
     }
 
     /// Every `stride`th key from `first` on.
@@ -51,7 +59,7 @@ impl Dataset {
 
     /// Every key once, in random order, which is the expensive case for an LSM tree.
     pub fn scattered(&self) -> impl Iterator<Item = (&Bytes, Bytes)> {
-        let (mut rng, mut order) = (SmallRng::seed_from_u64(self.seed), Vec::from_iter(&self.keys));
+        let (mut rng, mut order) = (SmallRng::seed_from_u64(self.seed), Vec::from_iter(&*self.keys));
         order.shuffle(&mut rng);
         order.into_iter().map(move |key| (key, self.value(&mut rng)))
     }
@@ -100,6 +108,7 @@ impl Requests {
 
     fn put(&mut self, key: Bytes) -> BenchRequest {
         let value = self.dataset.value(&mut self.rng);
+        let key = if self.dataset.is_growing { [&key[..], &self.rng.random::<[u8; 4]>()].concat().into() } else { key };
         BenchRequest::Put(PutRequest { key, value, ..PutRequest::default() })
     }
 }
@@ -154,7 +163,7 @@ mod tests {
         let dataset = Dataset::new(10, 4096, 1);
         let mut keys: Vec<_> = (0..3).flat_map(|first| dataset.fill(first, 3)).map(|put| put.key).collect();
         keys.sort();
-        assert_eq!(keys, dataset.keys);
+        assert_eq!(keys, *dataset.keys);
         assert_eq!(value_bytes_of(&keys[9]), Some(4096));
         assert_eq!(value_bytes_of(b"else/4096/1"), None);
     }

@@ -63,6 +63,9 @@ pub struct OverheadArgs {
     /// For growth: size of the values
     #[arg(long, default_value_t = VALUE_BYTES, value_parser = value_parser!(u32).range(1..=BALLAST_BYTES as i64))]
     value_bytes: u32,
+    /// For growth: compact history that is older
+    #[arg(long, default_value_t = 3600, value_parser = value_parser!(u32).range(1..))]
+    retention_seconds: u32,
     #[command(flatten)]
     pub setup: BenchSetup,
 }
@@ -172,7 +175,7 @@ impl Overhead<'_> {
     async fn audit(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", &large_state_flags(self.args.state_mib)).await?;
         let (client, url) = connect(&cluster).await?;
-        fill(&client, self.args.state_mib).await.map_err(|error| failed("fill", &url, error))?;
+        fill(&client, ballast(self.args.state_mib)).await.map_err(|error| failed("fill", &url, error))?;
         let mut summary = String::new();
         audit_all(&client, &url, AuditPace::Full, &mut summary).await?;
         let mut all = vec![Pairs::new(GETS), Pairs::new(PUTS)];
@@ -212,23 +215,31 @@ impl Overhead<'_> {
 
     /// Two clusters. The idle one is stopped, so that its compactions do not run during the turn of the other.
     async fn growth(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
-        let OverheadArgs { keys, value_bytes, .. } = self.args;
+        let OverheadArgs { keys, value_bytes, retention_seconds, .. } = self.args;
         let [few, many] = [KEYS, keys].map(|keys| Dataset::new(keys, value_bytes, self.args.setup.seed));
         self.dataset = Arc::clone(&few);
         let flags = large_state_flags((u64::from(keys) * u64::from(value_bytes)) >> 20);
+        let flags = format!("{flags} --auto-compaction-retention={retention_seconds}s");
         let mut clusters = [self.start("small", &flags).await?, self.start("large", &flags).await?];
         let (client, url) = connect(&clusters[1]).await?;
-        fill_scattered(&client, &many).await.map_err(|error| failed("fill", &url, error))?;
+        let puts = many.scattered().map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
+        fill(&client, puts).await.map_err(|error| failed("fill", &url, error))?;
+        let (both, growing) = ([BenchWorkload::Put, BenchWorkload::Get], many.growing());
+        let parts = [
+            (format!("use {keys} of {keys} keys"), [&few, &many], &both[..]),
+            (format!("use {KEYS} of {keys} keys"), [&few, &few], &both),
+            // Last, because the small state grows too.
+            (format!("create keys among the {keys}"), [&growing, &growing], &[BenchWorkload::Put]),
+        ];
         let (mut all, mut text) = (Vec::new(), String::new());
-        for (used, used_keys) in [(&many, keys), (&few, KEYS)] {
-            let cases =
-                [BenchWorkload::Put, BenchWorkload::Get].map(|workload| BenchCase { workload, value_bytes, ..PUTS });
-            let mut some = cases.map(Pairs::new);
+        for (title, datasets, workloads) in parts {
+            let mut some: Vec<_> =
+                workloads.iter().map(|&workload| Pairs::new(BenchCase { workload, value_bytes, ..PUTS })).collect();
             for pairs in &mut some {
-                self.take_turns(&mut clusters, [&few, used], pairs).await?;
+                self.take_turns(&mut clusters, datasets, pairs).await?;
             }
             // Writing to a String cannot fail.
-            let _written = write!(text, "Clients use {used_keys} of {keys} keys:\n\n{}\n", render(&some));
+            let _written = write!(text, "Clients {title}:\n\n{}\n", render(&some));
             all.extend(some);
         }
         Ok((all, text))
@@ -312,22 +323,18 @@ async fn connect(cluster: &BenchCluster) -> Result<(Client, String), BenchError>
     Ok((Client::connect(urls, options).map_err(|error| failed("connect", &url, error))?, url))
 }
 
-async fn fill(client: &Client, mib: u64) -> Result<(), holdfast_client::Error> {
-    let write = |txn: u64| {
-        let put = |number: u64| {
-            let mut value = vec![0; BALLAST_BYTES];
-            rand::fill(&mut value[..]);
-            Put::new(format!("ballast/{}/{txn:08}/{number:03}", txn * BALLAST_PARTS / mib), value)
-        };
-        (0..BALLAST_PUTS).map(put).fold(client.txn(), Txn::then).into_future()
-    };
-    stream::iter(0..mib).map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
+fn ballast(mib: u64) -> impl Iterator<Item = Put> {
+    (0..mib * BALLAST_PUTS).map(move |put| {
+        let (txn, number, mut value) = (put / BALLAST_PUTS, put % BALLAST_PUTS, vec![0; BALLAST_BYTES]);
+        rand::fill(&mut value[..]);
+        Put::new(format!("ballast/{}/{txn:08}/{number:03}", txn * BALLAST_PARTS / mib), value)
+    })
 }
 
-async fn fill_scattered(client: &Client, dataset: &Dataset) -> Result<(), holdfast_client::Error> {
-    let puts = stream::iter(dataset.scattered()).map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
+async fn fill(client: &Client, puts: impl Iterator<Item = Put>) -> Result<(), holdfast_client::Error> {
+    let txns = stream::iter(puts).chunks(BALLAST_PUTS as usize);
     let write = |puts: Vec<Put>| puts.into_iter().fold(client.txn(), Txn::then).into_future();
-    puts.chunks(BALLAST_PUTS as usize).map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
+    txns.map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
 }
 
 /// Audits at the background pace for as long as `run` takes.
