@@ -1,13 +1,12 @@
 //! Slow links, and host names that no longer resolve.
 
 use std::net::UdpSocket;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{
-    End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, holdfast_bin, run, until,
+    End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, run, server_behind, until,
 };
 use holdfast_node::rt::TestRng;
 use tempfile::TempDir;
@@ -111,6 +110,7 @@ fn incompressible(seed: usize) -> Vec<u8> {
 /// A mount namespace for each node replaces the system's files by those of this folder.
 struct Names {
     folder: TempDir,
+    program: PathBuf,
     /// Never responds.
     _name_server: UdpSocket,
 }
@@ -124,21 +124,14 @@ impl Names {
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).expect("a file");
         write("hosts", "");
         write("resolv.conf", &format!("nameserver {address}\noptions timeout:5 attempts:2\n"));
-        let names = Self { folder, _name_server: name_server };
-        let (at, holdfast) = (names.folder.path().display(), holdfast_bin());
-        let script = format!(
-            "#!/bin/sh\nexec unshare -m sh -c 'mount --bind {at}/hosts /etc/hosts && mount --bind {at}/resolv.conf \
-             /etc/resolv.conf && exec \"$0\" \"$@\"' {} \"$@\"\n",
-            holdfast.display()
+        let at = folder.path().display();
+        let command = format!(
+            "exec unshare -m sh -c 'mount --bind {at}/hosts /etc/hosts && mount --bind {at}/resolv.conf \
+             /etc/resolv.conf && exec \"$0\" \"$@\"'"
         );
-        std::fs::write(names.program(), script).expect("a script");
-        std::fs::set_permissions(names.program(), std::fs::Permissions::from_mode(0o755)).expect("a program");
-        let tried = run(&names.program(), &["--version".to_owned()], "", WAIT_TIMEOUT);
-        (tried.code == Some(0)).then_some(names)
-    }
-
-    fn program(&self) -> PathBuf {
-        self.folder.path().join("holdfast")
+        let program = server_behind(folder.path(), &command);
+        let tried = run(&program, &["--version".to_owned()], "", WAIT_TIMEOUT);
+        (tried.code == Some(0)).then_some(Self { folder, program, _name_server: name_server })
     }
 
     /// In place: the nodes would not see a new file.
@@ -154,7 +147,8 @@ pub async fn without_a_name_server() {
         println!("SKIPPED: it needs `unshare -m`, `mount --bind` and port 53 of a loopback address");
         return;
     };
-    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3).program(names.program()).named_peers());
+    let mut cluster =
+        ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3).program(names.program.clone()).named_peers());
     names.set(&cluster.peer_hosts());
     (0..3).for_each(|index| cluster.spawn(index));
     cluster.wait_formed().await;

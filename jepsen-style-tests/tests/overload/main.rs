@@ -9,22 +9,14 @@ mod floods;
 mod keys;
 mod policy;
 
-use std::time::Duration;
-
 use holdfast_client::Error;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get};
 use tonic::transport::{Channel, Endpoint};
 
 /// Returns when every member accepts keys, limits and switches.
 async fn started(spec: &ProcessClusterSpec) -> ProcessCluster {
     let cluster = ProcessCluster::start(spec).await;
-    for node in 0..cluster.len() {
-        until(WAIT_TIMEOUT, "feature level", || async {
-            let supported = cluster.client_of(node, Duration::from_secs(5)).supports_idempotency_keys().await;
-            if matches!(supported, Ok(true)) { Ok(()) } else { Err(format!("{supported:?}")) }
-        })
-        .await;
-    }
+    cluster.wait_feature_level().await;
     cluster
 }
 

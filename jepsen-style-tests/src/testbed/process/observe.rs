@@ -43,6 +43,17 @@ impl ProcessCluster {
         named.filter(|(_, status)| leads(status)).max_by_key(|(_, status)| status.raft_term).map(|(index, _)| index)
     }
 
+    /// Until all members of a new cluster support limits, switches and idempotency keys.
+    pub async fn wait_feature_level(&self) {
+        for node in 0..self.len() {
+            until(WAIT_TIMEOUT, "feature level", || async {
+                let supported = self.client_of(node, Duration::from_secs(5)).supports_idempotency_keys().await;
+                if matches!(supported, Ok(true)) { Ok(()) } else { Err(format!("{supported:?}")) }
+            })
+            .await;
+        }
+    }
+
     /// Other than `not`.
     pub async fn wait_leader(&self, not: Option<NodeIndex>) -> NodeIndex {
         let what = match not {
