@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use holdfast_client::JoinAs;
+use holdfast_client::{JoinAs, Put, Txn};
 use holdfast_jepsen::testbed::process::{
     NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, try_http_get, until,
 };
@@ -180,4 +180,18 @@ pub async fn tools_end_with_their_reader() {
     let rejected = [endpoints.as_str(), "lease", "revoke", "77"];
     let status = ends(&ctl, &rejected, Stdio::null(), unread());
     assert_eq!(status.code(), Some(1), "{status}");
+}
+
+pub async fn stop_loses_no_leader() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    // The flush of these rows keeps the member running after Raft has stopped.
+    let client = cluster.client();
+    for txn in 0..200 {
+        let puts = (0..128).map(|number| Put::new(format!("{number}/{txn}"), "value"));
+        puts.fold(client.txn(), Txn::then).await.expect("a write");
+    }
+    assert!(cluster.terminate(0).await.success());
+    let log = cluster.log_text(0);
+    let (_, stop) = log.split_once("shutting down").expect("the signal is logged");
+    assert!(!stop.contains("leader lost"), "{stop}");
 }

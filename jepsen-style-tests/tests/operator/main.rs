@@ -286,6 +286,16 @@ async fn exceeded_quota_rejects_writes_until_space_is_free() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_that_stops_reports_no_lost_leader() {
+    log_output::stop_loses_no_leader().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compacted_history_is_freed_without_defragmentation() {
+    quota::history_is_freed().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn alarm_is_logged_though_its_request_timed_out() {
     quota::request_without_answer().await;
 }

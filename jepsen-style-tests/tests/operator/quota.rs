@@ -44,6 +44,28 @@ pub async fn ends_by_itself() {
     cluster.wait_for_log(0, "alarm disarmed").await;
 }
 
+/// Few large values, far below the quota.
+pub async fn history_is_freed() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let (client, mut value) = (cluster.client(), vec![0; VALUE_BYTES]);
+    let mut revision = 0;
+    for _ in 0..40 {
+        rand::fill(&mut value[..]);
+        revision = client.put("large", &*value).await.expect("a write").header.expect("a header").revision;
+    }
+    client.defragment(&cluster.endpoint(0)).await.expect("all versions are in a file");
+    client.compact(revision).physical().await.expect("a compaction");
+    // Fills a memtable, so that the deletions are flushed. These values take no space in a file.
+    for _ in 0..66 {
+        client.put("zeros", vec![0; VALUE_BYTES]).await.expect("a write");
+    }
+    until(WAIT_TIMEOUT, "a small state", || async {
+        let bytes = cluster.status(0).await.expect("a status").db_size;
+        if bytes < 20 * VALUE_BYTES as i64 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+    })
+    .await;
+}
+
 /// The request for the alarm gets less time than a write takes, but is executed.
 pub async fn request_without_answer() {
     let spec = ProcessClusterSpec::holdfast(1).flag("--quota-backend-bytes", 1).flag("--request-timeout", "1ms");

@@ -1,5 +1,6 @@
 // Preloaded into a member. While the file $HANG_MARKER exists, reads of RocksDB's tables hang, and each appends a byte
-// to that file. The apply thread is exempt, because it may need a table for any write.
+// to that file. The apply thread is exempt, because it may need a table for any write. So are the scrub and
+// RocksDB's own threads, which read at times of their own.
 
 #include <fcntl.h>
 #include <limits.h>
@@ -16,7 +17,8 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     const char *marker = getenv("HANG_MARKER");
     int is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != NULL;
-    int counter = is_table && strcmp(thread, "apply") != 0 ? open(marker, O_WRONLY | O_APPEND) : -1;
+    int is_exempt = !strcmp(thread, "apply") || !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != NULL;
+    int counter = is_table && !is_exempt ? open(marker, O_WRONLY | O_APPEND) : -1;
     if (counter >= 0) {
         dprintf(counter, ".");
         close(counter);

@@ -6,13 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use holdfast_client::{Access, Client, Error, Login, Options, PermittedKeys, Update, Watch};
+use futures::future::join_all;
+use holdfast_client::proto::etcdserverpb::AlarmType;
+use holdfast_client::{Access, Client, Error, Limit, Login, Options, PermittedKeys, Switch, Tenant, Update, Watch};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, server_behind, until};
 use tempfile::TempDir;
 
-/// More than the async threads of the members, and as many watch streams as may read values at once.
+/// More than the async threads of the members, and as many watch streams or releases as may read at once.
 const READERS: u64 = 4;
 const LIMIT: Duration = Duration::from_secs(30);
+/// For calls that cannot succeed.
+const SHORT_LIMIT: Duration = Duration::from_secs(1);
 
 struct HungDisk {
     cluster: ProcessCluster,
@@ -22,8 +26,14 @@ struct HungDisk {
 }
 
 impl HungDisk {
-    /// The leader has the keys `other` and `0` to `READERS - 1` only in a file.
     async fn start() -> Self {
+        let disk = Self::start_working().await;
+        disk.hang(&disk.connect()).await;
+        disk
+    }
+
+    /// With the keys `other` and `0` to `READERS - 1`.
+    async fn start_working() -> Self {
         let folder = TempDir::new().unwrap();
         let (library, marker) = (folder.path().join("hung_reads.so"), folder.path().join("marker"));
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scans/hung_reads.c");
@@ -33,14 +43,35 @@ impl HungDisk {
         let spec = ProcessClusterSpec::holdfast(3).flag("--audit-interval", 0);
         let program = Some(server_behind(folder.path(), &command));
         let cluster = ProcessCluster::start(&ProcessClusterSpec { program, ..spec }).await;
+        cluster.wait_feature_level().await;
         let leader = cluster.wait_leader(None).await;
         let client = cluster.client_of(leader, LIMIT);
         for key in (0..READERS).map(|key| key.to_string()).chain(["other".to_owned()]) {
             client.put(key, "old").await.unwrap();
         }
-        client.defragment(&cluster.endpoint(leader)).await.unwrap();
-        fs::write(&marker, "").unwrap();
         Self { cluster, leader, marker, _folder: folder }
+    }
+
+    /// First moves all rows of the leader into new files.
+    async fn hang(&self, admin: &Client) {
+        admin.defragment(&self.cluster.endpoint(self.leader)).await.unwrap();
+        fs::write(&self.marker, "").unwrap();
+    }
+
+    fn hung_reads(&self) -> u64 {
+        fs::metadata(&self.marker).unwrap().len()
+    }
+
+    /// With the users `root`, and `ann`, who may use the key `other`.
+    async fn enable_auth(&self) {
+        let admin = self.connect();
+        for name in ["root", "ann"] {
+            admin.role_add(name).await.unwrap();
+            admin.user_add(name, Some(name)).await.unwrap();
+            admin.user_grant_role(name, name).await.unwrap();
+        }
+        admin.role_grant_permission("ann", Access::Readwrite, PermittedKeys::key("other")).await.unwrap();
+        admin.auth_enable().await.unwrap();
     }
 
     fn connect(&self) -> Client {
@@ -67,7 +98,7 @@ impl HungDisk {
 
     async fn wait_for_hung_readers(&self) {
         until(LIMIT, "a hung read for each reader", || async {
-            let hung = fs::metadata(&self.marker).unwrap().len();
+            let hung = self.hung_reads();
             if hung >= READERS { Ok(()) } else { Err(format!("{hung} reads hang")) }
         })
         .await;
@@ -109,15 +140,9 @@ async fn watchers_that_wait_for_previous_values_do_not_stop_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_that_waits_for_a_thread_gets_no_event_after_its_permission_is_revoked() {
     let disk = HungDisk::start().await;
-    let (_watches, admin) = (disk.start_watchers().await, disk.connect());
+    let _watches = disk.start_watchers().await;
     disk.wait_for_hung_readers().await;
-    for name in ["root", "ann"] {
-        admin.role_add(name).await.unwrap();
-        admin.user_add(name, Some(name)).await.unwrap();
-        admin.user_grant_role(name, name).await.unwrap();
-    }
-    admin.role_grant_permission("ann", Access::Read, PermittedKeys::key("other")).await.unwrap();
-    admin.auth_enable().await.unwrap();
+    disk.enable_auth().await;
 
     let (root, mut watch) = (disk.login("root"), disk.login("ann").watch("other").prev_kv().await.unwrap());
     root.put("other", "new").await.unwrap();
@@ -126,4 +151,74 @@ async fn watcher_that_waits_for_a_thread_gets_no_event_after_its_permission_is_r
     fs::remove_file(&disk.marker).unwrap();
     let item = tokio::time::timeout(LIMIT, watch.next()).await.unwrap();
     assert!(matches!(item, Some(Err(Error::WatchCanceled { .. }))), "{item:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_watch_streams_count_until_their_reads_end() {
+    let disk = HungDisk::start().await;
+    let watches = disk.start_watchers().await;
+    disk.wait_for_hung_readers().await;
+    drop(watches);
+    let client = disk.connect();
+    let mut watch = client.watch("other").prev_kv().await.unwrap();
+    client.put("other", "new").await.unwrap();
+    assert!(tokio::time::timeout(SHORT_LIMIT, watch.next()).await.is_err());
+    assert_eq!(disk.hung_reads(), READERS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_and_permissions_need_no_disk() {
+    let disk = HungDisk::start_working().await;
+    disk.enable_auth().await;
+    let root = disk.login("root");
+    let lease = root.lease_grant(600).await.unwrap().id;
+    root.put("0", "leased").lease(lease).await.unwrap();
+    root.set_limit(Tenant::User("ann".into()), Limit { keys: 100, ..Limit::default() }).await.unwrap();
+    disk.hang(&root).await;
+
+    let ann = disk.login("ann");
+    let denied = ann.put("other", "new").lease(lease).await.unwrap_err();
+    assert!(denied.to_string().contains("permission denied"), "{denied}");
+    ann.put("other", "new").await.unwrap();
+    assert_eq!(disk.hung_reads(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn releases_of_a_tenant_that_is_off_leave_threads_for_gets() {
+    let disk = HungDisk::start_working().await;
+    let admin = disk.connect();
+    admin.put("lock/1", "").await.unwrap();
+    admin.switch_off(Switch::Tenant(Tenant::Prefix("lock/".into())), "test", "flood").await.unwrap();
+    disk.hang(&admin).await;
+
+    let tenant = disk.cluster.client_of(disk.leader, SHORT_LIMIT);
+    for _ in 0..2 {
+        join_all((0..32).map(|_| tenant.delete("lock/1").into_future())).await;
+    }
+    disk.wait_for_hung_readers().await;
+    assert_eq!(disk.hung_reads(), READERS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repetitions_that_wait_for_the_disk_during_an_alarm_do_not_stop_the_leader() {
+    let disk = HungDisk::start_working().await;
+    let put = |key: &str| disk.connect().with_idempotency_key(key, 10 * LIMIT).put("other", "new").into_future();
+    let (admin, first) = (disk.connect(), put("first").await.unwrap().header.unwrap());
+    admin.alarm_raise(first.member_id, AlarmType::Nospace).await.unwrap();
+    until(LIMIT, "a rejection without a log entry", || async {
+        let log_end = async || disk.cluster.status(disk.leader).await.unwrap().raft_index;
+        let before = log_end().await;
+        put("second").await.unwrap_err();
+        if log_end().await == before { Ok(()) } else { Err("it was logged".to_owned()) }
+    })
+    .await;
+    disk.hang(&admin).await;
+
+    let repetitions: Vec<_> = (0..READERS).map(|_| tokio::spawn(put("first"))).collect();
+    disk.wait_for_hung_readers().await;
+    admin.delete("0").await.unwrap();
+    fs::remove_file(&disk.marker).unwrap();
+    for repetition in repetitions {
+        assert_eq!(repetition.await.unwrap().unwrap().header.unwrap().revision, first.revision);
+    }
 }

@@ -120,7 +120,10 @@ impl RpcContext {
         guard: Option<&Guard>,
         call: &CallContext,
     ) -> Result<Tenants, Status> {
-        let needs = || auth::required_access_of_command(request, None);
+        // Only apply checks the keys of leases, because this thread must not wait for the disk.
+        let needs = || -> Vec<_> {
+            auth::required_access_of_command(request, None).into_iter().filter(|need| !need.needs_disk()).collect()
+        };
         let admit = || {
             // Only for switches: the bytes of a write do not count for the prefix of its lock.
             if let Some(queue) = guard.and_then(auth::keys_of_guard) {

@@ -10,6 +10,7 @@ use tonic::Status;
 use super::grpc_status;
 use super::rpc::{CallContext, RpcContext};
 use crate::admission::Hold;
+use crate::auth::RequiredAccess;
 use crate::lock::key;
 use crate::ops::Ops;
 use crate::types::{LeaseId, RequestClass};
@@ -22,7 +23,13 @@ pub(super) async fn is_exempt_release(
     call: &CallContext,
 ) -> Result<bool, Status> {
     let (ops, Some(release)) = (context.ops(), Release::of(request)) else { return Ok(false) };
-    if !ops.is_permitted(&call.caller, &auth::required_access_of_command(request, None))? {
+    let (caller, mut needs) = (call.caller.clone(), auth::required_access_of_command(request, None));
+    // An unknown lease has no keys, and a flood of them must not queue ahead of real releases.
+    needs.retain(|need| !matches!(need, RequiredAccess::WriteKeysOf(id) if !ops.has_lease(*id)));
+    if !ops
+        .lookup(RequestClass::Completion, call.deadline, move |view| auth::is_permitted(view, &caller, &needs))
+        .await??
+    {
         return Ok(false);
     }
     match release.target(ops, call).await? {

@@ -111,6 +111,11 @@ pub fn check(view: &dyn View, state: &AuthState, caller: &Caller, needs: &[Requi
     Ok(())
 }
 
+/// Like [`check`], but whatever the age of the caller's credentials.
+pub fn is_permitted(view: &dyn View, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, EngineError> {
+    Ok(check(view, &AuthState::load(view)?, &caller.at_any_revision(), needs).is_ok())
+}
+
 /// The keys that a user may write. `None` if there is no such user.
 pub fn writable_ranges(view: &dyn View, name: &str) -> Result<Option<Vec<Interval>>, EngineError> {
     match rows::user(view, name)? {

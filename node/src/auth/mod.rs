@@ -27,7 +27,7 @@ mod settings;
 mod token;
 
 pub use auth_cache::AuthCache;
-pub use check::{AccessError, Caller, UserIdentity, check, writable_ranges};
+pub use check::{AccessError, Caller, UserIdentity, check, is_permitted, writable_ranges};
 pub use jwt::{Jwt, JwtError, JwtIdentity};
 pub use password::{HASH_COST_DEFAULT, PASSWORD_BYTES_MAX, dummy_hash, hash_password, verify_password};
 pub use permissions::KeyPermissions;

@@ -36,6 +36,11 @@ impl RequiredAccess {
             Self::WriteKeysOf(_) | Self::ReadKeysOf(_) | Self::User | Self::Root => None,
         }
     }
+
+    /// Whether its check reads the keys of a lease. Users and roles are in memory.
+    pub fn needs_disk(&self) -> bool {
+        matches!(self, Self::WriteKeysOf(_) | Self::ReadKeysOf(_))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -16,7 +16,7 @@ use super::{Ops, OpsError, WriteDeadlines};
 use crate::admission::{
     BatchLimit, Hold, NotAdmitted, OverRate, Pacer, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
 };
-use crate::auth::{self, AuthState, Caller, RequiredAccess};
+use crate::auth::{self, Caller, RequiredAccess};
 use crate::metrics::{RejectionReason, StateMetrics};
 use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
 use crate::rt;
@@ -179,13 +179,9 @@ impl Ops {
     }
 
     /// As of this member's state.
-    pub fn is_permitted(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, OpsError> {
-        if !self.auth_cache().is_enabled() {
-            return Ok(true);
-        }
-        let engine = self.store().engine();
-        let view = engine.view();
-        Ok(auth::check(&*view, &AuthState::load(&*view)?, &caller.at_any_revision(), needs).is_ok())
+    fn is_permitted(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<bool, OpsError> {
+        debug_assert!(!needs.iter().any(RequiredAccess::needs_disk));
+        Ok(!self.auth_cache().is_enabled() || auth::is_permitted(&*self.store().engine().view(), caller, needs)?)
     }
 
     /// Counts a batch that is proposed now, for the spacing of the leader's entries.

@@ -72,8 +72,7 @@ impl Ops {
         let done = async {
             loop {
                 let stepped = self.inner.gc_trigger.stepped.notified();
-                let engine = self.store().engine();
-                if mvcc::gc_revision(engine.view().as_ref())? >= revision {
+                if mvcc::gc_revision(&*self.store().engine().view())? >= revision {
                     return Ok(());
                 }
                 stepped.await;

@@ -60,8 +60,8 @@ use crate::mvcc;
 use crate::raft::{AdmissionMode, PeerPool};
 use crate::rt;
 use crate::state;
-use crate::storage::EngineError;
-use crate::types::Revision;
+use crate::storage::{EngineError, View};
+use crate::types::{Priority, RequestClass, Revision};
 use crate::wal::FREE_BYTES_MIN;
 
 const DOC: &str = "docs/OPERATIONS.md#disk-full";
@@ -72,7 +72,9 @@ const PAUSE_PERMISSION_TTL: Duration = Duration::from_secs(5);
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before retrying a failed defragmentation.
+/// After rewriting this much history, a member renews its checkpoint, which would keep a second copy.
+const REPLACED_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Delay before retrying a failed defragmentation or rewrite.
 const RECLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -125,18 +127,28 @@ impl Ops {
 
     /// Rejects a command because of NOSPACE without logging it: the log's reserve is for commands that free space.
     /// `None` if it may be proposed.
-    pub(super) async fn rejection_for_space(&self, command: &Command, deadline: Deadline) -> Option<Rejection> {
+    pub(super) async fn rejection_for_space(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Result<Option<Rejection>, OpsError> {
         if !self.inner.space.has_alarm.load(Ordering::Relaxed) {
-            return None;
+            return Ok(None);
         }
-        let rejection = || {
-            let engine = self.store().engine();
-            state::rejection_by_alarm(engine.view().as_ref(), command).ok().flatten()
-        };
-        rejection()?;
+        let rejection = || state::rejection_by_alarm(&*self.store().engine().view(), command).ok().flatten();
         // The alarm may have been cleared already.
-        Box::pin(self.read_barrier(deadline)).await.ok()?;
-        rejection()
+        if rejection().is_none() || Box::pin(self.read_barrier(deadline)).await.is_err() {
+            return Ok(None);
+        }
+        let rejection = rejection();
+        if rejection.is_none() || command.idempotency.is_none() {
+            return Ok(rejection);
+        }
+        // A repetition gets its first outcome from apply.
+        let command = Box::new(command.clone());
+        let is_first = move |view: &dyn View| matches!(state::is_repetition(view, &command), Ok(false));
+        let is_first = Box::pin(self.lookup(RequestClass::Data(Priority::P1), deadline, is_first)).await?;
+        Ok(rejection.filter(|_| is_first))
     }
 
     /// Rewrites the state's files without deleted rows. Holds `permit` until then, even if the caller is dropped.
@@ -298,6 +310,40 @@ pub async fn run_space_recovery(ops: Ops) {
     }
 }
 
+/// Frees the space of compacted history. Apart from [`run_space_recovery`], which must not wait for its steps.
+pub async fn run_history_rewrite(ops: Ops) {
+    let mut replaced_bytes = 0;
+    loop {
+        rt::sleep(RECLAIM_INTERVAL).await;
+        if !may_replace_files(&ops) {
+            continue;
+        }
+        if let Err(error) = rewrite_some_history(&ops, &mut replaced_bytes).await {
+            let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
+            let doc = "docs/OPERATIONS.md#space-after-a-compaction";
+            tracing::warn!(%error, retry_s, doc, "history rewrite failed");
+            rt::sleep(RECLAIM_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// RocksDB stops all writes if a compaction reads a corrupt block, and the receiver of a snapshot needs the old files.
+fn may_replace_files(ops: &Ops) -> bool {
+    ops.store().damage().is_none() && !ops.replica().has_snapshot_receivers()
+}
+
+/// `replaced_bytes` counts the files that the checkpoint may still keep.
+async fn rewrite_some_history(ops: &Ops, replaced_bytes: &mut u64) -> Result<(), EngineError> {
+    let (engine, quota_bytes) = (ops.store().engine(), ops.limits().quota_bytes_max);
+    *replaced_bytes += rt::spawn_blocking(move || engine.reclaim_space(quota_bytes)).await??;
+    let kept_bytes_max = if ops.space().level == SpaceLevel::Enough { REPLACED_BYTES_MAX } else { 0 };
+    if *replaced_bytes > kept_bytes_max && may_replace_files(ops) {
+        ops.replica().renew_checkpoint().await?;
+        *replaced_bytes = 0;
+    }
+    Ok(())
+}
+
 /// Makes a checkpoint, and with the next call purges the log up to it. A leader keeps what running followers lack:
 /// their disks are probably short too, and have no space for a snapshot.
 async fn trim_log(ops: &Ops) {
@@ -335,8 +381,7 @@ impl Reclaimed {
 
 /// Releases the space freed by compaction. Once per compaction and after its GC, because it rewrites the whole state.
 async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
-    let engine = ops.store().engine();
-    let gc_upto = mvcc::gc_revision(engine.view().as_ref()).unwrap_or(reclaimed.upto);
+    let gc_upto = mvcc::gc_revision(&*ops.store().engine().view()).unwrap_or(reclaimed.upto);
     // The old files are deleted last.
     let (disk, dir) = (Arc::clone(&ops.inner.disk), ops.inner.data_dir.clone());
     let free = rt::spawn_blocking(move || disk.free_bytes(&dir)).await.and_then(|free| free).unwrap_or(0);

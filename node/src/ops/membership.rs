@@ -300,6 +300,8 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
             );
         }
         LeaderEvent::Election => tracing::info!(term, "leader election started"),
+        // This member has stopped its own Raft.
+        LeaderEvent::Lost if ops.halt().is_stopping() => {}
         LeaderEvent::Lost if ops.is_disk_stalled() => {
             tracing::warn!(
                 event = "leader",

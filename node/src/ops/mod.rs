@@ -63,6 +63,7 @@ use std::time::Duration;
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 pub use admission::Requester;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
@@ -188,6 +189,7 @@ struct Inner {
     wal_dir: std::path::PathBuf,
     _locks: Vec<Arc<dyn DiskLock>>,
     watch_permits: watch_steps::WatchPermits,
+    completion_lookups: Arc<Semaphore>,
     leases: Arc<Mutex<LeaseTable>>,
     lease_epoch: rt::Instant,
     hub: Arc<WatchHub>,
@@ -244,6 +246,7 @@ impl Ops {
             wal_dir: deps.wal_dir,
             _locks: deps.locks,
             watch_permits: watch_steps::WatchPermits::default(),
+            completion_lookups: Arc::new(Semaphore::new(reads::COMPLETION_LOOKUPS_MAX)),
             leases: deps.leases,
             lease_epoch: deps.lease_epoch,
             hub: deps.hub,
@@ -296,6 +299,7 @@ impl Ops {
         halt.supervise("disk-space", disk_space::run(ops.clone()));
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));
+        halt.supervise("history-rewrite", disk_space::run_history_rewrite(ops.clone()));
         halt.supervise("membership-monitor", membership::run_status_log(ops.clone()));
         if learners == LearnerPromotion::BecomeVoters {
             halt.supervise("learner-promotion", learner_promotion::run(ops.clone()));
@@ -436,7 +440,7 @@ impl Ops {
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
         self.check_write_stop()?;
-        if let Some(rejection) = self.rejection_for_space(&command, deadlines.propose_by).await {
+        if let Some(rejection) = self.rejection_for_space(&command, deadlines.propose_by).await? {
             return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
         let traced = trace.map(|trace| (trace, rt::now()));

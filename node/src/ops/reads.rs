@@ -18,6 +18,10 @@ const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;
 /// Under overload, reads request their read index together, this often. They would wait far longer in their queue.
 const SHARED_ROUND_INTERVAL: Duration = Duration::from_millis(25);
 
+/// Concurrent lookups of [`RequestClass::Completion`]. Neither limits nor overload reject those, so a flood of them
+/// would keep out all gets.
+pub(super) const COMPLETION_LOOKUPS_MAX: usize = rt::LOOKUP_THREADS / 4;
+
 /// Reads of the same kind touch about as many rows. `None`: unknown.
 pub type ReadKind = Option<u64>;
 
@@ -105,13 +109,37 @@ impl Ops {
         if let Some(result) = NonBlockingView::new(self.store().engine().view()).try_read(&read) {
             return Ok(result);
         }
-        let store = Arc::clone(self.store());
-        let read = move |_attempt: &ReadAttempt<'_>| read(&*store.engine().view());
-        // The pool would treat P2 as a long scan.
-        let class = if class == RequestClass::Data(Priority::P2) { RequestClass::Data(Priority::P1) } else { class };
         // Boxed, to keep the future small for cached rows.
-        let result = Box::pin(rt::lookups().read(self.read_info(None, class, start_by), read)).await;
-        result.map_err(|not_run| self.not_run(not_run))
+        Box::pin(self.lookup_in_pool(class, start_by, read)).await
+    }
+
+    async fn lookup_in_pool<T: Send + 'static>(
+        &self,
+        class: RequestClass,
+        start_by: Deadline,
+        read: impl Fn(&dyn View) -> T + Send + 'static,
+    ) -> Result<T, OpsError> {
+        let rejected = || self.reject_by_overload(class.priority());
+        let permit = if class == RequestClass::Completion {
+            let permit = rt::timeout(start_by.remaining(), Arc::clone(&self.inner.completion_lookups).acquire_owned());
+            // The semaphore is never closed.
+            permit.await.map_err(|_elapsed| rejected())?.ok()
+        } else {
+            None
+        };
+        let store = Arc::clone(self.store());
+        // The thread keeps the permit, because the caller may be dropped while the disk hangs.
+        let read = move |_attempt: &ReadAttempt<'_>| {
+            let _held = &permit;
+            read(&*store.engine().view())
+        };
+        // The pool would treat P2 as a long scan.
+        let queued_as =
+            if class == RequestClass::Data(Priority::P2) { RequestClass::Data(Priority::P1) } else { class };
+        match rt::lookups().read(self.read_info(None, queued_as, start_by), read).await {
+            Err(NotRun::Busy(_)) => Err(rejected()),
+            result => Ok(result?),
+        }
     }
 
     fn read_info(&self, kind: ReadKind, class: RequestClass, start_by: Deadline) -> ReadInfo {

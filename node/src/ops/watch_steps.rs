@@ -6,6 +6,7 @@
 //!   history                                                rt::reads
 //! ```
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -23,13 +24,13 @@ const VALUE_READERS_MAX: usize = rt::LOOKUP_THREADS / 4;
 
 /// Streams wait for them in FIFO order.
 pub(super) struct WatchPermits {
-    history: Semaphore,
-    values: Semaphore,
+    history: Arc<Semaphore>,
+    values: Arc<Semaphore>,
 }
 
 impl Default for WatchPermits {
     fn default() -> Self {
-        Self { history: Semaphore::new(HISTORY_READERS_MAX), values: Semaphore::new(VALUE_READERS_MAX) }
+        Self { history: Semaphore::new(HISTORY_READERS_MAX).into(), values: Semaphore::new(VALUE_READERS_MAX).into() }
     }
 }
 
@@ -48,15 +49,16 @@ impl Ops {
         }
         // The semaphores are never closed.
         let WatchPermits { history, values } = &self.inner.watch_permits;
-        let (pool, _permit) = if priority == Priority::P0 {
+        let (pool, permit) = if priority == Priority::P0 {
             (rt::essential_reads(), None)
         } else if stream.has_unsynced() {
-            (rt::reads(), history.acquire().await.ok())
+            (rt::reads(), Arc::clone(history).acquire_owned().await.ok())
         } else {
-            (rt::lookups(), values.acquire().await.ok())
+            (rt::lookups(), Arc::clone(values).acquire_owned().await.ok())
         };
         let (engine, now) = (self.store().engine(), now());
-        let (step, stream) = pool.run_step(move || (stream.next(&engine, now), stream)).await?;
+        // The thread keeps the permit, because the client may close the stream while the disk hangs.
+        let (step, stream, _permit) = pool.run_step(move || (stream.next(&engine, now), stream, permit)).await?;
         *slot = Some(stream);
         Ok(step?)
     }

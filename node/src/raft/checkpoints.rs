@@ -506,6 +506,10 @@ mod tests {
             self.0.unflushed_deletions()
         }
 
+        fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+            self.0.reclaim_space(quota_bytes)
+        }
+
         fn defragment(&self) -> Result<(), EngineError> {
             self.0.defragment()
         }

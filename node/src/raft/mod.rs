@@ -399,6 +399,10 @@ impl Replica {
         self.checkpoints.renew().await
     }
 
+    pub fn has_snapshot_receivers(&self) -> bool {
+        self.checkpoints.receivers().is_any_active()
+    }
+
     /// The snapshots that this member is sending.
     pub fn snapshot_transfers(&self) -> Vec<holdfast_proto::peer::SnapshotProgress> {
         self.checkpoints.receivers().progress()

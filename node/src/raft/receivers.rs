@@ -67,6 +67,15 @@ impl Receivers {
         Transfer { receivers: self.clone(), member }
     }
 
+    /// Whether a member receives a snapshot, or may soon continue with the same files.
+    pub fn is_any_active(&self) -> bool {
+        self.members.lock().values().any(|state| match state {
+            ReceiverState::Offered | ReceiverState::Receiving { .. } => true,
+            ReceiverState::CatchingUp { since, .. } => rt::elapsed_since(*since) < PROGRESS_TIMEOUT,
+            ReceiverState::Silent => false,
+        })
+    }
+
     pub fn progress(&self) -> Vec<SnapshotProgress> {
         let of_member = |(&member_id, state): (&u64, &ReceiverState)| {
             let ReceiverState::Receiving { total_bytes, unsent_bytes } = state else { return None };

@@ -17,9 +17,9 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Rejection};
 
+use super::command;
 use super::command_error::CommandError;
 use super::meta::corrupt_row;
-use super::{command, idempotency};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
 use crate::types::MemberId;
@@ -64,11 +64,10 @@ pub fn alarms_raised(view: &dyn View, kind: AlarmType) -> Result<Vec<(MemberId, 
     Ok(of_kind.map(|((_, member), by)| (*member, *by)).collect())
 }
 
-/// The rejection that apply would return. Checking early saves a log entry.
+/// The rejection that apply would return, unless the command is a repetition. Checking early saves a log entry.
 pub fn rejection_by_alarm(view: &dyn View, command: &Command) -> Result<Option<Rejection>, EngineError> {
     let Some(request) = &command.request else { return Ok(None) };
     match Alarms::load(view)?.check_alarms(request) {
-        Err(CommandError::Rejected(_)) if idempotency::is_repetition(view, command)? => Ok(None),
         Err(CommandError::Rejected(rejection)) => Ok(Some(rejection)),
         Err(CommandError::Read(_) | CommandError::Unknown | CommandError::UnsupportedLevel(_)) | Ok(()) => Ok(None),
     }

@@ -138,7 +138,7 @@ pub trait View {
 /// In bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// On disk and in memtables.
+    /// In current files and in memtables.
     pub total_bytes: u64,
     /// Estimated live data.
     pub live_bytes: u64,
@@ -164,6 +164,10 @@ pub trait Engine: Debug + Send + Sync + 'static {
 
     /// Unflushed deletions, which scans must skip, in the column with the most.
     fn unflushed_deletions(&self) -> Result<u64, EngineError>;
+
+    /// Frees some space of deleted history, if that is worth the writes by now, or if the state nears `quota_bytes`.
+    /// Call it regularly; it may take seconds. Returns the size of the files that it has replaced.
+    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError>;
 
     /// Returns the space of deleted data to the file system, online.
     fn defragment(&self) -> Result<(), EngineError>;

@@ -149,6 +149,10 @@ impl Engine for Generation {
         self.engine.unflushed_deletions()
     }
 
+    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+        self.damage.check(self.engine.reclaim_space(quota_bytes))
+    }
+
     fn defragment(&self) -> Result<(), EngineError> {
         self.damage.check(self.engine.defragment())
     }

@@ -177,6 +177,11 @@ impl Engine for MemoryEngine {
         Ok(0)
     }
 
+    fn reclaim_space(&self, _quota_bytes: u64) -> Result<u64, EngineError> {
+        // Only `defragment` frees space here, so that simulated members reach their quota.
+        Ok(0)
+    }
+
     fn defragment(&self) -> Result<(), EngineError> {
         self.check_failed()?;
         self.state.write().dead_bytes = 0;
@@ -259,6 +264,13 @@ struct MemoryView<'a> {
 impl View for MemoryView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.state.rows.get(&column).and_then(|rows| rows.get(key)).cloned())
+    }
+
+    /// Misses a quarter of the rows, other ones after each write, so that the simulator covers both paths of a lookup.
+    fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let written_bytes = self.state.live_bytes + self.state.dead_bytes;
+        let draw = crc32fast::hash(&[&written_bytes.to_le_bytes(), key].concat());
+        if draw.is_multiple_of(4) { Err(EngineError::NotCached) } else { self.get(column, key) }
     }
 
     fn seek_scan(

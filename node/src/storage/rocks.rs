@@ -21,10 +21,13 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod checkpoint;
+mod garbage;
+mod options;
 #[cfg(test)]
 mod tests;
 mod view;
 
+use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fmt;
 use std::fs;
@@ -33,33 +36,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use librocksdb_sys as ffi;
+use parking_lot::Mutex;
 use rocksdb::{
-    AsRawPtr, BlockBasedOptions, BottommostLevelCompaction, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompactionStyle, DBCompressionType, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
-    InfoLogger, LogLevel, Options, WriteBatch, WriteBufferManager, WriteOptions, properties,
+    AsRawPtr, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, LiveFile, Options, WriteBatch, WriteBufferManager,
+    WriteOptions, properties,
 };
 
+use self::garbage::{Headroom, HistoryRewrite};
+use self::options::unused_options;
 use self::view::RocksView;
 use super::{Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, Usage, View};
 use crate::env::{Disk as _, RealDisk};
-
-/// Minimum age of a file that is rewritten only to drop sequence numbers.
-const RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
+use crate::rt;
 
 /// Free space that a rewrite of all files must leave, so that it raises no alarm.
 const REWRITE_RESERVE_BYTES: u64 = 512 * 1024 * 1024;
-
-/// Size at which RocksDB rewrites its manifest, unless its live part is larger.
-const MANIFEST_BYTES: usize = 1024 * 1024;
-
-/// Size of the first level of the columns without values. A flush adds about a megabyte from all over their keys, and
-/// every few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.
-const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
-
-/// Twice the default, because every write adds a row to this column, and reads of current keys do not need it.
-const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
-/// Files are compacted soon if half of this many consecutive rows are deletions.
-const DELETIONS_WINDOW: usize = 1024;
 
 /// Space for the type, column and lengths of a row in a write batch, and for the header of the batch.
 const ROW_HEADER_BYTES_MAX: usize = 12;
@@ -118,8 +110,8 @@ impl fmt::Debug for RocksEngineFactory {
     }
 }
 
-impl EngineFactory for RocksEngineFactory {
-    fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
+impl RocksEngineFactory {
+    fn open_engine(&self, dir: &Path) -> Result<RocksEngine, EngineError> {
         fs::create_dir_all(dir).map_err(|error| EngineError::from_io(error, dir))?;
         let mut options = self.database_options();
         options.create_missing_column_families(true);
@@ -137,7 +129,13 @@ impl EngineFactory for RocksEngineFactory {
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|error| engine_error(error, dir))?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        Ok(Arc::new(RocksEngine { db, dir: dir.to_owned(), unlogged }))
+        Ok(RocksEngine { history_rewrite: Mutex::default(), db, dir: dir.to_owned(), unlogged })
+    }
+}
+
+impl EngineFactory for RocksEngineFactory {
+    fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
+        Ok(Arc::new(self.open_engine(dir)?))
     }
 
     fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
@@ -185,121 +183,6 @@ fn check_columns(options: &Options, dir: &Path) -> Result<Vec<String>, EngineErr
     Ok(present.into_iter().filter(|name| Column::ALL.iter().all(|column| column.name() != name)).collect())
 }
 
-/// The logarithm of the number of shards, with at least 32 files each.
-fn table_cache_shard_bits(open_files_max: i32) -> i32 {
-    i32::try_from((open_files_max / 32).max(1).ilog2()).unwrap_or(0)
-}
-
-impl RocksEngineFactory {
-    fn database_options(&self) -> Options {
-        let mut options = Options::default();
-        options.set_atomic_flush(true);
-        options.set_paranoid_checks(true);
-        record_file_checksums(&options);
-        options.set_write_buffer_manager(&self.memtables);
-        options.set_max_background_jobs(self.limits.background_jobs_max);
-        options.set_max_open_files(self.limits.open_files_max);
-        // Each shard holds at least one file, so the default of 64 shards would exceed a low limit.
-        options.set_table_cache_num_shard_bits(table_cache_shard_bits(self.limits.open_files_max));
-        // Otherwise opening reads a block of every file.
-        options.set_skip_stats_update_on_db_open(true);
-        // Otherwise the kernel writes a whole file at once, which delays the log's syncs.
-        options.set_bytes_per_sync(1024 * 1024);
-        options.set_avoid_unnecessary_blocking_io(true);
-        // Each checkpoint copies this file, and RocksDB's default lets it grow to a gigabyte.
-        options.set_max_manifest_file_size(MANIFEST_BYTES);
-        options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, log_message));
-        options.set_stats_dump_period_sec(0);
-        options.set_stats_persist_period_sec(0);
-        options
-    }
-
-    fn column_options(&self, column: Column) -> Options {
-        let mut blocks = BlockBasedOptions::default();
-        blocks.set_block_cache(&self.block_cache);
-        blocks.set_format_version(6);
-        blocks.set_checksum_type(ChecksumType::XXH3);
-        // So that the cache's size limits indexes and filters too.
-        blocks.set_cache_index_and_filter_blocks(true);
-        blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
-        blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-
-        let mut options = Options::default();
-        delay_recompaction(&options);
-        // Scans must skip deletions until they are compacted.
-        options.add_compact_on_deletion_collector_factory(DELETIONS_WINDOW, DELETIONS_WINDOW / 2, 0.0);
-        options.set_compression_type(DBCompressionType::Lz4);
-        options.set_level_compaction_dynamic_level_bytes(true);
-        // The shared budget triggers flushes, not a single busy column.
-        options.set_write_buffer_size(self.limits.memtables_bytes_max);
-        options.set_max_write_buffer_number(3);
-        options.set_arena_block_size((self.limits.memtables_bytes_max / 256).clamp(4 * 1024, 256 * 1024));
-        if column != Column::History {
-            options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
-            options.set_target_file_size_base(BASE_LEVEL_BYTES / 2);
-        }
-        match column {
-            // Point reads, often of missing keys, which the bloom filters answer.
-            Column::Current | Column::Idempotency => {
-                blocks.set_bloom_filter(10.0, false);
-                blocks.set_block_size(4 * 1024);
-            }
-            // Values of up to megabytes, read by known revisions. Keys only increase, so files never overlap and are
-            // not rewritten between levels: blob files are not needed.
-            Column::History => blocks.set_block_size(16 * 1024),
-            Column::Versions => {
-                blocks.set_block_size(8 * 1024);
-                options.set_level_zero_file_num_compaction_trigger(VERSIONS_FLUSHES_PER_COMPACTION);
-            }
-            // Keys only increase here too. Leveled compaction would keep a file with a few rows for every flush.
-            Column::Times => options.set_compaction_style(DBCompactionStyle::Universal),
-            Column::Lease | Column::LeaseKey | Column::Meta | Column::Auth => blocks.set_block_size(4 * 1024),
-        }
-        options.set_block_based_table_factory(&blocks);
-        options
-    }
-}
-
-/// Passes RocksDB's messages to the node's log, which never blocks. RocksDB writes them while it holds the lock that
-/// every view needs. So with a log file of its own, a disk that hangs would stop all reads and status calls.
-fn log_message(level: LogLevel, message: &str) {
-    let detail = message.trim_end();
-    match level {
-        LogLevel::Error | LogLevel::Fatal => tracing::warn!(detail, "rocksdb error"),
-        LogLevel::Warn => tracing::debug!(detail, "rocksdb warning"),
-        // The options, at each start.
-        LogLevel::Debug | LogLevel::Info | LogLevel::Header => {}
-    }
-}
-
-/// For column families that this version does not use, such as RocksDB's default one. To recover from a full disk,
-/// RocksDB needs space for the largest possible memtable, 64 MiB by default.
-fn unused_options() -> Options {
-    let mut options = Options::default();
-    options.set_write_buffer_size(64 * 1024);
-    options
-}
-
-/// Files written while a view is open keep sequence numbers, which RocksDB drops later by rewriting the file. As some
-/// view is nearly always open, it would write every flush twice.
-#[allow(unsafe_code)]
-fn delay_recompaction(options: &Options) {
-    // SAFETY: `options` is alive for the call, which sets a number in it.
-    unsafe { ffi::rocksdb_options_set_bottommost_file_compaction_delay(options.as_raw_ptr(), RECOMPACT_MIN_AGE_S) }
-}
-
-/// Stores a crc32c of each file in the manifest. Only the C API has this option.
-#[allow(unsafe_code)]
-fn record_file_checksums(options: &Options) {
-    // SAFETY: `options` is alive for the whole block, and holds its own reference to the factory, so the C API requires
-    // us to release ours.
-    unsafe {
-        let factory = ffi::rocksdb_file_checksum_gen_crc32c_factory_create();
-        ffi::rocksdb_options_set_file_checksum_gen_factory(options.as_raw_ptr(), factory);
-        ffi::rocksdb_file_checksum_gen_factory_destroy(factory);
-    }
-}
-
 #[allow(unsafe_code)]
 fn verify_file_checksums(db: &DB) -> Result<(), String> {
     let mut error = std::ptr::null_mut();
@@ -317,6 +200,7 @@ fn verify_file_checksums(db: &DB) -> Result<(), String> {
 }
 
 struct RocksEngine {
+    history_rewrite: Mutex<HistoryRewrite>,
     db: DB,
     dir: PathBuf,
     /// Disables the write-ahead log.
@@ -361,6 +245,32 @@ impl RocksEngine {
         Column::ALL.into_iter().map(|column| self.number(column, property)).sum()
     }
 
+    fn history_files(&self) -> Result<Vec<LiveFile>, EngineError> {
+        let mut files = self.db.live_files().map_err(|error| self.error(error))?;
+        files.retain(|file| file.column_family_name == Column::History.name());
+        Ok(files)
+    }
+
+    /// Both keys are included. `None` is the end of the column.
+    fn compact(
+        &self,
+        column: Column,
+        first_key: Option<Vec<u8>>,
+        last_key: Option<Vec<u8>>,
+        options: &CompactOptions,
+    ) -> Result<(), EngineError> {
+        let errors_before = self.background_errors()?;
+        self.check_running()?;
+        self.db.compact_range_cf_opt(self.family(column), first_key, last_key, options);
+        // Compaction returns no result.
+        self.check_running()?;
+        if self.background_errors()? != errors_before {
+            let detail = format!("compaction failed in {}: see \"rocksdb error\" in the log", self.dir.display());
+            return Err(EngineError::Io(io::Error::other(detail)));
+        }
+        Ok(())
+    }
+
     /// Flushes and compactions that failed since opening.
     fn background_errors(&self) -> Result<u64, EngineError> {
         let count = self.db.property_int_value(properties::BACKGROUND_ERRORS);
@@ -395,7 +305,8 @@ impl Engine for RocksEngine {
     fn usage(&self) -> Result<Usage, EngineError> {
         let memtables_bytes = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
         Ok(Usage {
-            total_bytes: self.sum(properties::TOTAL_SST_FILES_SIZE)? + memtables_bytes,
+            // Without replaced files that a long scan keeps, or a backup could raise the alarm for the quota.
+            total_bytes: self.sum(properties::LIVE_SST_FILES_SIZE)? + memtables_bytes,
             live_bytes: self.sum(properties::ESTIMATE_LIVE_DATA_SIZE)? + memtables_bytes,
         })
     }
@@ -406,8 +317,23 @@ impl Engine for RocksEngine {
         columns.map(of).try_fold(0_u64, |most, deletions| Ok(most.max(deletions?)))
     }
 
+    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+        let headroom = Headroom {
+            quota: quota_bytes.saturating_sub(self.sum(properties::LIVE_SST_FILES_SIZE)?),
+            disk: RealDisk.free_bytes(&self.dir).unwrap_or(u64::MAX),
+        };
+        let (files, mut rewrite) = (self.history_files()?, self.history_rewrite.lock());
+        let (deleted_part, before) =
+            (|| garbage::deleted_part(&self.db, self.family(Column::History)), rewrite.clone());
+        let Some(step) = rewrite.next_step(&files, deleted_part, headroom, rt::now()) else { return Ok(0) };
+        // The next call repeats a step that has failed.
+        self.compact(Column::History, step.first_key, step.last_key, &CompactOptions::default())
+            .inspect_err(|_| *rewrite = before)?;
+        let kept: BTreeSet<String> = self.history_files()?.into_iter().map(|file| file.name).collect();
+        Ok(garbage::total_bytes(files.iter().filter(|file| !kept.contains(&file.name))))
+    }
+
     fn defragment(&self) -> Result<(), EngineError> {
-        let errors_before = self.background_errors()?;
         // By default RocksDB skips files of the last level that nothing overlaps. They may have deleted rows that a
         // view has kept, so they are rewritten too if a second copy fits.
         let mut options = CompactOptions::default();
@@ -415,17 +341,7 @@ impl Engine for RocksEngine {
         if RealDisk.free_bytes(&self.dir).is_ok_and(|free| free >= needed_bytes) {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
-        for column in Column::ALL {
-            self.check_running()?;
-            self.db.compact_range_cf_opt(self.family(column), None::<&[u8]>, None::<&[u8]>, &options);
-        }
-        // Compaction returns no result.
-        self.check_running()?;
-        if self.background_errors()? != errors_before {
-            let detail = format!("compaction failed in {}: see \"rocksdb error\" in the log", self.dir.display());
-            return Err(EngineError::Io(io::Error::other(detail)));
-        }
-        Ok(())
+        Column::ALL.into_iter().try_for_each(|column| self.compact(column, None, None, &options))
     }
 
     fn verify(&self) -> Result<(), EngineError> {

@@ -40,6 +40,7 @@ pub enum RequestClass {
     /// A further part of a long read. Has P2, but is not rejected, because its client would read everything again.
     Continuation,
     /// The ranges of a write. The same, and no switch stops them, because the write may be executed already.
+    /// Also the check whether a write releases a lock or a lease.
     Completion,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_proto::etcdserverpb::WatchResponse;
 
 use super::catch_up::CatchUpResult;
-use super::response::{LazyView, ResponseBuffer, ResponseBuilder, Sent};
+use super::response::{LazyView, PrevKvOption, ResponseBuffer, ResponseBuilder, Sent};
 use super::state_source::StateSource;
 use super::stream::{WatchError, WatchStream};
 use super::stream_queues::PopResult;
@@ -95,7 +95,8 @@ impl WatchStream {
                 PopResult::Batch(batch) => {
                     let added = batch.events.iter().try_for_each(|event| builder.add(event, view));
                     through = batch.revision;
-                    taken.push(batch);
+                    // Only reads of previous values can fail.
+                    taken.extend(matches!(watcher.prev_kv, PrevKvOption::Attach).then_some(batch));
                     if added.is_err() {
                         self.queues.put_back(id, taken, self.hub.limits());
                         return added;

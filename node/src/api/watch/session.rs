@@ -1,6 +1,6 @@
 //! A watch stream that is served from this member's state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +34,9 @@ const RECENT_REVISIONS: i64 = 1000;
 
 /// The inputs of a session. They never end: a client that has closed its side may still receive.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
+
+/// Watchers that have lost their permission, each with its cancellation. `None` if the last step has canceled it.
+type Revoked = BTreeMap<i64, Option<WatchResponse>>;
 
 /// So that clients that reconnected together are not notified together.
 fn with_jitter(interval: Duration) -> Duration {
@@ -111,7 +114,7 @@ impl Session {
                 break self.handle(request?).await?;
             }
             if let Some(revoked) = self.recheck_access().await? {
-                break revoked;
+                break revoked.into_values().flatten().collect();
             }
             let wake_at = match self.step().await {
                 Ok(Step::Responses(responses)) => break self.without_revoked(responses).await?,
@@ -181,10 +184,10 @@ impl Session {
 
     /// A step may wait for a thread, and then take events that were written after a permission was revoked.
     async fn without_revoked(&mut self, responses: Vec<WatchResponse>) -> Result<Vec<WatchResponse>, Status> {
-        let Some(canceled) = self.recheck_access().await? else { return Ok(responses) };
-        let ids: BTreeSet<i64> = canceled.iter().map(|response| response.watch_id).collect();
-        // Cancellations come first, because a progress notice of the stream would cover the dropped events.
-        Ok(canceled.into_iter().chain(responses.into_iter().filter(|kept| !ids.contains(&kept.watch_id))).collect())
+        Ok(match self.recheck_access().await? {
+            Some(revoked) => replace_revoked(responses, &revoked),
+            None => responses,
+        })
     }
 
     async fn handle(&mut self, request: WatchRequest) -> Result<Vec<WatchResponse>, Status> {
@@ -230,14 +233,14 @@ impl Session {
     }
 
     /// Cancels watchers that lost read permission. Events after the change have not been sent yet.
-    async fn recheck_access(&mut self) -> Result<Option<Vec<WatchResponse>>, Status> {
+    async fn recheck_access(&mut self) -> Result<Option<Revoked>, Status> {
         let changes = Some(self.context.ops().auth_cache().changes());
         if changes == self.checked_auth_changes {
             return Ok(None);
         }
         // The member that had the stream may know of permissions that this one has not applied.
         let mut may_be_stale = self.checked_auth_changes.is_none();
-        let mut revoked = Vec::new();
+        let mut revoked = Revoked::new();
         for (number, (id, AuthorizedWatch { keys, caller })) in self.authorized_watches.clone().into_iter().enumerate()
         {
             if number % CHECKS_BETWEEN_YIELDS == CHECKS_BETWEEN_YIELDS - 1 {
@@ -257,7 +260,7 @@ impl Session {
                 Err(unreadable) => return Err(unreadable),
             };
             let engine = self.context.ops().store().engine();
-            revoked.extend(self.watchers().revoke(WatchId(id), &go_status_text(&rejected), &engine)?);
+            revoked.insert(id, self.watchers().revoke(WatchId(id), &go_status_text(&rejected), &engine)?);
         }
         self.checked_auth_changes = changes;
         Ok((!revoked.is_empty()).then_some(revoked))
@@ -270,6 +273,15 @@ impl Session {
         self.rpc.record_response(&response);
         response
     }
+}
+
+/// Leaves only one cancellation of each revoked watcher. Those come first, because a progress notice of the stream
+/// would cover the dropped events.
+fn replace_revoked(responses: Vec<WatchResponse>, revoked: &Revoked) -> Vec<WatchResponse> {
+    let (of_revoked, others): (Vec<_>, Vec<_>) =
+        responses.into_iter().partition(|it| revoked.contains_key(&it.watch_id));
+    let canceled_by_step = of_revoked.into_iter().filter(|response| response.canceled);
+    revoked.values().flatten().cloned().chain(canceled_by_step).chain(others).collect()
 }
 
 /// Formats a status like grpc-go: clients search etcd's responses for this text.
@@ -288,5 +300,19 @@ async fn sleep_or_pending(after: Option<Duration>) {
     match after {
         Some(after) => rt::sleep(after).await,
         None => futures::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revoked_watcher_gets_no_events_even_if_the_step_has_canceled_it() {
+        let events = |watch_id| WatchResponse { watch_id, events: vec![Default::default()], ..Default::default() };
+        let canceled = |watch_id| WatchResponse { watch_id, canceled: true, ..Default::default() };
+        let revoked = Revoked::from([(2, Some(canceled(2))), (3, None)]);
+        let sent = replace_revoked(vec![events(1), events(2), events(3), canceled(3)], &revoked);
+        assert_eq!(sent, [canceled(2), canceled(3), events(1)]);
     }
 }

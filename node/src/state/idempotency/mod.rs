@@ -47,7 +47,7 @@ pub fn record_usage(view: &dyn View) -> Result<RecordUsage, EngineError> {
 }
 
 /// Whether apply would answer the command from a record.
-pub(super) fn is_repetition(view: &dyn View, command: &Command) -> Result<bool, EngineError> {
+pub fn is_repetition(view: &dyn View, command: &Command) -> Result<bool, EngineError> {
     Ok(KeyedWrite::of(view, command)?.is_some_and(|keyed| matches!(keyed.find_outcome(view), Ok(Some(_)))))
 }
 

@@ -7,10 +7,12 @@ use std::thread;
 use std::time::Duration;
 
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
-use rocksdb::{DB, Options};
+use rocksdb::{DB, Options, WaitForCompactOptions};
 use tempfile::TempDir;
 
-use super::{DELETIONS_WINDOW, RocksEngineFactory, RocksLimits, message_error, write_error};
+use super::options::DELETIONS_WINDOW;
+use super::{RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
+use crate::rt::TestRng;
 use crate::storage::{Batch, Column, Engine, EngineError, EngineFactory, Scan, is_no_space};
 
 const KEYS: usize = 20_000;
@@ -33,7 +35,7 @@ fn skipped_tombstones(engine: &dyn Engine, column: Column) -> u64 {
 
 #[test]
 fn tombstones_are_compacted_after_a_flush() {
-    for column in [Column::Current, Column::Versions, Column::History] {
+    for column in [Column::Current, Column::Versions] {
         let dir = TempDir::new().unwrap();
         let engine = open(&dir.path().join("state"));
         let key = |number: usize| format!("queue/{number:06}");
@@ -180,4 +182,70 @@ fn time_index_keeps_no_file_for_each_flush() {
     // If compactions fall behind, RocksDB stops writes at 36 files.
     let files = engine.checkpoint(&dir.path().join("copy")).unwrap().files;
     assert!(files.len() < 50, "{files:?}");
+}
+
+/// [`KEYS`] rows with the even numbers as keys, 20 MB in the last level.
+fn open_filled(dir: &Path, column: Column) -> RocksEngine {
+    let engine = RocksEngineFactory::default().open_engine(dir).unwrap();
+    let (mut puts, mut rng) = (Batch::default(), TestRng::new(1));
+    for number in 0..KEYS {
+        let value: Vec<u8> = (0..128).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        puts.put(column, format!("{:06}", 2 * number), value);
+    }
+    engine.write(puts).and_then(|()| engine.defragment()).unwrap();
+    engine
+}
+
+fn delete_every(nth: usize, column: Column) -> Batch {
+    let mut batch = Batch::default();
+    (0..KEYS).step_by(nth).for_each(|number| batch.delete(column, format!("{:06}", 2 * number)));
+    batch
+}
+
+/// After all compactions that RocksDB starts by itself.
+fn deletions_in_files(engine: &RocksEngine) -> u64 {
+    engine.flush().unwrap();
+    engine.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    engine.db.live_files().unwrap().iter().map(|file| file.num_deletions).sum()
+}
+
+#[test]
+fn history_is_rewritten_only_for_much_garbage_or_near_the_quota() {
+    for (nth, quota_bytes) in [(4, u64::MAX), (KEYS, 22 << 20)] {
+        let dir = TempDir::new().unwrap();
+        let engine = open_filled(dir.path(), Column::History);
+        engine.write(delete_every(20, Column::History)).unwrap();
+        assert_eq!(deletions_in_files(&engine), 1000);
+        assert_eq!(engine.reclaim_space(u64::MAX).unwrap(), 0);
+
+        engine.write(delete_every(nth, Column::History)).and_then(|()| engine.flush()).unwrap();
+        drop(engine);
+        let engine = RocksEngineFactory::default().open_engine(dir.path()).unwrap();
+        assert!(engine.reclaim_space(quota_bytes).unwrap() > 0, "every {nth}th row is deleted");
+        assert_eq!(engine.history_files().unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn replaced_files_that_a_scan_keeps_do_not_count_for_the_quota() {
+    let dir = TempDir::new().unwrap();
+    let engine = open_filled(dir.path(), Column::History);
+    let (before, mut during) = (engine.usage().unwrap().total_bytes, u64::MAX);
+    let mut rewrite = |_: &[u8], _: &[u8]| {
+        engine.defragment().unwrap();
+        during = engine.usage().unwrap().total_bytes;
+        ControlFlow::Break(())
+    };
+    engine.view().scan(Column::History, Scan { from: b"", to: None, backwards: false }, &mut rewrite).unwrap();
+    assert!(during < before + before / 2, "{before} bytes, then {during}");
+}
+
+#[test]
+fn overwrites_with_gc_do_not_rewrite_all_versions() {
+    let dir = TempDir::new().unwrap();
+    let engine = open_filled(dir.path(), Column::Versions);
+    let mut batch = delete_every(20, Column::Versions);
+    (0..KEYS).step_by(20).for_each(|number| batch.put(Column::Versions, format!("{:06}", 2 * number + 1), "newer"));
+    engine.write(batch).unwrap();
+    assert_eq!(deletions_in_files(&engine), 1000);
 }

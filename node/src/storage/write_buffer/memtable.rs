@@ -194,12 +194,16 @@ impl ColumnRows {
 
 impl Memtable {
     /// A memtable that replaces this one. It already has the rows of `resident`. No batch may be written meanwhile.
-    pub fn next(&self, resident: Column) -> Self {
+    pub fn next(&self, resident: &[Column]) -> Self {
         let next = Self::default();
-        let last = self.indexed(resident, Index::ByHash, u64::MAX);
-        next.rows.write().columns.iter_mut().zip(&last.columns).for_each(|(column, last)| column.reserve_like(last));
-        let newest = last.columns[resident as usize].rows.iter().filter(|row| !row.is_replaced);
-        next.insert_flushed(resident, newest.map(Row::key_and_change).filter_map(|(key, value)| Some((key, value?))));
+        for (column, last) in next.rows.write().columns.iter_mut().zip(&self.rows.read().columns) {
+            column.reserve_like(last);
+        }
+        for &column in resident {
+            let last = self.indexed(column, Index::ByHash, u64::MAX);
+            let newest = last.columns[column as usize].rows.iter().filter(|row| !row.is_replaced);
+            next.insert_flushed(column, newest.map(Row::key_and_change).filter_map(|(key, value)| Some((key, value?))));
+        }
         next
     }
 
@@ -293,7 +297,8 @@ impl Memtable {
             for first in (0..row_count).step_by(LOCKED_ROWS_MAX) {
                 let table = self.rows.read();
                 let some = table.columns[column as usize].rows[first..].iter().take(LOCKED_ROWS_MAX);
-                changes.extend(some.filter(|row| !row.is_replaced).map(Row::key_and_change));
+                // The engine below has the rows from before the first batch.
+                changes.extend(some.filter(|row| row.batch > 0 && !row.is_replaced).map(Row::key_and_change));
             }
             // Stable, so the newest version of a key is its last.
             changes.sort_by(|(a, _), (b, _)| a.cmp(b));

@@ -30,8 +30,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use self::memtable::Memtable;
-use self::view::{BufferedView, MemtableView, RESIDENT};
-use super::{Batch, Checkpoint, Engine, EngineError, EngineFactory, Scan, ScanStep, Usage, View};
+use self::view::{BufferedView, MemtableView};
+use super::{Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, Scan, ScanStep, Usage, View};
 use crate::env::mutant_active;
 use crate::rt;
 
@@ -72,6 +72,8 @@ struct BufferedEngine {
 #[derive(Debug)]
 struct WriteBuffer {
     below: Arc<dyn Engine>,
+    /// The active memtable has all rows of these small columns, because async threads read them for most requests.
+    resident: Vec<Column>,
     memtable_bytes_max: usize,
     /// Locked only briefly: async threads need it for each view, and they queue behind a thread that waits to write.
     memtables: RwLock<Memtables>,
@@ -91,17 +93,31 @@ struct Memtables {
     flushed: u64,
 }
 
+fn all_rows(engine: &dyn Engine, column: Column) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
+    let mut rows = Vec::new();
+    engine.view().seek_scan(column, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
+        rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        ScanStep::Next
+    })?;
+    Ok(rows)
+}
+
 impl WriteBuffer {
     fn new(below: Arc<dyn Engine>, memtable_bytes_max: usize) -> Result<Self, EngineError> {
-        let mut resident = Vec::new();
-        below.view().seek_scan(RESIDENT, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
-            resident.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            ScanStep::Next
-        })?;
-        let active = Memtable::default();
-        active.insert_flushed(RESIDENT, resident);
+        let (active, mut resident) = (Memtable::default(), vec![Column::Meta]);
+        active.insert_flushed(Column::Meta, all_rows(&*below, Column::Meta)?);
+        match all_rows(&*below, Column::Auth) {
+            Ok(rows) => {
+                active.insert_flushed(Column::Auth, rows);
+                resident.push(Column::Auth);
+            }
+            // The state must open for its repair. Reads of the corrupt rows report the damage.
+            Err(EngineError::Corrupt { .. }) => {}
+            Err(error) => return Err(error),
+        }
         Ok(Self {
             below,
+            resident,
             memtable_bytes_max,
             memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None, flushed: 0 }),
             writing: Mutex::new(()),
@@ -123,6 +139,7 @@ impl WriteBuffer {
                     active: MemtableView::new(&memtables.active),
                     frozen,
                     base,
+                    resident: &self.resident,
                     base_lookups: 0.into(),
                 };
             }
@@ -148,7 +165,7 @@ impl WriteBuffer {
         if self.memtables.read().frozen.is_some() {
             return false;
         }
-        let next = Arc::new(active.next(RESIDENT));
+        let next = Arc::new(active.next(&self.resident));
         // A long scan may keep this memtable.
         active.earlier_rows.clear();
         let mut memtables = self.memtables.write();
@@ -235,6 +252,13 @@ impl Engine for BufferedEngine {
         let memtables = self.buffer.memtables.read();
         let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.deletions());
         Ok(self.buffer.below.unflushed_deletions()? + memtables.active.deletions() + frozen)
+    }
+
+    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+        // Both memtables count for the quota too.
+        self.buffer
+            .below
+            .reclaim_space(quota_bytes.saturating_sub(self.buffer.memtable_bytes_max.saturating_mul(2) as u64))
     }
 
     fn defragment(&self) -> Result<(), EngineError> {

@@ -207,3 +207,37 @@ fn cached_rows_belong_to_the_state_of_their_view() {
         earlier.push((buffer.view(), value));
     }
 }
+
+#[test]
+fn users_stay_in_memory_and_are_flushed_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let below = crate::storage::RocksEngineFactory::default().open(dir.path()).unwrap();
+    let (buffer, mut users) = (WriteBuffer::new(Arc::clone(&below), usize::MAX).unwrap(), Batch::default());
+    users.put(Column::Auth, "user/ann", "row");
+    buffer.write_to_active(&users);
+    buffer.flush_all().unwrap();
+    let check = |buffer: WriteBuffer| {
+        assert_eq!(buffer.view().get_cached(Column::Auth, b"user/ann").unwrap(), Some("row".into()));
+        assert!(buffer.active().to_batch().is_empty());
+    };
+    check(buffer);
+    check(WriteBuffer::new(below, usize::MAX).unwrap());
+}
+
+#[test]
+fn state_with_corrupt_users_opens_and_reports_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let factory = BufferedEngineFactory::new(Arc::new(crate::storage::RocksEngineFactory::default()), usize::MAX);
+    let (engine, mut users) = (factory.open(dir.path()).unwrap(), Batch::default());
+    users.put(Column::Auth, "user/ann", "row");
+    engine.write(users).and_then(|()| engine.flush()).unwrap();
+    drop(engine);
+    let mut paths = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let table = paths.find(|path| path.extension().is_some_and(|ending| ending == "sst")).unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[0] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+
+    let read = factory.open(dir.path()).unwrap().view().get(Column::Auth, b"user/ann");
+    assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
+}

@@ -30,6 +30,8 @@ pub(super) struct BufferedView<'a> {
     /// The older memtable, which is being flushed.
     pub frozen: Option<MemtableView>,
     pub base: Box<dyn View + 'a>,
+    /// The active memtable has all rows of these columns.
+    pub resident: &'a [Column],
     /// Lookups that no memtable has answered.
     pub base_lookups: Cell<usize>,
 }
@@ -52,7 +54,7 @@ impl BufferedView<'_> {
                 return Ok(change);
             }
         }
-        if column == RESIDENT {
+        if self.resident.contains(&column) {
             return Ok(None);
         }
         if self.base_lookups.replace(self.base_lookups.get() + 1) >= CACHED_LOOKUPS_MAX {
@@ -70,9 +72,6 @@ impl BufferedView<'_> {
     }
 }
 
-/// The active memtable has all rows of this column, as nearly every read needs one of them.
-pub(super) const RESIDENT: Column = Column::Meta;
-
 impl View for BufferedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.get_or_else(column, key, || self.base.get(column, key))
@@ -89,7 +88,7 @@ impl View for BufferedView<'_> {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
     ) -> Result<(), EngineError> {
         let nothing = MetaRows::default();
-        let base = if column == RESIDENT { &nothing } else { &*self.base };
+        let base = if self.resident.contains(&column) { &nothing } else { &*self.base };
         let mut changes = LayeredCursor {
             newer: self.active.cursor(column, scan),
             older: self.frozen.as_ref().map(|frozen| frozen.cursor(column, scan)),
