@@ -1,4 +1,4 @@
-//! Decides when the files of [`Column::History`] are rewritten without their deleted rows.
+//! Decides when the files of the column History are rewritten without their deleted rows.
 //!
 //! Its keys only increase, so files overlap only where one has deletions of another's rows. GC deletes versions from
 //! all over the column, so a few deletions may overlap every file. Beside RocksDB's own compactions by level sizes,
