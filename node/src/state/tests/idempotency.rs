@@ -10,7 +10,7 @@ use holdfast_proto::log::{Caller, Command, Idempotency, Outcome, Replay};
 use super::member::{Member, put};
 use super::rows;
 use crate::rt::TestRng;
-use crate::state::{RecordUsage, command, is_repetition, record_usage};
+use crate::state::{RecordUsage, command, is_repetition, record_usage, rejection_by_alarm};
 use crate::storage::Column;
 
 const TTL_S: u32 = 900;
@@ -71,6 +71,7 @@ fn repetition_is_answered_despite_an_alarm() {
     member.apply(keyed(put("k", 1), "a"));
     let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
     member.apply(command::alarm(AlarmRequest { action, alarm, member_id: 1 }));
+    assert!(rejection_by_alarm(&*member.engine.view(), &keyed(put("k", 1), "b")).unwrap().is_some());
     let is_repeated = |key| is_repetition(&*member.engine.view(), &keyed(put("k", 1), key)).unwrap();
     assert_eq!(["a", "b"].map(is_repeated), [true, false]);
     assert_eq!(member.apply(keyed(put("k", 1), "a")).replay(), Replay::Whole);

@@ -35,7 +35,7 @@ fn skipped_tombstones(engine: &dyn Engine, column: Column) -> u64 {
 
 #[test]
 fn tombstones_are_compacted_after_a_flush() {
-    for column in [Column::Current, Column::Versions] {
+    for column in [Column::Current, Column::Versions, Column::History] {
         let dir = TempDir::new().unwrap();
         let engine = open(&dir.path().join("state"));
         let key = |number: usize| format!("queue/{number:06}");
@@ -53,7 +53,8 @@ fn tombstones_are_compacted_after_a_flush() {
 
         engine.flush().unwrap();
         assert_eq!(engine.unflushed_deletions().unwrap(), 0);
-        // RocksDB compacts in the background.
+        engine.reclaim_space(u64::MAX).unwrap();
+        // RocksDB compacts the columns without values in the background.
         while skipped_tombstones(&*engine, column) > DELETIONS_WINDOW as u64 {
             thread::sleep(Duration::from_millis(10));
         }
