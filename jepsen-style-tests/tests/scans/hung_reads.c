@@ -1,6 +1,6 @@
 // Preloaded into a member. While the file $HANG_MARKER exists, reads of RocksDB's tables hang, and each appends a byte
-// to that file. The apply thread is exempt, because it may need a table for any write. So are the scrub and
-// RocksDB's own threads, which read at times of their own.
+// to that file. The apply thread is exempt unless the file is executable, because it may need a table for any write.
+// The scrub and RocksDB's own threads are always exempt, as they read at times of their own.
 
 #include <fcntl.h>
 #include <limits.h>
@@ -17,7 +17,8 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     const char *marker = getenv("HANG_MARKER");
     int is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != NULL;
-    int is_exempt = !strcmp(thread, "apply") || !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != NULL;
+    int is_background = !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != NULL;
+    int is_exempt = is_background || (!strcmp(thread, "apply") && access(marker, X_OK) != 0);
     int counter = is_table && !is_exempt ? open(marker, O_WRONLY | O_APPEND) : -1;
     if (counter >= 0) {
         dprintf(counter, ".");

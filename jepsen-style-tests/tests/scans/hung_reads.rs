@@ -1,15 +1,21 @@
 //! Clients read values that are not cached, while reads of the disk hang.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use futures::StreamExt as _;
 use futures::future::join_all;
-use holdfast_client::proto::etcdserverpb::AlarmType;
-use holdfast_client::{Access, Client, Error, Limit, Login, Options, PermittedKeys, Switch, Tenant, Update, Watch};
+use futures::{StreamExt as _, stream};
+use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
+use holdfast_client::proto::etcdserverpb::{AlarmType, WatchCreateRequest, WatchRequest};
+use holdfast_client::{
+    Access, Client, Compare, Error, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Update, Watch,
+};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, server_behind, until};
+use holdfast_node::rt;
 use tempfile::TempDir;
 
 /// More than the async threads of the members, and as many watch streams or releases as may read at once.
@@ -56,6 +62,13 @@ impl HungDisk {
     async fn hang(&self, admin: &Client) {
         admin.defragment(&self.cluster.endpoint(self.leader)).await.unwrap();
         fs::write(&self.marker, "").unwrap();
+    }
+
+    /// Commits a write whose apply must read a table on the leader.
+    async fn hang_apply(&self) {
+        fs::set_permissions(&self.marker, fs::Permissions::from_mode(0o700)).unwrap();
+        let follower = self.cluster.client_of((self.leader + 1) % 3, LIMIT);
+        follower.txn().when(Compare::value("other").equal("old")).then(Put::new("other", "new")).await.unwrap();
     }
 
     fn hung_reads(&self) -> u64 {
@@ -130,6 +143,34 @@ async fn watchers_that_wait_for_previous_values_do_not_stop_the_leader() {
     let disk = HungDisk::start().await;
     let watches = disk.start_watchers().await;
     disk.check_leader_and_recover().await;
+    expect_previous_values(watches).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_that_wait_for_the_disk_of_a_stalled_member_get_their_events_from_another() {
+    let disk = HungDisk::start().await;
+    let watches = disk.start_watchers().await;
+    disk.wait_for_hung_readers().await;
+    disk.hang_apply().await;
+    expect_previous_values(watches).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watcher_that_waits_for_the_disk_ends_without_a_leader() {
+    let mut disk = HungDisk::start().await;
+    let create = WatchCreateRequest { key: "other".into(), start_revision: 1, ..WatchCreateRequest::default() };
+    let mut request = tonic::Request::new(stream::iter([WatchRequest { request_union: Some(CreateRequest(create)) }]));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let channel = rt::connect(&disk.cluster.endpoint(disk.leader), &rt::PeerTls::default()).unwrap();
+    let mut responses = WatchClient::new(channel).watch(request).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().created);
+
+    (1..3).for_each(|offset| disk.cluster.kill9((disk.leader + offset) % 3));
+    let ended = tokio::time::timeout(LIMIT, responses.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");
+}
+
+async fn expect_previous_values(watches: Vec<Watch>) {
     for mut watch in watches {
         let item = tokio::time::timeout(LIMIT, watch.next()).await.unwrap();
         let Some(Ok(Update::Events { events, .. })) = &item else { panic!("no events: {item:?}") };

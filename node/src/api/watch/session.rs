@@ -31,6 +31,8 @@ const JITTER_DIVISOR: u64 = 10;
 const CHECKS_BETWEEN_YIELDS: usize = 100;
 /// How far back a new watcher may start while history is switched off. Enough for a client that reconnects.
 const RECENT_REVISIONS: i64 = 1000;
+/// A stalled member waits this long for a step, after which the stream could move to an upstream.
+const STALLED_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The inputs of a session. They never end: a client that has closed its side may still receive.
 pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
@@ -173,12 +175,19 @@ impl Session {
         self.watchers.as_mut().expect("the thread for reads has returned them")
     }
 
+    /// Requests wait meanwhile. Otherwise a stream with frequent ones would always lose its place in the queue.
     async fn step(&mut self) -> Result<Step, Status> {
-        let now = || rt::elapsed_since(self.epoch);
+        let (ops, now) = (self.context.ops(), || rt::elapsed_since(self.epoch));
+        // The watchers cannot move while a thread has them, so the client must resume them.
+        let stalled = async {
+            rt::sleep(STALLED_STEP_TIMEOUT).await;
+            ops.wait_until_stalled().await;
+        };
         tokio::select! {
             biased;
-            step = self.context.ops().step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
+            step = ops.step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
             () = wait_leader_lost(self.leader_monitor.as_mut()) => Err(grpc_status::no_leader()),
+            () = stalled => Err(grpc_status::lagging()),
         }
     }
 
