@@ -202,8 +202,3 @@ impl RpcContext {
         self.read_barrier(call).await
     }
 }
-
-/// For a panic in a blocking task.
-pub fn task_panicked(error: std::io::Error) -> Status {
-    Status::internal(format!("holdfast: {error}"))
-}

@@ -17,16 +17,14 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::Status;
 
-use super::grpc_status;
 use super::large_response::drop_unread;
-use super::propose::task_panicked;
 use super::rpc::{CallRecord, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::snapshot_resume::{KeptSnapshots, Resume};
-use crate::backup::{STORAGE_VERSION, SnapshotWriter};
+use crate::backup::{OpenCheckpoint, STORAGE_VERSION, SnapshotWriter};
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::rt::{self, ReadAttempt, ReadInfo};
-use crate::storage::{CheckpointError, CountedView, Engine, EngineError, Store};
+use crate::storage::{CountedView, EngineError, Store};
 
 /// Message size in bytes. As in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -47,41 +45,6 @@ pub struct SnapshotSource {
     /// Limits concurrent streams.
     #[expect(dead_code, reason = "it is held, and nothing more")]
     pub permit: OwnedSemaphorePermit,
-}
-
-/// A checkpoint that is removed when dropped.
-struct Checkpoint {
-    store: Arc<Store>,
-    name: String,
-    /// `None` before it is opened and after it is closed.
-    engine: Option<Arc<dyn Engine>>,
-}
-
-impl Checkpoint {
-    fn create(store: Arc<Store>) -> Result<Self, CheckpointError> {
-        store.check_space_to_flush()?;
-        let name = format!("{NAME_PREFIX}{:016x}", rt::random_u64());
-        store.checkpoint_files(&name)?;
-        let mut made = Self { store, name, engine: None };
-        made.engine = Some(made.store.open_checkpoint(&made.name)?);
-        Ok(made)
-    }
-}
-
-impl Drop for Checkpoint {
-    fn drop(&mut self) {
-        let (store, name, engine) = (Arc::clone(&self.store), std::mem::take(&mut self.name), self.engine.take());
-        rt::spawn(async move {
-            let removed = rt::spawn_blocking(move || {
-                // Close the engine first: it may still be writing files.
-                drop(engine);
-                store.remove_checkpoint(&name)
-            });
-            if let Ok(Err(error)) = removed.await {
-                tracing::warn!(%error, "checkpoint removal failed");
-            }
-        });
-    }
 }
 
 /// Removes checkpoints left over by a crash. Call before serving clients.
@@ -190,7 +153,7 @@ fn all_blobs(
 
 /// A checkpoint, and the layout of its file.
 pub struct SnapshotFile {
-    checkpoint: Checkpoint,
+    checkpoint: Arc<OpenCheckpoint>,
     layout: SnapshotWriter,
 }
 
@@ -204,12 +167,9 @@ struct SnapshotFileReader {
 
 impl SnapshotFile {
     async fn create(source: &SnapshotSource) -> Result<Self, Status> {
-        let store = Arc::clone(source.ops.store());
-        // Returned by the blocking thread, so it is removed even if this future is dropped.
-        let made = rt::spawn_blocking(move || Checkpoint::create(store)).await.map_err(task_panicked)?;
-        let checkpoint = made?;
-        let engine = open_engine(&checkpoint)?;
-        let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*engine.view(), attempt));
+        let checkpoint = Arc::new(OpenCheckpoint::create(source.ops.store(), NAME_PREFIX).await?);
+        let state = Arc::clone(&checkpoint);
+        let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*state.view(), attempt));
         let info = ReadInfo::essential(None, Deadline::after(PLAN_TIMEOUT).instant());
         let layout = rt::reads().read(info, plan).await.map_err(OpsError::from)??;
         Ok(Self { checkpoint, layout })
@@ -238,11 +198,10 @@ impl SnapshotFileReader {
 
     /// Generates and hashes the next chunk on a thread for reads. `None` at the end.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let (engine, file, number) =
-            (open_engine(&self.file.checkpoint)?, Arc::clone(&self.file), self.next_chunk_number);
+        let (file, number) = (Arc::clone(&self.file), self.next_chunk_number);
         let mut hasher = std::mem::take(&mut self.hasher);
         let made = rt::reads().run_step(move || {
-            let chunk = file.layout.chunk(&*engine.view(), number);
+            let chunk = file.layout.chunk(&*file.checkpoint.view(), number);
             if let Ok(Some(bytes)) = &chunk {
                 hasher.update(bytes);
             }
@@ -269,10 +228,6 @@ impl SnapshotFileReader {
     fn digest(&self) -> [u8; 32] {
         self.hasher.clone().finalize().into()
     }
-}
-
-fn open_engine(checkpoint: &Checkpoint) -> Result<Arc<dyn Engine>, Status> {
-    checkpoint.engine.clone().ok_or_else(grpc_status::stopped)
 }
 
 #[cfg(test)]

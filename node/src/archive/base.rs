@@ -22,6 +22,7 @@ use super::error::split_damage;
 use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
 use super::state_hash::hash_state;
 use super::{Archive, ArchiveError, Progress, Workspace};
+use crate::backup::TemporaryCheckpoint;
 use crate::env::{Disk, OpenMode};
 use crate::storage::{self, CheckpointFile, Store};
 use crate::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
@@ -97,18 +98,8 @@ impl Archive {
     /// Uploads a new checkpoint of the source's state.
     pub async fn create_base(&self, source: &BaseSource, progress: &Progress) -> Result<ArchivedBase, ArchiveError> {
         progress.begin("making a checkpoint", 0);
-        let (store, name) = (Arc::clone(&source.store), format!("{NAME_PREFIX}{:016x}", rt::random_u64()));
-        let (made, to_make) = (name.clone(), Arc::clone(&store));
-        let files = rt::spawn_blocking(move || {
-            to_make.check_space_to_flush()?;
-            to_make.checkpoint_files(&made)
-        });
-        let files = files.await??;
-        let created = self.upload_checkpoint(source, &name, files, progress).await;
-        if let Err(error) = rt::spawn_blocking(move || store.remove_checkpoint(&name)).await? {
-            tracing::warn!(%error, "checkpoint removal failed");
-        }
-        created
+        let checkpoint = TemporaryCheckpoint::create(&source.store, NAME_PREFIX).await?;
+        self.upload_checkpoint(source, &checkpoint.name, checkpoint.files.clone(), progress).await
     }
 
     async fn upload_checkpoint(

@@ -13,8 +13,10 @@ mod bbolt_writer;
 mod import;
 mod snapshot_reader;
 mod snapshot_writer;
+mod temporary_checkpoint;
 
 pub use bbolt_reader::BoltError;
 pub use import::{ImportError, ImportSummary, import};
 pub use snapshot_reader::{DigestCheck, SnapshotError, SnapshotReader, Summary};
 pub use snapshot_writer::{STORAGE_VERSION, SnapshotWriter};
+pub use temporary_checkpoint::{OpenCheckpoint, TemporaryCheckpoint};

@@ -56,9 +56,10 @@ impl Ops {
         } else {
             (rt::lookups(), Arc::clone(values).acquire_owned().await.ok())
         };
-        let (engine, now) = (self.store().engine(), now());
+        let (store, now) = (Arc::clone(self.store()), now());
         // The thread keeps the permit, because the client may close the stream while the disk hangs.
-        let (step, stream, _permit) = pool.run_step(move || (stream.next(&engine, now), stream, permit)).await?;
+        let (step, stream, _permit) =
+            pool.run_step(move || (stream.next(&store.engine(), now), stream, permit)).await?;
         *slot = Some(stream);
         Ok(step?)
     }

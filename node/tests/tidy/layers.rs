@@ -46,7 +46,7 @@ const LAYERS: [Layer; 9] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 16] = [
+const NEIGHBOURS: [(&str, &str, &str); 17] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
@@ -62,6 +62,7 @@ const NEIGHBOURS: [(&str, &str, &str); 16] = [
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
     ("ops", "archive", "a running member keeps the archive up to date"),
+    ("archive", "backup", "both read a temporary checkpoint"),
     ("auth", "lease", "attaching or revoking a lease needs write permission for its keys"),
 ];
 

@@ -15,11 +15,12 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 17] = [
+const PLAIN: [(&str, usize, &str); 18] = [
     ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
-    ("api/snapshot_stream.rs", 2, "one download: end it if its client stops reading, and remove its files"),
+    ("api/snapshot_stream.rs", 1, "ends one download if its client stops reading"),
+    ("backup/temporary_checkpoint.rs", 1, "removes one checkpoint, as the next start would"),
     ("cli/allocator.rs", 1, "without it, the allocator's own timer returns freed pages"),
     ("cli/dev.rs", 1, "prints the log of a member of `holdfast dev`"),
     ("env/halt.rs", 3, "the supervision itself"),

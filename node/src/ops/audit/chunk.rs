@@ -1,5 +1,6 @@
 //! Hashes a part of this member's history, on the threads for clients' reads.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::compare::ChunkAnswer;
@@ -86,8 +87,9 @@ impl Ops {
         let mut pass = ChunkPass::new(request.at, &request.chunk, request.bytes_max);
         loop {
             // Continues in the new state if a snapshot replaced the old one.
-            let engine = self.store().engine();
+            let store = Arc::clone(self.store());
             let step = rt::reads().run_step(move || {
+                let engine = store.engine();
                 let started = rt::now();
                 let step = pass.step(&*engine.view(), rows);
                 (pass, step, rt::elapsed_since(started))
@@ -108,8 +110,9 @@ impl Ops {
         let rows = self.limits().audit.step_rows;
         let mut check = CurrentCheck::new(chunk);
         loop {
-            let engine = self.store().engine();
+            let store = Arc::clone(self.store());
             let step = rt::reads().run_step(move || {
+                let engine = store.engine();
                 let (started, view) = (rt::now(), engine.view());
                 let is_done = check.step(&*view, rows, &mut |key, meta| check_attachment(&*view, key, meta));
                 (check, is_done, rt::elapsed_since(started))

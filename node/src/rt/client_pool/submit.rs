@@ -16,7 +16,7 @@ pub async fn submit<T, F>(
     pool: &str,
     queue: usize,
     read: Option<ReadInfo>,
-    mut work: F,
+    work: F,
     push: impl FnOnce(Job) -> Result<bool, NotRun>,
 ) -> Result<T, NotRun>
 where
@@ -24,9 +24,9 @@ where
     T: Send + 'static,
 {
     let (sender, mut answer) = oneshot::channel();
-    let mut sender = Some(sender);
+    let (mut sender, mut work) = (Some(sender), CaughtDrop(Some(work)));
     let run_attempt = move |attempt: &ReadAttempt<'_>| {
-        let result = catch_unwind(|| work(attempt));
+        let result = CaughtDrop(Some(catch_unwind(|| work.get()(attempt))));
         if attempt.is_stopped() {
             return false;
         }
@@ -52,11 +52,30 @@ where
         None => answer.await,
     };
     match answered {
-        Ok(result) => result.map_err(|panicked: Panicked| {
+        Ok(result) => result.into_inner().map_err(|panicked: Panicked| {
             NotRun::Failed(io::Error::other(format!("{pool} thread panicked: {panicked}")))
         }),
         // Rejected in the queue, or stopped after its deadline.
         Err(_dropped) => Err(busy()),
+    }
+}
+
+/// Catches a panic of the value's destructor, which would end a thread of the pool. The panic hook logs it.
+struct CaughtDrop<T>(Option<T>);
+
+impl<T> CaughtDrop<T> {
+    fn get(&mut self) -> &mut T {
+        self.0.as_mut().expect("it is taken only at the end")
+    }
+
+    fn into_inner(mut self) -> T {
+        self.0.take().expect("it is taken only at the end")
+    }
+}
+
+impl<T> Drop for CaughtDrop<T> {
+    fn drop(&mut self) {
+        let _logged = catch_unwind(|| drop(self.0.take()));
     }
 }
 

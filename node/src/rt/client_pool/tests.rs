@@ -317,3 +317,22 @@ fn four_reads_of_any_length_run_at_once() {
     running.into_iter().for_each(|job| queues.finish(job, 1, true));
     assert!(take(&mut queues).is_some());
 }
+
+#[tokio::test]
+async fn thread_survives_destructors_that_panic_after_their_callers_have_left() {
+    struct PanicOnDrop;
+    impl Drop for PanicOnDrop {
+        fn drop(&mut self) {
+            panic!("dropped");
+        }
+    }
+    let (pool, barrier) = (pool(), Arc::new(std::sync::Barrier::new(2)));
+    let (in_step, queued) = (Arc::clone(&barrier), PanicOnDrop);
+    let mut running = Box::pin(pool.run_step(move || (in_step.wait(), in_step.wait(), PanicOnDrop)));
+    assert!(futures::poll!(&mut running).is_pending());
+    barrier.wait();
+    assert!(pool.run_step(move || drop(queued)).now_or_never().is_none());
+    drop(running);
+    barrier.wait();
+    drain(&pool).await;
+}

@@ -132,6 +132,8 @@ impl ClientPool {
     }
 
     /// Runs a step of longer work, unless the caller is dropped before. It delays other work for as long as it takes.
+    /// Work that does not run is dropped under the pool's lock, so it must own nothing that blocks then, such as an
+    /// engine.
     pub async fn run_step<T, F>(&self, step: F) -> Result<T, NotRun>
     where
         F: FnOnce() -> T + Send + 'static,
