@@ -23,6 +23,7 @@ mod no_quorum;
 mod permissions;
 mod probe;
 mod quota;
+mod reclaim;
 mod roles;
 mod self_repair;
 mod stale_disk;

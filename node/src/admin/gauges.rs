@@ -55,6 +55,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         log_lines_lost: crate::env::lines_lost(),
         disk_free_bytes: space.free_bytes,
         disk_missing_bytes: space.missing_bytes,
+        disk_pinned_bytes: space.pinned_bytes,
     })
 }
 

@@ -154,6 +154,7 @@ impl MaintenanceService {
         let permit = rt::timeout(call.long_deadline.remaining(), Arc::clone(&self.defragment_permit).acquire_owned());
         let Ok(Ok(permit)) = permit.await else { return Err(grpc_status::timed_out()) };
         let started = rt::now();
+        self.context.ops().wait_briefly_for_gc(call.long_deadline).await?;
         self.context.ops().defragment(permit).await?;
         self.context.ops().state_metrics().defragmentation.observe(rt::elapsed_since(started).as_secs_f64());
         // As in etcd, without a header.
@@ -190,9 +191,9 @@ impl MaintenanceService {
         let mut pass = HashPass::begin(&*store.engine().view(), at)?;
         loop {
             // Continues in the new state if a snapshot replaced the old one.
-            let engine = store.engine();
+            let store = Arc::clone(store);
             let hash = rt::reads().run_step(move || {
-                let step = pass.step(&*engine.view(), HASH_STEP_ROWS);
+                let step = pass.step(&*store.engine().view(), HASH_STEP_ROWS);
                 (pass, step)
             });
             let (moved_on, step) = hash.await.map_err(OpsError::from)?;

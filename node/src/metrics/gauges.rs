@@ -61,6 +61,7 @@ pub struct GaugeValues {
     pub disk_free_bytes: u64,
     /// Additional bytes that must be free there until the member has enough.
     pub disk_missing_bytes: u64,
+    pub disk_pinned_bytes: u64,
 }
 
 type ReadValue = fn(&GaugeValues) -> i64;
@@ -87,7 +88,7 @@ fn number(value: u64) -> i64 {
 /// Name, help text, and how to read the value.
 type Row = (&'static str, &'static str, ReadValue);
 
-const ROWS: [Row; 29] = [
+const ROWS: [Row; 30] = [
     ("etcd_server_has_leader", "Whether this member has a leader.", |f| i64::from(f.has_leader)),
     ("etcd_server_is_leader", "Whether this member is the leader.", |f| i64::from(f.is_leader)),
     ("etcd_server_is_learner", "Whether this member is a learner.", |f| i64::from(f.is_learner)),
@@ -115,6 +116,9 @@ const ROWS: [Row; 29] = [
     }),
     ("holdfast_disk_missing_bytes", "Bytes to free there until this member has enough space.", |f| {
         number(f.disk_missing_bytes)
+    }),
+    ("holdfast_disk_pinned_bytes", "Bytes of deleted files that running backups and snapshot transfers keep.", |f| {
+        number(f.disk_pinned_bytes)
     }),
     ("holdfast_members", "Members of the cluster.", |f| number(f.members)),
     ("holdfast_voters", "Members with a vote.", |f| number(f.voters)),

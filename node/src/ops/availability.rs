@@ -75,7 +75,7 @@ struct Voter<'a> {
     can_lead: bool,
     needs_space: bool,
     /// Set if nothing else keeps it from acknowledging.
-    catch_up: Option<CatchUp>,
+    catch_up: Option<&'a CatchUp>,
 }
 
 impl Voter<'_> {
@@ -92,7 +92,7 @@ impl Voter<'_> {
         // A damaged leader stays while no other voter is healthy.
         let can_lead = can_lead || (is_repairing && member.is_leader);
         let acknowledges = can_lead || is_repairing || state == NodeState::Witness.name();
-        let catch_up = member.catch_up.filter(|_| acknowledges);
+        let catch_up = member.catch_up.as_ref().filter(|_| acknowledges);
         let acknowledges = acknowledges && catch_up.is_none();
         let can_lead = can_lead && acknowledges && !member.entry.is_witness();
         Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space, catch_up }

@@ -6,9 +6,14 @@ use holdfast_proto::peer::HelloResponse;
 
 use crate::types::ByteSize;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUp {
-    Snapshot { sent_bytes: u64, total_bytes: u64 },
+    Snapshot {
+        sent_bytes: u64,
+        total_bytes: u64,
+    },
+    /// It needs a snapshot that does not fit, for this reason.
+    NoSpace(String),
     Entries(u64),
 }
 
@@ -18,6 +23,9 @@ impl CatchUp {
         if let Some(transfer) = leader.transfers.iter().find(|transfer| transfer.member_id == member.member_id) {
             let total_bytes = transfer.total_bytes;
             return Some(Self::Snapshot { sent_bytes: total_bytes.saturating_sub(transfer.unsent_bytes), total_bytes });
+        }
+        if member.missing_entries > 0 && !member.snapshot_rejection.is_empty() {
+            return Some(Self::NoSpace(member.snapshot_rejection.clone()));
         }
         (member.missing_entries > 0).then_some(Self::Entries(member.missing_entries))
     }
@@ -29,6 +37,7 @@ impl fmt::Display for CatchUp {
             Self::Snapshot { sent_bytes, total_bytes } => {
                 write!(out, "receiving a snapshot, {} of {} sent", ByteSize(sent_bytes), ByteSize(total_bytes))
             }
+            Self::NoSpace(ref reason) => out.write_str(reason),
             Self::Entries(entries) => write!(out, "its log lacks {entries} entries"),
         }
     }

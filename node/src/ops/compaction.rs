@@ -31,6 +31,8 @@ const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const GC_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Maximum unflushed tombstones, in any column: scans step over them, until a flush drops them.
 const UNFLUSHED_DELETIONS_MAX: u64 = 10_000;
+/// Limit of [`Ops::wait_briefly_for_gc`], because a backup or a repair may hold GC for hours.
+const GC_BRIEF_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Samples per retention period.
 const PERIOD_SAMPLES: u32 = 10;
 
@@ -64,6 +66,15 @@ impl Ops {
 
     pub fn trigger_gc(&self) {
         self.inner.gc_trigger.requested.notify_one();
+    }
+
+    /// For a defragmentation that follows a compaction at once. Leaves it half of the time until `deadline`.
+    pub async fn wait_briefly_for_gc(&self, deadline: Deadline) -> Result<(), OpsError> {
+        let compacted = mvcc::compacted(&*self.store().engine().view())?;
+        match self.wait_for_gc(compacted, Deadline::after(GC_BRIEF_WAIT_MAX.min(deadline.remaining() / 2))).await {
+            Err(OpsError::OutcomeUnknown) => Ok(()),
+            result => result,
+        }
     }
 
     /// Resolves when this member has deleted all history before `revision`.

@@ -36,7 +36,9 @@
 //! is down. Alarms raised by an operator must be cleared by an operator.
 
 mod alarm;
+mod history_rewrite;
 mod level;
+mod pinned_files;
 pub mod start_reserve;
 mod write_stop;
 
@@ -51,8 +53,10 @@ use holdfast_proto::log::{Command, Rejection};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 
+pub(super) use history_rewrite::run as run_history_rewrite;
 pub(super) use level::is_above_quota;
 pub use level::{SpaceLevel, SpaceStatus};
+pub(super) use pinned_files::run as run_checkpoint_renewal;
 
 use super::{Deadline, Ops, OpsError};
 use crate::env::Disk;
@@ -60,11 +64,12 @@ use crate::mvcc;
 use crate::raft::{AdmissionMode, PeerPool};
 use crate::rt;
 use crate::state;
-use crate::storage::{EngineError, View};
+use crate::storage::{EngineError, PinnedFiles, View};
 use crate::types::{Priority, RequestClass, Revision};
 use crate::wal::FREE_BYTES_MIN;
 
 const DOC: &str = "docs/OPERATIONS.md#disk-full";
+const RECLAIM_DOC: &str = "docs/OPERATIONS.md#space-after-a-compaction";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Validity of the leader's permission to pause. A new leader must find the member active.
 const PAUSE_PERMISSION_TTL: Duration = Duration::from_secs(5);
@@ -72,14 +77,14 @@ const PAUSE_PERMISSION_TTL: Duration = Duration::from_secs(5);
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
-/// After rewriting this much history, a member renews its checkpoint, which would keep a second copy.
-const REPLACED_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Delay before retrying a failed defragmentation or rewrite.
+/// Delay before retrying a failed defragmentation, rewrite or renewal.
 const RECLAIM_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     status: Mutex<SpaceStatus>,
+    /// As of their last check.
+    pinned: Mutex<PinnedFiles>,
     /// When the leader last permitted to pause.
     pause_permitted_at: Mutex<Option<rt::Instant>>,
     /// NOSPACE, as of the last poll.
@@ -92,7 +97,8 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     pub fn status(&self) -> SpaceStatus {
-        self.status.lock().clone()
+        let pinned_bytes = self.pinned.lock().by_others_bytes.unwrap_or(0);
+        SpaceStatus { pinned_bytes, ..self.status.lock().clone() }
     }
 
     /// Records that no other member can lead. Returns whether that is new, and to be logged.
@@ -168,6 +174,11 @@ impl Ops {
 
     pub(super) fn record_pause_permission(&self, request: &peer::HelloRequest) {
         self.inner.space.record_pause_permission(self.peers(), request);
+    }
+
+    async fn free_bytes_for_state(&self) -> std::io::Result<u64> {
+        let inner = Arc::clone(&self.inner);
+        rt::spawn_blocking(move || inner.disk.free_bytes(&inner.data_dir)).await?
     }
 
     fn admission_mode(&self, level: SpaceLevel) -> AdmissionMode {
@@ -310,40 +321,6 @@ pub async fn run_space_recovery(ops: Ops) {
     }
 }
 
-/// Frees the space of compacted history. Apart from [`run_space_recovery`], which must not wait for its steps.
-pub async fn run_history_rewrite(ops: Ops) {
-    let mut replaced_bytes = 0;
-    loop {
-        rt::sleep(RECLAIM_INTERVAL).await;
-        if !may_replace_files(&ops) {
-            continue;
-        }
-        if let Err(error) = rewrite_some_history(&ops, &mut replaced_bytes).await {
-            let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
-            let doc = "docs/OPERATIONS.md#space-after-a-compaction";
-            tracing::warn!(%error, retry_s, doc, "history rewrite failed");
-            rt::sleep(RECLAIM_RETRY_INTERVAL).await;
-        }
-    }
-}
-
-/// RocksDB stops all writes if a compaction reads a corrupt block, and the receiver of a snapshot needs the old files.
-fn may_replace_files(ops: &Ops) -> bool {
-    ops.store().damage().is_none() && !ops.replica().has_snapshot_receivers()
-}
-
-/// `replaced_bytes` counts the files that the checkpoint may still keep.
-async fn rewrite_some_history(ops: &Ops, replaced_bytes: &mut u64) -> Result<(), EngineError> {
-    let (engine, quota_bytes) = (ops.store().engine(), ops.limits().quota_bytes_max);
-    *replaced_bytes += rt::spawn_blocking(move || engine.reclaim_space(quota_bytes)).await??;
-    let kept_bytes_max = if ops.space().level == SpaceLevel::Enough { REPLACED_BYTES_MAX } else { 0 };
-    if *replaced_bytes > kept_bytes_max && may_replace_files(ops) {
-        ops.replica().renew_checkpoint().await?;
-        *replaced_bytes = 0;
-    }
-    Ok(())
-}
-
 /// Makes a checkpoint, and with the next call purges the log up to it. A leader keeps what running followers lack:
 /// their disks are probably short too, and have no space for a snapshot.
 async fn trim_log(ops: &Ops) {
@@ -362,6 +339,8 @@ async fn trim_log(ops: &Ops) {
 #[derive(Debug, Default)]
 struct Reclaimed {
     upto: Revision,
+    /// The last compaction whose deletions were flushed.
+    flushed_upto: Revision,
     failed_at: Option<rt::Instant>,
 }
 
@@ -379,14 +358,22 @@ impl Reclaimed {
     }
 }
 
+async fn flush_state(ops: &Ops) -> Result<(), EngineError> {
+    let store = Arc::clone(ops.store());
+    rt::spawn_blocking(move || store.check_space_to_flush().and_then(|()| store.engine().flush())).await?
+}
+
 /// Releases the space freed by compaction. Once per compaction and after its GC, because it rewrites the whole state.
 async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
     let gc_upto = mvcc::gc_revision(&*ops.store().engine().view()).unwrap_or(reclaimed.upto);
+    // Otherwise the deletions of a few large values would stay in memory, where no rewrite sees them.
+    if gc_upto > reclaimed.flushed_upto && flush_state(ops).await.is_ok() {
+        reclaimed.flushed_upto = gc_upto;
+    }
     // The old files are deleted last.
-    let (disk, dir) = (Arc::clone(&ops.inner.disk), ops.inner.data_dir.clone());
-    let free = rt::spawn_blocking(move || disk.free_bytes(&dir)).await.and_then(|free| free).unwrap_or(0);
+    let free = ops.free_bytes_for_state().await.unwrap_or(0);
     let has_space = ops.usage().is_ok_and(|usage| free >= usage.live_bytes.saturating_add(FREE_BYTES_MIN));
-    if !reclaimed.is_due(gc_upto, rt::now()) || !has_space {
+    if !reclaimed.is_due(gc_upto, rt::now()) || !has_space || history_rewrite::must_wait_for_backup(ops).await {
         return;
     }
     tracing::info!(revision = %gc_upto, "defragmentation started");

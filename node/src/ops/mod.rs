@@ -299,6 +299,7 @@ impl Ops {
         halt.supervise("disk-space", disk_space::run(ops.clone()));
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));
+        halt.supervise("checkpoint-renewal", disk_space::run_checkpoint_renewal(ops.clone()));
         halt.supervise("history-rewrite", disk_space::run_history_rewrite(ops.clone()));
         halt.supervise("membership-monitor", membership::run_status_log(ops.clone()));
         if learners == LearnerPromotion::BecomeVoters {

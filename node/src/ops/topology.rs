@@ -137,6 +137,7 @@ impl Ops {
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
+            snapshot_rejection: self.replica().admission().snapshot_rejection().unwrap_or_default(),
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
         }
@@ -416,13 +417,15 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         MemberHealth::Reported(_)
             if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX || row.catch_up.is_some() =>
         {
-            let lag = row.catch_up.map_or_else(|| format!("{} entries", row.lag_entries), |it| it.to_string());
+            let lag = row.catch_up.as_ref().map_or_else(|| format!("{} entries", row.lag_entries), CatchUp::to_string);
+            let needs_space = matches!(row.catch_up, Some(CatchUp::NoSpace(_)));
+            let remedy = if needs_space { Remedy::SNAPSHOT_SPACE } else { Remedy::LAGGING };
             let risk = if row.entry.is_voter {
                 "until it catches up, losing another member may stop writes"
             } else {
                 "it has no vote"
             };
-            (format!("member lagging: {member}, {lag}; {risk}"), Remedy::LAGGING)
+            (format!("member lagging: {member}, {lag}; {risk}"), remedy)
         }
         MemberHealth::Reported(_) => return None,
     })

@@ -3,13 +3,15 @@
 //! Entries are applied while a checkpoint is made. The engine copies the state as of one batch, and each batch has its
 //! applied index, so the position of a checkpoint is read from its own rows.
 
+mod renewal;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::file_digests::FileDigests;
 use super::peers::PeerPool;
@@ -199,12 +201,6 @@ impl Checkpoints {
         }
     }
 
-    /// Replaces the newest checkpoint, if there is one, so that it no longer keeps files that the state has deleted.
-    pub async fn renew(&self) -> io::Result<()> {
-        let inner = Arc::clone(&self.inner);
-        rt::spawn_blocking(move || inner.renew()).await?
-    }
-
     /// Replaces the state by a snapshot from the leader. False if a repair has brought a newer state.
     pub async fn install(&self, snapshot: Snapshot, applier: Arc<Applier>) -> io::Result<bool> {
         let inner = Arc::clone(&self.inner);
@@ -331,12 +327,16 @@ impl Inner {
 
     fn make(&self) -> io::Result<Snapshot> {
         let digests = self.changing.lock();
-        let store = &self.store;
-        let (live, _) = position(store.engine().view().as_ref())?;
+        let (live, _) = position(self.store.engine().view().as_ref())?;
         let newest = self.list.lock().reusable();
         if let Some(newest) = newest.filter(|newest| newest.meta.last_log_id == live.map(convert::raft_log_id)) {
             return Ok(newest);
         }
+        self.replace_newest(&digests)
+    }
+
+    fn replace_newest(&self, digests: &MutexGuard<'_, FileDigests>) -> io::Result<Snapshot> {
+        let store = &self.store;
         let copy = store.copy_state().map_err(io::Error::other)?;
         let (applied, last_membership) = position(copy.meta())?;
         let LogId { term, index } = applied.unwrap_or_default();
@@ -344,14 +344,14 @@ impl Inner {
         let files = copy.publish(&name).map_err(io::Error::other)?;
         digests.retain(&files);
         let dir = store.checkpoint_dir(&name).map_err(io::Error::other)?;
-        let (known, is_for_witness) = (digests.clone(), self.peers.is_witness());
+        let (known, is_for_witness) = (FileDigests::clone(digests), self.peers.is_witness());
         let files = SnapshotFiles { known, is_for_witness, ..SnapshotFiles::new(Arc::clone(&self.disk), dir, files) };
         *files.unverified_in.lock() = Some(Arc::clone(store));
         let meta = SnapshotMeta { last_log_id: applied.map(convert::raft_log_id), last_membership };
         let snapshot = Snapshot { meta, snapshot: files };
         let mut list = self.list.lock();
         let replaced = list.newest.replace(snapshot.clone());
-        list.retired.extend(replaced);
+        list.retired.extend(replaced.filter(|replaced| !replaced.snapshot.is_released()));
         (list.is_outdated, list.count) = (false, list.count + 1);
         drop(list);
         if let Some(applied) = applied {
@@ -363,17 +363,9 @@ impl Inner {
 
     /// Makes a checkpoint even if the newest has the state's position.
     fn make_again(&self) -> io::Result<Snapshot> {
-        let changing = self.changing.lock();
+        let digests = self.changing.lock();
         self.list.lock().is_outdated = true;
-        drop(changing);
-        self.make()
-    }
-
-    fn renew(&self) -> io::Result<()> {
-        let changing = self.changing.lock();
-        let has_one = self.list.lock().newest.is_some();
-        drop(changing);
-        if has_one { self.make_again().map(drop) } else { Ok(()) }
+        self.replace_newest(&digests)
     }
 
     /// Records damage of the state if it shares the damaged file.
@@ -452,7 +444,10 @@ mod tests {
     use super::*;
     use crate::apply::CorruptEntries;
     use crate::env::{FaultyDisk, OpenMode};
-    use crate::storage::{Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, Usage};
+    use crate::storage::{
+        Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, ReclaimOptions,
+        RewriteStatus, Usage,
+    };
     use crate::types::{ClusterId, FeatureLevel, MemberId};
     use crate::wal::{WalIdentity, WalOptions};
 
@@ -506,8 +501,8 @@ mod tests {
             self.0.unflushed_deletions()
         }
 
-        fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
-            self.0.reclaim_space(quota_bytes)
+        fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
+            self.0.reclaim_space(options)
         }
 
         fn defragment(&self) -> Result<(), EngineError> {
@@ -603,14 +598,33 @@ mod tests {
     }
 
     #[test]
+    fn released_checkpoint_keeps_its_position_and_is_not_sent_until_it_is_renewed() {
+        let checkpoints = checkpoints(|memory| Arc::new(memory));
+        let dirs = || checkpoints.store.list_checkpoints().unwrap().len();
+        let newest = || checkpoints.list.lock().newest.clone().unwrap();
+        let sent = checkpoints.make().unwrap();
+        checkpoints.release();
+        assert!(newest().meta == sent.meta && newest().snapshot.check_whole().is_err());
+        assert_eq!(dirs(), 1);
+        drop(sent);
+        checkpoints.remove_retired();
+        assert_eq!(dirs(), 0);
+        checkpoints.make().unwrap().snapshot.check_whole().unwrap();
+    }
+
+    #[test]
     fn outdated_checkpoint_is_replaced_at_the_same_position() {
         let checkpoints = checkpoints(|memory| Arc::new(memory));
         let names = || checkpoints.store.list_checkpoints().unwrap();
-        checkpoints.renew().unwrap();
+        checkpoints.renew(|_| true).unwrap();
         assert!(names().is_empty());
         checkpoints.make().unwrap();
         let before = names();
-        checkpoints.renew().unwrap();
-        assert!(names().len() == 1 && names() != before, "{:?}", names());
+        checkpoints.renew(|_| false).unwrap();
+        let renewed = names();
+        assert!(renewed.len() == 1 && renewed != before, "{renewed:?}");
+        apply(checkpoints.store.engine().as_ref(), 20);
+        checkpoints.renew(|applied| applied.index < 20).unwrap();
+        assert_eq!(names(), renewed, "the state is ahead of the commit index");
     }
 }

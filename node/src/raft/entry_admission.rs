@@ -19,6 +19,8 @@ use crate::wal::Wal;
 /// so that it logs the reason.
 const REJECTION_DELAY: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A rejected snapshot is reported this long. The leader repeats its offer while the member needs it.
+const SNAPSHOT_REJECTION_TTL: Duration = Duration::from_secs(30);
 
 /// Which entries a member accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub struct EntryAdmission {
     log: Arc<Wal>,
     mode: Arc<AtomicU8>,
     reserve: Arc<Reserve>,
+    /// When and why the last snapshot did not fit.
+    snapshot_rejection: Arc<Mutex<Option<(rt::Instant, String)>>>,
     end: Arc<CloseSignal>,
 }
 
@@ -60,6 +64,7 @@ impl EntryAdmission {
             log,
             mode: Arc::new(AtomicU8::new(AdmissionMode::All as u8)),
             reserve: Arc::default(),
+            snapshot_rejection: Arc::default(),
             end: Arc::default(),
         }
     }
@@ -87,6 +92,20 @@ impl EntryAdmission {
     /// Whether the disk is full and the log's reserve too small for the next entries, when the mode was last set.
     pub fn is_full(&self) -> bool {
         self.reserve.is_used_up.load(Ordering::Relaxed)
+    }
+
+    /// Call it for each offer, with the error if the snapshot does not fit.
+    pub fn set_snapshot_rejection(&self, error: Option<&std::io::Error>) {
+        if let Some(error) = error.filter(|_| self.snapshot_rejection().is_none()) {
+            tracing::warn!(event = "disk", %error, doc = "docs/OPERATIONS.md#disk-full", "snapshot rejected");
+        }
+        *self.snapshot_rejection.lock() = error.map(|error| (rt::now(), error.to_string()));
+    }
+
+    /// Why the snapshot that this member needs does not fit.
+    pub fn snapshot_rejection(&self) -> Option<String> {
+        let (at, reason) = self.snapshot_rejection.lock().clone()?;
+        (rt::elapsed_since(at) < SNAPSHOT_REJECTION_TTL).then_some(reason)
     }
 
     /// Rejects all messages from now on: the member is shutting down.

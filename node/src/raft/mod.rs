@@ -390,15 +390,6 @@ impl Replica {
         self.log.segments() > 1
     }
 
-    /// Frees the files that only the newest checkpoint still has.
-    pub async fn renew_checkpoint(&self) -> std::io::Result<()> {
-        // The state is ahead after a repair, which then makes a checkpoint itself.
-        if !self.committed.includes(self.applied()) {
-            return Ok(());
-        }
-        self.checkpoints.renew().await
-    }
-
     pub fn has_snapshot_receivers(&self) -> bool {
         self.checkpoints.receivers().is_any_active()
     }

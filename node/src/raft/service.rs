@@ -326,7 +326,9 @@ impl RaftApi for RaftService {
         })
         .await
         .and_then(|begun| begun);
-        if accepted.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+        let no_space = accepted.as_ref().err().filter(|error| error.kind() == io::ErrorKind::StorageFull);
+        self.admission.set_snapshot_rejection(no_space);
+        if no_space.is_some() {
             entry_admission::delay_rejection().await;
         }
         let (transfer, wanted) = accepted.map_err(disk_failed)?;

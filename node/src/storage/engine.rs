@@ -140,8 +140,31 @@ pub trait View {
 pub struct Usage {
     /// In current files and in memtables.
     pub total_bytes: u64,
-    /// Estimated live data.
+    /// The same without deleted history, as [`Engine::reclaim_space`] has last estimated it.
     pub live_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ReclaimOptions {
+    /// Less garbage is tolerated near this size of the state.
+    pub quota_bytes: u64,
+    /// No file may be replaced.
+    pub is_paused: bool,
+}
+
+/// The rewrite of files with deleted history, after a call of [`Engine::reclaim_space`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RewriteStatus {
+    NotDue,
+    /// Due, but the caller has paused it.
+    Paused,
+    /// Due, but the disk is too full.
+    NeedsSpace,
+    /// Due, but an open view would keep the deleted rows.
+    WaitsForView,
+    MoreSteps,
+    /// Reported once, after its last step.
+    Finished,
 }
 
 /// Object-safe: `Arc<dyn Engine>` avoids type parameters throughout the node.
@@ -165,9 +188,8 @@ pub trait Engine: Debug + Send + Sync + 'static {
     /// Unflushed deletions, which scans must skip, in the column with the most.
     fn unflushed_deletions(&self) -> Result<u64, EngineError>;
 
-    /// Frees some space of deleted history, if that is worth the writes by now, or if the state nears `quota_bytes`.
-    /// Call it regularly; it may take seconds. Returns the size of the files that it has replaced.
-    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError>;
+    /// Frees some space of deleted history, if that is worth the writes by now. Call it regularly; it may take seconds.
+    fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError>;
 
     /// Returns the space of deleted data to the file system, online.
     fn defragment(&self) -> Result<(), EngineError>;

@@ -16,7 +16,7 @@ use crate::env::Disk;
 use super::atomic_file::remove_file_if_exists;
 use super::damage::{CheckedView, Damage};
 use super::stored_twice::{read_either, replace_twice};
-use super::{Batch, Checkpoint, Engine, EngineError, Usage, View};
+use super::{Batch, Checkpoint, Engine, EngineError, ReclaimOptions, RewriteStatus, Usage, View};
 
 pub(super) const POINTER: &str = "CURRENT-GENERATION";
 
@@ -149,8 +149,8 @@ impl Engine for Generation {
         self.engine.unflushed_deletions()
     }
 
-    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
-        self.damage.check(self.engine.reclaim_space(quota_bytes))
+    fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
+        self.damage.check(self.engine.reclaim_space(options))
     }
 
     fn defragment(&self) -> Result<(), EngineError> {

@@ -23,8 +23,8 @@ use crate::env::{Disk, DiskFile, mutant_active};
 use super::atomic_file::{remove_file_if_exists, replace_file, temporary, write_new_file};
 use super::image::{ImageWriter, read_image};
 use super::{
-    Batch, BatchOp, Checkpoint, CheckpointFile, Column, Engine, EngineError, EngineFactory, MetaRows, Scan, ScanStep,
-    Usage, View,
+    Batch, BatchOp, Checkpoint, CheckpointFile, Column, Engine, EngineError, EngineFactory, MetaRows, ReclaimOptions,
+    RewriteStatus, Scan, ScanStep, Usage, View,
 };
 
 const IMAGE: &str = "IMAGE";
@@ -177,9 +177,9 @@ impl Engine for MemoryEngine {
         Ok(0)
     }
 
-    fn reclaim_space(&self, _quota_bytes: u64) -> Result<u64, EngineError> {
+    fn reclaim_space(&self, _options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
         // Only `defragment` frees space here, so that simulated members reach their quota.
-        Ok(0)
+        Ok(RewriteStatus::NotDue)
     }
 
     fn defragment(&self) -> Result<(), EngineError> {

@@ -48,7 +48,7 @@ pub use batch::{Batch, BatchOp};
 pub use checkpoint::{Checkpoint, CheckpointFile, MetaRows};
 pub use column::Column;
 pub use counted_view::CountedView;
-pub use engine::{Engine, EngineError, EngineFactory, Scan, ScanStep, Usage, View};
+pub use engine::{Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, ScanStep, Usage, View};
 pub use format::{ROW as FORMAT_ROW, feature_level, feature_level_row};
 pub use manifest::{CheckpointManifest, FileDigest, MANIFEST, ManifestError, ManifestFile};
 pub use memory::MemoryEngineFactory;
@@ -57,6 +57,6 @@ pub use non_blocking_view::NonBlockingView;
 #[cfg(not(madsim))]
 pub use rocks::{RocksEngineFactory, RocksLimits};
 pub use row_cache::{CachedRows, RowCache};
-pub use store::{CheckpointError, Store, UnnamedCheckpoint, is_no_space};
+pub use store::{CheckpointError, FLUSH_FREE_BYTES_MIN, PinnedFiles, Store, UnnamedCheckpoint, is_no_space};
 pub use stored_twice::{exists_either, read_either, replace_twice};
 pub use write_buffer::{BufferedEngineFactory, MEMTABLE_BYTES_MAX};

@@ -21,19 +21,20 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod checkpoint;
+mod deleted_rows;
 mod garbage;
 mod options;
 #[cfg(test)]
 mod tests;
 mod view;
 
-use std::collections::BTreeSet;
 use std::ffi::CStr;
 use std::fmt;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
@@ -43,10 +44,13 @@ use rocksdb::{
     WriteOptions, properties,
 };
 
-use self::garbage::{Headroom, HistoryRewrite};
+use self::deleted_rows::{DeletedRows, Garbage};
+use self::garbage::{Headroom, HistoryRewrite, Sequences};
 use self::options::unused_options;
 use self::view::RocksView;
-use super::{Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, Usage, View};
+use super::{
+    Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Usage, View,
+};
 use crate::env::{Disk as _, RealDisk};
 use crate::rt;
 
@@ -129,7 +133,8 @@ impl RocksEngineFactory {
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|error| engine_error(error, dir))?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        Ok(RocksEngine { history_rewrite: Mutex::default(), db, dir: dir.to_owned(), unlogged })
+        let (history_rewrite, deleted_rows, garbage_bytes) = Default::default();
+        Ok(RocksEngine { history_rewrite, deleted_rows, garbage_bytes, db, dir: dir.to_owned(), unlogged })
     }
 }
 
@@ -201,6 +206,9 @@ fn verify_file_checksums(db: &DB) -> Result<(), String> {
 
 struct RocksEngine {
     history_rewrite: Mutex<HistoryRewrite>,
+    deleted_rows: Mutex<DeletedRows>,
+    /// The last estimate, for callers that must not wait for the disk.
+    garbage_bytes: AtomicU64,
     db: DB,
     dir: PathBuf,
     /// Disables the write-ahead log.
@@ -249,6 +257,25 @@ impl RocksEngine {
         let mut files = self.db.live_files().map_err(|error| self.error(error))?;
         files.retain(|file| file.column_family_name == Column::History.name());
         Ok(files)
+    }
+
+    /// Updates the estimate. Returns it, and the files of the history.
+    fn estimate_garbage(&self) -> Result<(Garbage, Vec<LiveFile>), EngineError> {
+        let (mut deleted_rows, files) = (self.deleted_rows.lock(), self.history_files()?);
+        let count = |level| deleted_rows::count(&self.db, self.family(Column::History), level);
+        let garbage = deleted_rows.estimate(&files, count).unwrap_or_default();
+        self.garbage_bytes.store(garbage.bytes, Ordering::Relaxed);
+        Ok((garbage, files))
+    }
+
+    fn recount_garbage(&self) -> Result<(), EngineError> {
+        self.deleted_rows.lock().recount_at_once();
+        self.estimate_garbage().map(drop)
+    }
+
+    fn sequences(&self) -> Result<Sequences, EngineError> {
+        let oldest = self.db.property_int_value("rocksdb.oldest-snapshot-sequence").map_err(|it| self.error(it))?;
+        Ok(Sequences { newest: self.db.latest_sequence_number(), oldest_view: oldest.filter(|oldest| *oldest > 0) })
     }
 
     /// Both keys are included. `None` is the end of the column.
@@ -303,12 +330,10 @@ impl Engine for RocksEngine {
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
-        let memtables_bytes = self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
-        Ok(Usage {
-            // Without replaced files that a long scan keeps, or a backup could raise the alarm for the quota.
-            total_bytes: self.sum(properties::LIVE_SST_FILES_SIZE)? + memtables_bytes,
-            live_bytes: self.sum(properties::ESTIMATE_LIVE_DATA_SIZE)? + memtables_bytes,
-        })
+        // Without replaced files that a long scan keeps, or a backup could raise the alarm for the quota.
+        let total_bytes = self.sum(properties::LIVE_SST_FILES_SIZE)? + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?;
+        // RocksDB's own estimate ignores deletions, and it sorts all files under the lock that views need.
+        Ok(Usage { total_bytes, live_bytes: total_bytes.saturating_sub(self.garbage_bytes.load(Ordering::Relaxed)) })
     }
 
     fn unflushed_deletions(&self) -> Result<u64, EngineError> {
@@ -317,31 +342,33 @@ impl Engine for RocksEngine {
         columns.map(of).try_fold(0_u64, |most, deletions| Ok(most.max(deletions?)))
     }
 
-    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+    fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
         let headroom = Headroom {
-            quota: quota_bytes.saturating_sub(self.sum(properties::LIVE_SST_FILES_SIZE)?),
+            quota: options.quota_bytes.saturating_sub(self.sum(properties::LIVE_SST_FILES_SIZE)?),
             disk: RealDisk.free_bytes(&self.dir).unwrap_or(u64::MAX),
         };
-        let (files, mut rewrite) = (self.history_files()?, self.history_rewrite.lock());
-        let (deleted_part, before) =
-            (|| garbage::deleted_part(&self.db, self.family(Column::History)), rewrite.clone());
-        let Some(step) = rewrite.next_step(&files, deleted_part, headroom, rt::now()) else { return Ok(0) };
-        // The next call repeats a step that has failed.
-        self.compact(Column::History, step.first_key, step.last_key, &CompactOptions::default())
-            .inspect_err(|_| *rewrite = before)?;
-        let kept: BTreeSet<String> = self.history_files()?.into_iter().map(|file| file.name).collect();
-        Ok(garbage::total_bytes(files.iter().filter(|file| !kept.contains(&file.name))))
+        let mut rewrite = self.history_rewrite.lock();
+        let (garbage, files) = self.estimate_garbage()?;
+        let step = match rewrite.next_step(&files, garbage, headroom, self.sequences()?, rt::now()) {
+            Ok(_) if options.is_paused => return Ok(RewriteStatus::Paused),
+            Ok(step) => step,
+            Err(status) => return Ok(status),
+        };
+        let options = compact_options(garbage.is_in_last_level);
+        self.compact(Column::History, step.first_key.clone(), step.last_key.clone(), &options)?;
+        let status = rewrite.finish(step);
+        if status == RewriteStatus::Finished {
+            self.recount_garbage()?;
+        }
+        Ok(status)
     }
 
     fn defragment(&self) -> Result<(), EngineError> {
-        // By default RocksDB skips files of the last level that nothing overlaps. They may have deleted rows that a
-        // view has kept, so they are rewritten too if a second copy fits.
-        let mut options = CompactOptions::default();
+        // All files are rewritten only if a second copy fits.
         let needed_bytes = self.usage()?.total_bytes + REWRITE_RESERVE_BYTES;
-        if RealDisk.free_bytes(&self.dir).is_ok_and(|free| free >= needed_bytes) {
-            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        }
-        Column::ALL.into_iter().try_for_each(|column| self.compact(column, None, None, &options))
+        let options = compact_options(RealDisk.free_bytes(&self.dir).is_ok_and(|free| free >= needed_bytes));
+        Column::ALL.into_iter().try_for_each(|column| self.compact(column, None, None, &options))?;
+        self.recount_garbage()
     }
 
     fn verify(&self) -> Result<(), EngineError> {
@@ -356,6 +383,16 @@ impl fmt::Debug for RocksEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RocksEngine").field("dir", &self.dir).finish_non_exhaustive()
     }
+}
+
+/// Without `has_all_files`, RocksDB skips files of the last level that nothing overlaps. They may have deleted rows
+/// that a view has kept.
+fn compact_options(has_all_files: bool) -> CompactOptions {
+    let mut options = CompactOptions::default();
+    if has_all_files {
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+    }
+    options
 }
 
 fn engine_error(error: rocksdb::Error, dir: &Path) -> EngineError {

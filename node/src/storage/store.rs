@@ -20,7 +20,7 @@
 
 mod checkpoints;
 
-pub use checkpoints::{CheckpointError, UnnamedCheckpoint};
+pub use checkpoints::{CheckpointError, PinnedFiles, UnnamedCheckpoint};
 
 use std::error::Error;
 use std::io;
@@ -49,7 +49,7 @@ const UNCONFIRMED: &str = "state.unconfirmed";
 const SNAPSHOTS: &str = "snapshots";
 const FIRST_GENERATION: u64 = 1;
 /// Free space required for a flush that can wait. If it failed, RocksDB would reject writes until there is space.
-pub(super) const FLUSH_FREE_BYTES_MIN: u64 = 96 * 1024 * 1024;
+pub const FLUSH_FREE_BYTES_MIN: u64 = 96 * 1024 * 1024;
 
 /// Whether an operation failed only because the disk is full, and can be retried.
 pub fn is_no_space(error: &(dyn Error + 'static)) -> bool {

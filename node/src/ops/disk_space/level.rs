@@ -12,11 +12,13 @@ const MIB: u64 = 1024 * 1024;
 /// Below this, a member gives up leadership. Enough for log segments, a compaction and a checkpoint.
 const SHORT_BYTES: u64 = 256 * MIB;
 /// At this, it may lead again. Higher than [`SHORT_BYTES`], to allow for the next checkpoint.
-const ENOUGH_BYTES: u64 = SHORT_BYTES / 2 * 3;
+pub(super) const ENOUGH_BYTES: u64 = SHORT_BYTES / 2 * 3;
 /// At this, a critical member becomes short.
 const RESUME_BYTES: u64 = FREE_BYTES_MIN / 2 * 3;
 /// With fewer free files (inodes) a member is critical. RocksDB creates some for each flush.
 const FREE_FILES_MIN: u64 = 32;
+/// Each checkpoint has a few small files of its own, which are not worth a mention.
+const REPORTED_PINNED_BYTES_MIN: u64 = 16 * MIB;
 /// Maximum quota usage at which the alarm is cleared, in percent.
 pub(super) const QUOTA_PERCENT_ENOUGH: u64 = 95;
 
@@ -59,6 +61,8 @@ pub struct SpaceStatus {
     pub is_full: bool,
     /// What else is used up, although there are free bytes.
     pub cause: String,
+    /// In files that the state has deleted, but that running backups and snapshot transfers keep.
+    pub pinned_bytes: u64,
 }
 
 impl SpaceStatus {
@@ -97,6 +101,7 @@ impl SpaceStatus {
             missing_bytes: self.missing_bytes,
             is_full: self.is_full,
             cause: self.cause.clone(),
+            pinned_bytes: self.pinned_bytes,
         }
     }
 
@@ -113,6 +118,7 @@ impl SpaceStatus {
             missing_bytes: wire.missing_bytes,
             is_full: wire.is_full,
             cause: wire.cause,
+            pinned_bytes: wire.pinned_bytes,
         }
     }
 }
@@ -124,7 +130,11 @@ impl fmt::Display for SpaceStatus {
         match cause.as_str() {
             "" => write!(out, "{free} free in {}, {missing} more needed", dir.display()),
             cause => write!(out, "{cause} in {}, {free} free", dir.display()),
+        }?;
+        if self.pinned_bytes >= REPORTED_PINNED_BYTES_MIN {
+            write!(out, "; running backups and snapshot transfers keep {}", ByteSize(self.pinned_bytes))?;
         }
+        Ok(())
     }
 }
 

@@ -77,6 +77,11 @@ impl SnapshotFiles {
         Arc::strong_count(&self.digests) > 1
     }
 
+    /// Whether its files were removed to free space.
+    pub fn is_released(&self) -> bool {
+        self.files.is_empty()
+    }
+
     /// SHA-256 of one of its files.
     fn digest(&self, file: &CheckpointFile) -> io::Result<Bytes> {
         let digest = self.known.digest(self.disk.as_ref(), &self.dir, file);
@@ -102,10 +107,11 @@ impl SnapshotFiles {
         }
     }
 
-    /// Fails if damage has been found.
+    /// Fails if damage has been found, or the files were released.
     pub fn check_whole(&self) -> io::Result<()> {
         match self.damaged_file.get() {
             Some(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "checkpoint corrupt")),
+            None if self.is_released() => Err(io::Error::other("no checkpoint: the sender's disk was full")),
             None => Ok(()),
         }
     }

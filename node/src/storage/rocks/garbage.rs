@@ -8,16 +8,19 @@
 //! - The column has grown by as much since the first deletion, as the deleted rows may be larger than the average.
 //! - They have waited long enough for their size: 68 minutes for each GiB.
 //!
+//! A view keeps the rows that were deleted after it was opened, so a rewrite waits for those that are open when it
+//! becomes due. Other compactions do not wait, and the files in which they have left such rows count as overlapping.
+//!
 //! A rewrite has steps, so that other compactions run in between, and so that it needs little free space.
 
 use std::time::Duration;
 
-use rocksdb::properties::{self, PropName};
-use rocksdb::{ColumnFamily, DB, LiveFile};
+use rocksdb::LiveFile;
 
 use super::REWRITE_RESERVE_BYTES;
-use super::options::HISTORY_COMPACTION_BYTES_MAX;
+use super::deleted_rows::Garbage;
 use crate::rt::Instant;
+use crate::storage::RewriteStatus;
 use crate::storage::store::FLUSH_FREE_BYTES_MIN;
 
 /// Bytes that may be rewritten to free one.
@@ -29,28 +32,17 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// The average rate of rewrites that free less.
 const SLOW_REWRITE_BYTES_PER_S: u64 = 256 * 1024;
 /// The files of a step. It takes further ones that lie under the same file of deletions.
-const STEP_BYTES: u64 = HISTORY_COMPACTION_BYTES_MAX;
+const STEP_BYTES: u64 = 256 * 1024 * 1024;
 /// A step takes at most this part of the free space, but at least one file.
 const STEP_DISK_DIVISOR: u64 = 8;
 /// About the most that a step writes, in all levels.
 const STEP_OUTPUT_BYTES: u64 = 4 * STEP_BYTES;
 
-/// RocksDB has seven levels by default.
-const LAST_LEVEL: usize = 6;
-
 /// As in [`LiveFile`].
 type Key = Option<Vec<u8>>;
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct HistoryRewrite {
-    phase: Phase,
-    /// The last estimate, which is repeated when the column no longer has `estimated_at_bytes`.
-    garbage_bytes: u64,
-    estimated_at_bytes: u64,
-}
-
-#[derive(Clone, Debug, Default)]
-enum Phase {
+#[derive(Debug, Default)]
+pub(super) enum HistoryRewrite {
     #[default]
     NoGarbage,
     Waiting {
@@ -59,7 +51,14 @@ enum Phase {
         column_bytes: u64,
     },
     /// `last_key` stays, so that a rewrite ends while new deletions arrive.
-    Running { done_through: Key, last_key: Key },
+    Running { done_through: Key, last_key: Key, due_at_sequence: u64 },
+}
+
+/// RocksDB's sequence numbers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Sequences {
+    pub newest: u64,
+    pub oldest_view: Option<u64>,
 }
 
 /// Bytes that are left.
@@ -77,64 +76,80 @@ pub(super) struct RewriteStep {
 }
 
 impl HistoryRewrite {
-    /// The keys to compact now, given all files of the column and the part of its rows that is deleted.
+    /// The keys to compact now, or why there are none. `files` are all of the column. The step is repeated until it is
+    /// passed to [`Self::finish`].
     pub fn next_step(
         &mut self,
         files: &[LiveFile],
-        deleted_part: impl FnOnce() -> f64,
+        garbage: Garbage,
         headroom: Headroom,
+        sequences: Sequences,
         now: Instant,
-    ) -> Option<RewriteStep> {
-        let (overlapping, all_bytes) = (overlapping(files), total_bytes(files));
-        let Some(last) = overlapping.last() else {
-            self.phase = Phase::NoGarbage;
-            return None;
-        };
-        if self.estimated_at_bytes != all_bytes {
-            (self.garbage_bytes, self.estimated_at_bytes) = ((deleted_part() * all_bytes as f64) as u64, all_bytes);
+    ) -> Result<RewriteStep, RewriteStatus> {
+        let (overlapping, all_bytes) = (overlapping(files, garbage), total_bytes(files));
+        let last = overlapping.last().ok_or_else(|| self.end())?;
+        let bytes = total_bytes(overlapping.iter().copied());
+        if matches!(self, Self::NoGarbage) {
+            *self = Self::Waiting { since: now, column_bytes: all_bytes };
         }
-        let (bytes, garbage_bytes) = (total_bytes(overlapping.iter().copied()), self.garbage_bytes);
-        if matches!(self.phase, Phase::NoGarbage) {
-            self.phase = Phase::Waiting { since: now, column_bytes: all_bytes };
-        }
-        if let Phase::Waiting { since, column_bytes } = &mut self.phase {
+        if let Self::Waiting { since, column_bytes } = self {
             *column_bytes = all_bytes.min(*column_bytes);
-            if garbage_bytes.max(all_bytes - *column_bytes) >= tolerated_garbage(bytes, headroom)
+            if garbage.bytes.max(all_bytes - *column_bytes) >= tolerated_garbage(bytes, headroom)
                 || now - *since >= Duration::from_secs(bytes / SLOW_REWRITE_BYTES_PER_S)
             {
-                tracing::debug!(bytes, garbage_bytes, "history rewrite started");
-                self.phase = Phase::Running { done_through: None, last_key: last.end_key.clone() };
+                let (last_key, due_at_sequence) = (last.end_key.clone(), sequences.newest);
+                *self = Self::Running { done_through: None, last_key, due_at_sequence };
             }
         }
-        let Phase::Running { done_through, last_key } = &mut self.phase else { return None };
-        if headroom.disk < free_bytes_needed(bytes, garbage_bytes) {
-            return None;
+        let Self::Running { done_through, due_at_sequence, .. } = self else { return Err(RewriteStatus::NotDue) };
+        if sequences.oldest_view.is_some_and(|view| view < *due_at_sequence) {
+            return Err(RewriteStatus::WaitsForView);
         }
-        let step = RewriteStep::after(done_through, &overlapping, STEP_BYTES.min(headroom.disk / STEP_DISK_DIVISOR));
-        match &step {
-            Some(step) if step.last_key < *last_key => done_through.clone_from(&step.last_key),
-            Some(_) | None => self.phase = Phase::NoGarbage,
+        if headroom.disk < free_bytes_needed(bytes, garbage.bytes) {
+            return Err(RewriteStatus::NeedsSpace);
         }
-        step
+        let step_bytes = STEP_BYTES.min(headroom.disk / STEP_DISK_DIVISOR);
+        RewriteStep::after(done_through, &overlapping, files, step_bytes).ok_or_else(|| self.end())
+    }
+
+    pub fn finish(&mut self, step: RewriteStep) -> RewriteStatus {
+        match self {
+            Self::Running { done_through, last_key, .. } if step.last_key < *last_key => {
+                *done_through = step.last_key;
+                RewriteStatus::MoreSteps
+            }
+            _ => self.end(),
+        }
+    }
+
+    fn end(&mut self) -> RewriteStatus {
+        match std::mem::take(self) {
+            Self::Running { .. } => RewriteStatus::Finished,
+            Self::NoGarbage | Self::Waiting { .. } => RewriteStatus::NotDue,
+        }
     }
 }
 
 impl RewriteStep {
-    fn after(done_through: &Key, overlapping: &[&LiveFile], step_bytes: u64) -> Option<Self> {
+    fn after(done_through: &Key, overlapping: &[&LiveFile], files: &[LiveFile], step_bytes: u64) -> Option<Self> {
         let rest = &overlapping[overlapping.partition_point(|file| file.end_key <= *done_through)..];
         let first_key = rest.iter().map(|file| &file.start_key).min()?.max(done_through).clone();
+        // The files in between count too, because the step may rewrite them.
+        let mut ahead: Vec<_> = files.iter().filter(|file| file.end_key >= rest[0].end_key).collect();
+        ahead.sort_by_key(|file| &file.end_key);
         let mut bytes = 0;
-        let last = rest.iter().find(|file| {
+        let limit = ahead.iter().find(|file| {
             bytes += file.size as u64;
             bytes >= step_bytes
         });
-        Some(Self { first_key, last_key: last.or(rest.last())?.end_key.clone() })
+        let last = rest.iter().rfind(|file| limit.is_none_or(|limit| file.end_key <= limit.end_key))?;
+        Some(Self { first_key, last_key: last.end_key.clone() })
     }
 }
 
-/// The files that overlap another one, sorted by their last keys.
-fn overlapping(files: &[LiveFile]) -> Vec<&LiveFile> {
-    // Neighbours in a level may share a key whose deletion a view has kept. No compaction would change them.
+/// The files that overlap another one or have deleted rows of their own, sorted by their last keys.
+fn overlapping(files: &[LiveFile], garbage: Garbage) -> Vec<&LiveFile> {
+    // Neighbours in a level may share a key whose deletion a view has kept.
     let overlap = |first: &LiveFile, second: &LiveFile| {
         second.start_key <= first.end_key && (first.level != second.level || first.level == 0)
     };
@@ -142,28 +157,16 @@ fn overlapping(files: &[LiveFile]) -> Vec<&LiveFile> {
     files.sort_by_key(|file| &file.start_key);
     let (mut overlapping, mut furthest) = (Vec::new(), None);
     for (at, &file) in files.iter().enumerate() {
-        if files.get(at + 1).is_some_and(|next| overlap(file, next)) || furthest.is_some_and(|it| overlap(it, file)) {
+        if files.get(at + 1).is_some_and(|next| overlap(file, next))
+            || furthest.is_some_and(|it| overlap(it, file))
+            || garbage.may_be_in(file)
+        {
             overlapping.push(file);
         }
         furthest = furthest.into_iter().chain([file]).max_by_key(|file| &file.end_key);
     }
     overlapping.sort_by_key(|file| &file.end_key);
     overlapping
-}
-
-/// Deletions above the last level for each row, or 0 if a file is unreadable. From the properties in the files, because
-/// [`LiveFile`] has no counts for those from before the engine was opened.
-pub(super) fn deleted_part(db: &DB, column: &ColumnFamily) -> f64 {
-    let counts = |property: &PropName| {
-        let text = db.property_value_cf(column, property).ok()??;
-        let count = |name: &str| text.split("; ").find_map(|field| field.strip_prefix(name)?.parse::<f64>().ok());
-        count("# entries=").zip(count("# deletions="))
-    };
-    let of_last_level = counts(&properties::aggregated_table_properties_at_level(LAST_LEVEL));
-    match (counts(properties::AGGREGATED_TABLE_PROPERTIES), of_last_level) {
-        (Some((entries, deletions)), Some((_, kept))) => (deletions - kept) / (entries - deletions).max(1.0),
-        _ => 0.0,
-    }
 }
 
 /// A rewrite that frees much may use the last space, as it is the way out of a full disk. Others must raise no alarm.
@@ -187,13 +190,13 @@ pub(super) fn total_bytes<'f>(files: impl IntoIterator<Item = &'f LiveFile>) -> 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
     const PLENTY: Headroom = Headroom { quota: u64::MAX, disk: u64::MAX };
 
-    fn file(level: i32, first: u8, last: u8, mib: u64) -> LiveFile {
+    pub fn file(level: i32, first: u8, last: u8, mib: u64) -> LiveFile {
         let (column_family_name, name, num_entries, num_deletions) = Default::default();
         let (start_key, end_key, size) = (Some(vec![first]), Some(vec![last]), (mib * MIB) as usize);
         LiveFile { column_family_name, name, size, level, start_key, end_key, num_entries, num_deletions }
@@ -208,18 +211,27 @@ mod tests {
         now: Instant,
     ) -> Option<(u8, u8)> {
         let mut files: Vec<_> = (0..8).map(|at| file(6, 10 * at, 10 * at + 9, 128)).collect();
-        files.extend([LiveFile { size: deleted_mib as usize, ..file(0, 1, 78, 0) }, file(0, 90, 99, new_mib)]);
-        // A little more, against rounding.
-        let step = rewrite.next_step(&files, || (deleted_mib as f64 + 0.1) / (1024 + new_mib) as f64, headroom, now)?;
-        Some((step.first_key?[0], step.last_key?[0]))
+        files.extend([file(0, 1, 78, 0), file(0, 90, 99, new_mib)]);
+        let garbage = Garbage { bytes: deleted_mib * MIB, is_in_last_level: false };
+        let step = rewrite.next_step(&files, garbage, headroom, Sequences::default(), now).ok()?;
+        let keys = (step.first_key.as_ref()?[0], step.last_key.as_ref()?[0]);
+        rewrite.finish(step);
+        Some(keys)
     }
 
     #[test]
     fn only_files_under_deletions_count() {
         let mut files = vec![file(6, 0, 9, 1), file(6, 9, 19, 2), file(6, 20, 29, 4), file(6, 30, 39, 8)];
-        assert!(overlapping(&files).is_empty());
+        assert!(overlapping(&files, Garbage::default()).is_empty());
         files.push(file(0, 19, 30, 0));
-        assert_eq!(total_bytes(overlapping(&files)), 14 * MIB);
+        assert_eq!(total_bytes(overlapping(&files, Garbage::default())), 14 * MIB);
+    }
+
+    #[test]
+    fn steps_skip_the_clean_files_between_distant_ones() {
+        let files: Vec<_> = (0..8).map(|at| file(6, 10 * at, 10 * at + 9, 128)).collect();
+        let after = |key| RewriteStep::after(&key, &[&files[0], &files[7]], &files, STEP_BYTES).unwrap();
+        assert_eq!((after(None).last_key, after(Some(vec![9])).first_key), (Some(vec![9]), Some(vec![70])));
     }
 
     #[test]

@@ -8,8 +8,11 @@ use rocksdb::{
 use super::RocksEngineFactory;
 use crate::storage::Column;
 
-/// Minimum age of a file that is rewritten only to drop sequence numbers.
-const RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
+/// Minimum age of a file that is rewritten only to drop sequence numbers, and deletions that a view has kept. Scans
+/// must skip those meanwhile.
+const RECOMPACT_MIN_AGE_S: u32 = 600;
+/// The same for the values, which would all be written twice. `garbage.rs` finds the files with deletions.
+const HISTORY_RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
 const MANIFEST_BYTES: usize = 1024 * 1024;
@@ -25,8 +28,12 @@ const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
 const DELETIONS_IN_WINDOW_MAX: usize = DELETIONS_WINDOW / 4 * 3;
 pub(super) const DELETIONS_WINDOW: usize = 1024;
 
-/// Limits the space for a compaction of History below level 0, and how long other columns wait for its thread.
-pub(super) const HISTORY_COMPACTION_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// A compaction writes all its files before it frees any, and must fit on a disk that is short. Those of History below
+/// level 0 read about this much. Those of level 0 read the first level too, so it has half of this size.
+const HISTORY_COMPACTION_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+/// In the errors that RocksDB repeats every second after a full disk, until a compaction fits.
+const COMPACTION_WAITS: [&str; 2] = ["less than needed headroom", "Compaction too large"];
 
 /// The logarithm of the number of shards, with at least 32 files each.
 fn table_cache_shard_bits(open_files_max: i32) -> i32 {
@@ -68,7 +75,7 @@ impl RocksEngineFactory {
         blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
 
         let mut options = Options::default();
-        delay_recompaction(&options);
+        delay_recompaction(&options, column);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_level_compaction_dynamic_level_bytes(true);
         // The shared budget triggers flushes, not a single busy column.
@@ -92,6 +99,8 @@ impl RocksEngineFactory {
             Column::History => {
                 blocks.set_block_size(16 * 1024);
                 options.set_max_compaction_bytes(HISTORY_COMPACTION_BYTES_MAX);
+                options.set_max_bytes_for_level_base(HISTORY_COMPACTION_BYTES_MAX / 2);
+                options.set_target_file_size_base(HISTORY_COMPACTION_BYTES_MAX / 4);
             }
             Column::Versions => {
                 blocks.set_block_size(8 * 1024);
@@ -110,9 +119,10 @@ impl RocksEngineFactory {
 /// every view needs. So with a log file of its own, a disk that hangs would stop all reads and status calls.
 fn log_message(level: LogLevel, message: &str) {
     let detail = message.trim_end();
+    let is_repeated = || COMPACTION_WAITS.iter().any(|text| detail.contains(text));
     match level {
-        LogLevel::Error | LogLevel::Fatal => tracing::warn!(detail, "rocksdb error"),
-        LogLevel::Warn => tracing::debug!(detail, "rocksdb warning"),
+        LogLevel::Error | LogLevel::Fatal if !is_repeated() => tracing::warn!(detail, "rocksdb error"),
+        LogLevel::Error | LogLevel::Fatal | LogLevel::Warn => tracing::debug!(detail, "rocksdb warning"),
         // The options, at each start.
         LogLevel::Debug | LogLevel::Info | LogLevel::Header => {}
     }
@@ -129,9 +139,10 @@ pub(super) fn unused_options() -> Options {
 /// Files written while a view is open keep sequence numbers, which RocksDB drops later by rewriting the file. As some
 /// view is nearly always open, it would write every flush twice.
 #[allow(unsafe_code)]
-fn delay_recompaction(options: &Options) {
+fn delay_recompaction(options: &Options, column: Column) {
+    let age_s = if column == Column::History { HISTORY_RECOMPACT_MIN_AGE_S } else { RECOMPACT_MIN_AGE_S };
     // SAFETY: `options` is alive for the call, which sets a number in it.
-    unsafe { ffi::rocksdb_options_set_bottommost_file_compaction_delay(options.as_raw_ptr(), RECOMPACT_MIN_AGE_S) }
+    unsafe { ffi::rocksdb_options_set_bottommost_file_compaction_delay(options.as_raw_ptr(), age_s) }
 }
 
 /// Stores a crc32c of each file in the manifest. Only the C API has this option.

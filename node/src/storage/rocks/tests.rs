@@ -13,9 +13,12 @@ use tempfile::TempDir;
 use super::options::DELETIONS_WINDOW;
 use super::{RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
 use crate::rt::TestRng;
-use crate::storage::{Batch, Column, Engine, EngineError, EngineFactory, Scan, is_no_space};
+use crate::storage::{
+    Batch, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, is_no_space,
+};
 
 const KEYS: usize = 20_000;
+const NO_QUOTA: ReclaimOptions = ReclaimOptions { quota_bytes: u64::MAX, is_paused: false };
 
 fn open(dir: &Path) -> Arc<dyn Engine> {
     RocksEngineFactory::default().open(dir).unwrap()
@@ -53,7 +56,7 @@ fn tombstones_are_compacted_after_a_flush() {
 
         engine.flush().unwrap();
         assert_eq!(engine.unflushed_deletions().unwrap(), 0);
-        engine.reclaim_space(u64::MAX).unwrap();
+        engine.reclaim_space(NO_QUOTA).unwrap();
         // RocksDB compacts the columns without values in the background.
         while skipped_tombstones(&*engine, column) > DELETIONS_WINDOW as u64 {
             thread::sleep(Duration::from_millis(10));
@@ -217,13 +220,37 @@ fn history_is_rewritten_only_for_much_garbage_or_near_the_quota() {
         let engine = open_filled(dir.path(), Column::History);
         engine.write(delete_every(20, Column::History)).unwrap();
         assert_eq!(deletions_in_files(&engine), 1000);
-        assert_eq!(engine.reclaim_space(u64::MAX).unwrap(), 0);
+        assert_eq!(engine.reclaim_space(NO_QUOTA).unwrap(), RewriteStatus::NotDue);
+        let usage = engine.usage().unwrap();
+        assert!((94..=95).contains(&(100 * usage.live_bytes / usage.total_bytes)), "{usage:?}");
 
         engine.write(delete_every(nth, Column::History)).and_then(|()| engine.flush()).unwrap();
         drop(engine);
         let engine = RocksEngineFactory::default().open_engine(dir.path()).unwrap();
-        assert!(engine.reclaim_space(quota_bytes).unwrap() > 0, "every {nth}th row is deleted");
-        assert_eq!(engine.history_files().unwrap().len(), 1);
+        let reclaim = |is_paused| engine.reclaim_space(ReclaimOptions { quota_bytes, is_paused }).unwrap();
+        assert_eq!([true, false].map(reclaim), [RewriteStatus::Paused, RewriteStatus::Finished], "every {nth}th row");
+        let rewritten = engine.usage().unwrap();
+        assert!(rewritten.total_bytes == rewritten.live_bytes && rewritten.total_bytes < usage.total_bytes);
+    }
+}
+
+#[test]
+fn history_that_a_view_has_kept_is_freed_when_the_view_has_ended() {
+    for is_reopened in [false, true] {
+        let dir = TempDir::new().unwrap();
+        let mut engine = open_filled(dir.path(), Column::History);
+        let (view, before) = (engine.view(), engine.usage().unwrap().total_bytes);
+        engine.write(delete_every(2, Column::History)).and_then(|()| engine.defragment()).unwrap();
+        assert_eq!(engine.reclaim_space(NO_QUOTA).unwrap(), RewriteStatus::WaitsForView);
+        drop(view);
+        if is_reopened {
+            drop(engine);
+            engine = RocksEngineFactory::default().open_engine(dir.path()).unwrap();
+        }
+        let _later_view = engine.view();
+        assert_eq!(engine.reclaim_space(NO_QUOTA).unwrap(), RewriteStatus::Finished);
+        assert_eq!(engine.reclaim_space(NO_QUOTA).unwrap(), RewriteStatus::NotDue);
+        assert!(engine.usage().unwrap().total_bytes < before / 10 * 6);
     }
 }
 

@@ -1,11 +1,14 @@
 //! The checkpoints of a store: named copies of its state.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 
-use super::{SNAPSHOTS, STATE, Store, remove_dir_if_exists};
+use super::{SNAPSHOTS, STATE, Store, is_no_space, remove_dir_if_exists};
+use crate::env::OpenMode;
 use crate::storage::atomic_file::{TEMPORARY_SUFFIX, parent, temporary};
 use crate::storage::manifest::CheckpointManifest;
 use crate::storage::{Batch, Checkpoint, CheckpointFile, Engine, EngineError, MetaRows};
@@ -28,6 +31,15 @@ pub enum CheckpointError {
     Missing { name: String },
     #[error(transparent)]
     Engine(#[from] EngineError),
+}
+
+/// Files that the state has deleted, but that checkpoints still link to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PinnedFiles {
+    /// In Raft's newest checkpoint, and in no other.
+    pub by_newest_bytes: u64,
+    /// In the other checkpoints, which last as long as their backup or transfer. `None` if there are none.
+    pub by_others_bytes: Option<u64>,
 }
 
 impl Store {
@@ -68,7 +80,7 @@ impl Store {
         self.map_io_error(remove_dir_if_exists(&*self.disk, &unfinished))?;
         // Otherwise the engine would take a removed directory for a missing file of the state.
         self.map_io_error(self.disk.create_dir_all(&self.dir.join(SNAPSHOTS)))?;
-        let copy = self.engine().checkpoint(&unfinished)?;
+        let copy = self.engine().checkpoint(&unfinished).inspect_err(|_| self.discard(&unfinished))?;
         Ok(UnnamedCheckpoint { store: self, copy, _one_at_a_time: one_at_a_time })
     }
 
@@ -81,6 +93,11 @@ impl Store {
     /// damage if they share the file.
     pub fn verify_checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
         self.factory.verify_files(dir).inspect_err(|_| drop(self.engine().verify()))
+    }
+
+    /// After a failure, because the links in `dir` would keep old files. The next open removes what is left.
+    fn discard(&self, dir: &Path) {
+        let _left = remove_dir_if_exists(&*self.disk, dir);
     }
 
     fn unfinished_checkpoint(&self) -> PathBuf {
@@ -100,6 +117,24 @@ impl Store {
         Ok(names)
     }
 
+    /// Compares the names of files, so it is inexact after an install. Fails if a checkpoint is removed meanwhile.
+    pub fn pinned_files(&self, newest: Option<&Path>) -> io::Result<PinnedFiles> {
+        let names = self.list_checkpoints().map_err(io::Error::other)?;
+        let live = self.disk.list(&self.engine_dir())?;
+        let (mut by_newest, mut by_others) = (BTreeMap::new(), None);
+        for dir in names.iter().map(|name| self.dir.join(SNAPSHOTS).join(name)) {
+            let lengths =
+                if Some(dir.as_path()) == newest { &mut by_newest } else { by_others.get_or_insert_default() };
+            for file in self.disk.list(&dir)?.into_iter().filter(|file| live.binary_search(file).is_err()) {
+                let length = self.disk.open(&dir.join(&file), OpenMode::Read)?.len()?;
+                lengths.insert(file, length);
+            }
+        }
+        by_newest.retain(|file, _| by_others.as_ref().is_none_or(|others| !others.contains_key(file)));
+        let by_others_bytes = by_others.map(|lengths| lengths.values().sum());
+        Ok(PinnedFiles { by_newest_bytes: by_newest.values().sum(), by_others_bytes })
+    }
+
     /// The checkpoint need not exist.
     pub fn checkpoint_dir(&self, name: &str) -> Result<PathBuf, CheckpointError> {
         if !is_checkpoint_name(name) {
@@ -114,7 +149,7 @@ impl Store {
         Ok(CheckpointManifest::read(&*self.disk, &dir)?)
     }
 
-    /// After a crash, the checkpoint is complete or no longer listed.
+    /// After a crash, the checkpoint is complete or no longer listed, unless the disk was too full for a rename.
     pub fn remove_checkpoint(&self, name: &str) -> Result<(), CheckpointError> {
         let _one_at_a_time = self.checkpointing.lock();
         let dir = self.existing_checkpoint(name)?;
@@ -122,7 +157,11 @@ impl Store {
         let removed = remove_dir_if_exists(&*self.disk, &doomed)
             .and_then(|()| self.disk.rename(&dir, &doomed))
             .and_then(|()| self.disk.sync_dir(parent(&dir)?))
-            .and_then(|()| self.disk.remove_dir_all(&doomed));
+            .and_then(|()| self.disk.remove_dir_all(&doomed))
+            .or_else(|error| match is_no_space(&error) {
+                true => [dir, doomed].iter().try_for_each(|dir| remove_dir_if_exists(&*self.disk, dir)),
+                false => Err(error),
+            });
         Ok(self.map_io_error(removed)?)
     }
 
@@ -150,7 +189,7 @@ impl UnnamedCheckpoint<'_> {
         let (store, unfinished) = (self.store, self.store.unfinished_checkpoint());
         let dir = store.check_unused(name)?;
         let renamed = store.disk.rename(&unfinished, &dir).and_then(|()| store.disk.sync_dir(parent(&dir)?));
-        store.map_io_error(renamed)?;
+        store.map_io_error(renamed).inspect_err(|_| store.discard(&unfinished))?;
         Ok(self.copy.files)
     }
 }

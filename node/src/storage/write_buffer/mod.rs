@@ -31,7 +31,10 @@ use parking_lot::{Mutex, RwLock};
 
 use self::memtable::Memtable;
 use self::view::{BufferedView, MemtableView};
-use super::{Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, Scan, ScanStep, Usage, View};
+use super::{
+    Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, ScanStep,
+    Usage, View,
+};
 use crate::env::mutant_active;
 use crate::rt;
 
@@ -254,11 +257,10 @@ impl Engine for BufferedEngine {
         Ok(self.buffer.below.unflushed_deletions()? + memtables.active.deletions() + frozen)
     }
 
-    fn reclaim_space(&self, quota_bytes: u64) -> Result<u64, EngineError> {
+    fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
         // Both memtables count for the quota too.
-        self.buffer
-            .below
-            .reclaim_space(quota_bytes.saturating_sub(self.buffer.memtable_bytes_max.saturating_mul(2) as u64))
+        let quota_bytes = options.quota_bytes.saturating_sub(self.buffer.memtable_bytes_max.saturating_mul(2) as u64);
+        self.buffer.below.reclaim_space(ReclaimOptions { quota_bytes, ..options })
     }
 
     fn defragment(&self) -> Result<(), EngineError> {

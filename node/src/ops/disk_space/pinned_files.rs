@@ -1,0 +1,97 @@
+//! Renews Raft's checkpoint when it keeps too many files that compactions have replaced. Otherwise each compaction
+//! would take space instead of freeing it.
+
+use std::io;
+use std::time::Duration;
+
+use super::{DOC, Ops, RECLAIM_DOC, RECLAIM_RETRY_INTERVAL, SpaceLevel};
+use crate::rt;
+use crate::storage::{FLUSH_FREE_BYTES_MIN, is_no_space};
+
+/// The checkpoint may keep this part of the free space while compactions run.
+const FREE_SPACE_DIVISOR: u64 = 16;
+/// It may keep this much once they have ended.
+const SETTLED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+/// The interval has a millisecond for each free MiB, within these limits, so that compactions cannot fill the disk.
+const CHECK_INTERVAL_MS: (u64, u64) = (100, 5000);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Action {
+    Keep,
+    Renew,
+    Release,
+}
+
+fn choose(pinned_bytes: u64, unchanged_for: Duration, free_bytes: u64) -> Action {
+    if free_bytes < FLUSH_FREE_BYTES_MIN {
+        // Only if the next checkpoint then fits, because a follower may need one.
+        return if free_bytes + pinned_bytes >= FLUSH_FREE_BYTES_MIN { Action::Release } else { Action::Keep };
+    }
+    let is_settled = pinned_bytes > SETTLED_BYTES_MAX && unchanged_for >= SETTLE_TIME;
+    if is_settled || pinned_bytes > free_bytes / FREE_SPACE_DIVISOR { Action::Renew } else { Action::Keep }
+}
+
+pub async fn run(ops: Ops) {
+    let (mut changed_at, mut retry_at) = (rt::now(), rt::now());
+    loop {
+        let interval_ms = (ops.space().free_bytes >> 20).clamp(CHECK_INTERVAL_MS.0, CHECK_INTERVAL_MS.1);
+        rt::sleep(Duration::from_millis(interval_ms)).await;
+        let may_renew = rt::now() >= retry_at;
+        match check(&ops, &mut changed_at, may_renew).await {
+            Ok(()) => {}
+            // The next check may release the checkpoint.
+            Err(error) if is_no_space(&error) => {}
+            // The failure is logged already.
+            Err(_) if !may_renew => {}
+            Err(error) => {
+                let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
+                tracing::warn!(%error, retry_s, doc = RECLAIM_DOC, "checkpoint renewal failed");
+                retry_at = rt::now() + RECLAIM_RETRY_INTERVAL;
+            }
+        }
+    }
+}
+
+async fn check(ops: &Ops, changed_at: &mut rt::Instant, may_renew: bool) -> io::Result<()> {
+    let replica = ops.replica();
+    let pinned = match replica.prune_checkpoints().await {
+        // A checkpoint was removed meanwhile.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        pinned => pinned?,
+    };
+    if std::mem::replace(&mut *ops.inner.space.pinned.lock(), pinned) != pinned {
+        *changed_at = rt::now();
+    }
+    let (pinned_bytes, free_bytes) = (pinned.by_newest_bytes, ops.free_bytes_for_state().await.unwrap_or(u64::MAX));
+    // An interrupted transfer continues with the same files, and they may be the only ones without damage.
+    let is_needed = replica.has_snapshot_receivers() || ops.store().damage().is_some();
+    let action = if replica.is_checkpoint_released() && free_bytes >= FLUSH_FREE_BYTES_MIN {
+        Action::Renew
+    } else if is_needed && ops.space().level == SpaceLevel::Enough {
+        Action::Keep
+    } else {
+        choose(pinned_bytes, rt::elapsed_since(*changed_at), free_bytes)
+    };
+    match action {
+        Action::Renew if may_renew => replica.renew_checkpoint().await,
+        Action::Renew | Action::Keep => Ok(()),
+        Action::Release => {
+            tracing::warn!(event = "disk", pinned_bytes, free_bytes, doc = DOC, "checkpoint removed to free space");
+            replica.release_checkpoint().await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_keeps_less_as_the_disk_fills() {
+        let at = |pinned: u64, seconds, free: u64| choose(pinned << 20, Duration::from_secs(seconds), free << 20);
+        assert_eq!([at(1000, 9, 16_000), at(1001, 0, 16_000)], [Action::Keep, Action::Renew]);
+        assert_eq!([at(32, 999, 16_000), at(33, 10, 16_000)], [Action::Keep, Action::Renew]);
+        assert_eq!([at(7, 0, 96), at(7, 0, 95), at(7, 999, 88)], [Action::Renew, Action::Release, Action::Keep]);
+    }
+}
