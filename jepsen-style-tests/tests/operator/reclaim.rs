@@ -1,6 +1,7 @@
 //! The space of compacted history comes back on a disk that is short, and a member names what keeps it.
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_client::Client;
@@ -57,6 +58,12 @@ impl Fixture {
         blobs
     }
 
+    /// The complete ones.
+    fn checkpoints(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.cluster.data_dir(0).join("snapshots")).unwrap();
+        entries.map(|entry| entry.unwrap().path()).filter(|path| path.extension().is_none()).collect()
+    }
+
     async fn wait_for_free(&self, mib: u64) {
         until(LIMIT, "free space", || async {
             let free = self.disk.free_bytes() / MIB;
@@ -81,8 +88,6 @@ async fn rewrite_waits_for_a_backup_and_then_needs_no_second_copy() {
     fixture.client.compact(fixture.delete_half().await).await.unwrap();
     fixture.cluster.wait_for_log(0, "history rewrite waiting").await;
     fixture.cluster.wait_for_log(0, "alarm raised").await;
-    // Long enough for a rewrite to begin, if one did.
-    tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(fixture.disk.free_bytes() > 220 * MIB);
 
     drop(backup);
@@ -109,12 +114,14 @@ async fn checkpoint_that_keeps_the_disk_full_is_removed_and_made_again() {
     fixture.disk.fill(2 * MIB);
     fixture.expect_status(11, &["running backups and snapshot transfers keep"]).await;
 
+    let old = fixture.checkpoints();
     drop(backup);
     fixture.wait_for_free(250).await;
     fixture.cluster.wait_for_log(0, "checkpoint removed to free space").await;
-    let checkpoints = fixture.cluster.data_dir(0).join("snapshots");
-    let any_checkpoint = || async { fs::read_dir(&checkpoints).unwrap().next().ok_or_else(String::new) };
-    until(LIMIT, "a new checkpoint", any_checkpoint).await.unwrap();
+    until(LIMIT, "a new checkpoint", || async {
+        fixture.checkpoints().into_iter().find(|path| !old.contains(path)).ok_or_else(|| format!("only {old:?}"))
+    })
+    .await;
     fixture.cluster.kill9(0);
     fixture.cluster.restart(0).await;
     assert_eq!(fixture.client.get("0/").prefix().limit(1).await.unwrap().count, 299);

@@ -49,11 +49,8 @@ pub struct SnapshotSource {
 
 /// Removes checkpoints left over by a crash. Call before serving clients.
 pub fn remove_leftover_checkpoints(store: &Store) -> Result<(), EngineError> {
-    for name in store.list_checkpoints()?.into_iter().filter(|name| name.starts_with(NAME_PREFIX)) {
-        if let Err(error) = store.remove_checkpoint(&name) {
-            tracing::warn!(name, %error, "checkpoint removal failed");
-        }
-    }
+    let names = store.list_checkpoints()?;
+    store.discard_checkpoints(names.iter().map(String::as_str).filter(|name| name.starts_with(NAME_PREFIX)));
     Ok(())
 }
 

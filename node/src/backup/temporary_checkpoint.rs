@@ -63,12 +63,9 @@ async fn remove_when(
     let remove = move || {
         // First, because the engine may still be writing files.
         drop(engine);
-        store.remove_checkpoint(&name)
+        store.discard_checkpoints([&*name]);
     };
-    // It is missing if it could not be created.
-    if let Ok(Err(CheckpointError::Engine(error))) = rt::spawn_blocking(remove).await {
-        tracing::warn!(%error, "checkpoint removal failed");
-    }
+    let _panic_is_logged = rt::spawn_blocking(remove).await;
 }
 
 #[cfg(all(test, not(madsim)))]

@@ -373,7 +373,9 @@ async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
     // The old files are deleted last.
     let free = ops.free_bytes_for_state().await.unwrap_or(0);
     let has_space = ops.usage().is_ok_and(|usage| free >= usage.live_bytes.saturating_add(FREE_BYTES_MIN));
-    if !reclaimed.is_due(gc_upto, rt::now()) || !has_space || history_rewrite::must_wait_for_backup(ops).await {
+    // RocksDB stops all writes if a compaction reads a corrupt block.
+    let is_possible = has_space && ops.store().damage().is_none();
+    if !reclaimed.is_due(gc_upto, rt::now()) || !is_possible || history_rewrite::must_wait_for_backup(ops).await {
         return;
     }
     tracing::info!(revision = %gc_upto, "defragmentation started");

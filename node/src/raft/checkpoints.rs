@@ -389,13 +389,8 @@ impl Inner {
             std::mem::take(&mut list.retired).into_iter().partition(|snapshot| snapshot.snapshot.is_in_use());
         list.retired = busy;
         drop(list);
-        for snapshot in idle {
-            let dir = &snapshot.snapshot.dir;
-            let Some(name) = dir.file_name().and_then(|name| name.to_str()) else { continue };
-            if let Err(error) = self.store.remove_checkpoint(name) {
-                tracing::warn!(dir = %dir.display(), %error, "checkpoint removal failed");
-            }
-        }
+        let names = idle.iter().filter_map(|snapshot| snapshot.snapshot.dir.file_name()?.to_str());
+        self.store.discard_checkpoints(names);
     }
 
     fn install(&self, snapshot: &Snapshot, applier: &Applier) -> io::Result<bool> {

@@ -87,6 +87,8 @@ pub struct Store {
     next_generation: Mutex<u64>,
     /// Locked while a checkpoint is written or removed.
     checkpointing: Mutex<()>,
+    /// Names of checkpoints that are no longer used.
+    failed_removals: Mutex<Vec<String>>,
 }
 
 impl Store {
@@ -125,6 +127,7 @@ impl Store {
             next_generation: Mutex::new(generation + 1),
             installs: AtomicU64::new(0),
             checkpointing: Mutex::new(()),
+            failed_removals: Mutex::default(),
         })
     }
 

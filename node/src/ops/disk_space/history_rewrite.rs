@@ -8,11 +8,15 @@ use crate::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
 use crate::{mvcc, rt};
 
 const BACKUP: &str = "backup in progress";
+/// Shorter waits are not logged, because any read may cause one.
+const SKIPPED_STEPS_MIN: u32 = 5;
 
 #[derive(Default)]
 struct Waiting {
     /// The last one for which this rewrite has waited.
     logged_reason: Option<&'static str>,
+    /// Steps in a row that could not run.
+    skipped_steps: u32,
     /// During a backup, because many deletions make RocksDB rewrite their files by itself.
     gc_hold: Option<GcHold>,
 }
@@ -29,7 +33,7 @@ pub async fn run(ops: Ops) {
     }
 }
 
-async fn run_step(ops: &Ops, Waiting { logged_reason, gc_hold }: &mut Waiting) -> Result<(), OpsError> {
+async fn run_step(ops: &Ops, Waiting { logged_reason, skipped_steps, gc_hold }: &mut Waiting) -> Result<(), OpsError> {
     if !must_wait_for_backup(ops).await {
         *gc_hold = None;
     } else if gc_hold.is_none() {
@@ -38,21 +42,23 @@ async fn run_step(ops: &Ops, Waiting { logged_reason, gc_hold }: &mut Waiting) -
     }
     let (pause, engine) = (pause_reason(ops).or(gc_hold.as_ref().map(|_| BACKUP)), ops.store().engine());
     let options = ReclaimOptions { quota_bytes: ops.limits().quota_bytes_max, is_paused: pause.is_some() };
-    let reason = match rt::spawn_blocking(move || engine.reclaim_space(options)).await.map_err(EngineError::Io)?? {
+    let status = rt::spawn_blocking(move || engine.reclaim_space(options)).await.map_err(EngineError::Io)??;
+    let reason = match status {
         RewriteStatus::NotDue if gc_hold.is_some() && is_gc_behind(ops)? => pause,
-        RewriteStatus::NotDue | RewriteStatus::MoreSteps => return Ok(()),
+        RewriteStatus::NotDue | RewriteStatus::MoreSteps | RewriteStatus::Finished => None,
         RewriteStatus::Paused => pause,
         RewriteStatus::NeedsSpace => Some("too little free space"),
         RewriteStatus::WaitsForView => Some("long read in progress"),
-        RewriteStatus::Finished => None,
     };
-    let Usage { total_bytes, live_bytes } = ops.usage()?;
-    if reason.is_none() {
-        tracing::info!(total_bytes, "history rewrite finished");
-    } else if reason != *logged_reason {
+    *skipped_steps = reason.map_or(0, |_| skipped_steps.saturating_add(1));
+    if status == RewriteStatus::Finished {
+        *logged_reason = None;
+        tracing::info!(total_bytes = ops.usage()?.total_bytes, "history rewrite finished");
+    } else if *skipped_steps >= SKIPPED_STEPS_MIN && reason != *logged_reason {
+        *logged_reason = reason;
+        let Usage { total_bytes, live_bytes } = ops.usage()?;
         tracing::info!(event = "disk", reason, total_bytes, live_bytes, doc = RECLAIM_DOC, "history rewrite waiting");
     }
-    *logged_reason = reason;
     Ok(())
 }
 

@@ -4,7 +4,8 @@
 use std::io;
 use std::time::Duration;
 
-use super::{DOC, Ops, RECLAIM_DOC, RECLAIM_RETRY_INTERVAL, SpaceLevel};
+use super::level::ENOUGH_BYTES;
+use super::{DOC, Ops, RECLAIM_DOC, RECLAIM_RETRY_INTERVAL};
 use crate::rt;
 use crate::storage::{FLUSH_FREE_BYTES_MIN, is_no_space};
 
@@ -13,6 +14,8 @@ const FREE_SPACE_DIVISOR: u64 = 16;
 /// It may keep this much once they have ended.
 const SETTLED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 const SETTLE_TIME: Duration = Duration::from_secs(10);
+/// RocksDB resumes within this time after a full disk.
+const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval has a millisecond for each free MiB, within these limits, so that compactions cannot fill the disk.
 const CHECK_INTERVAL_MS: (u64, u64) = (100, 5000);
 
@@ -39,16 +42,13 @@ pub async fn run(ops: Ops) {
         rt::sleep(Duration::from_millis(interval_ms)).await;
         let may_renew = rt::now() >= retry_at;
         match check(&ops, &mut changed_at, may_renew).await {
-            Ok(()) => {}
-            // The next check may release the checkpoint.
-            Err(error) if is_no_space(&error) => {}
-            // The failure is logged already.
-            Err(_) if !may_renew => {}
-            Err(error) => {
-                let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
-                tracing::warn!(%error, retry_s, doc = RECLAIM_DOC, "checkpoint renewal failed");
-                retry_at = rt::now() + RECLAIM_RETRY_INTERVAL;
+            // A failure during the pause after another one is not logged.
+            Err(error) if may_renew => {
+                let pause = if is_no_space(&error) { SPACE_RETRY_INTERVAL } else { RECLAIM_RETRY_INTERVAL };
+                tracing::warn!(%error, retry_s = pause.as_secs(), doc = RECLAIM_DOC, "checkpoint renewal failed");
+                retry_at = rt::now() + pause;
             }
+            Ok(()) | Err(_) => {}
         }
     }
 }
@@ -64,11 +64,13 @@ async fn check(ops: &Ops, changed_at: &mut rt::Instant, may_renew: bool) -> io::
         *changed_at = rt::now();
     }
     let (pinned_bytes, free_bytes) = (pinned.by_newest_bytes, ops.free_bytes_for_state().await.unwrap_or(u64::MAX));
-    // An interrupted transfer continues with the same files, and they may be the only ones without damage.
-    let is_needed = replica.has_snapshot_receivers() || ops.store().damage().is_some();
+    // An interrupted transfer continues with the same files.
+    let is_sent = replica.has_snapshot_receivers() && free_bytes >= ENOUGH_BYTES;
+    // They may be the only ones without damage.
+    let is_last_copy = ops.store().damage().is_some() && free_bytes >= FLUSH_FREE_BYTES_MIN;
     let action = if replica.is_checkpoint_released() && free_bytes >= FLUSH_FREE_BYTES_MIN {
         Action::Renew
-    } else if is_needed && ops.space().level == SpaceLevel::Enough {
+    } else if is_sent || is_last_copy {
         Action::Keep
     } else {
         choose(pinned_bytes, rt::elapsed_since(*changed_at), free_bytes)

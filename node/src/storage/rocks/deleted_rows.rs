@@ -17,12 +17,15 @@ pub(super) struct Garbage {
     pub bytes: u64,
     /// Whether a view has kept deleted rows through their compaction into the last level.
     pub is_in_last_level: bool,
+    /// Whether some of those are in files from before the engine was opened.
+    pub is_in_old_files: bool,
 }
 
 impl Garbage {
     /// Whether this file may have deleted rows, although no other overlaps it.
     pub fn may_be_in(self, file: &LiveFile) -> bool {
-        self.is_in_last_level && file.level as usize == LAST_LEVEL && (file.num_deletions > 0 || file.num_entries == 0)
+        let may_have_deletions = file.num_deletions > 0 || (self.is_in_old_files && file.num_entries == 0);
+        self.is_in_last_level && file.level as usize == LAST_LEVEL && may_have_deletions
     }
 }
 
@@ -66,7 +69,9 @@ impl DeletedRows {
             file.size as u64 / file.num_entries.saturating_sub(file.num_deletions).max(1) * file.num_deletions
         });
         let bytes = (all_bytes / values.max(1)).saturating_mul(deletions).max(by_file.sum()).min(total_bytes(files));
-        Some(Garbage { bytes, is_in_last_level: self.levels[LAST_LEVEL].1.deletions > 0 })
+        let (kept, located) =
+            (self.levels[LAST_LEVEL].1.deletions, of_level(LAST_LEVEL).map(|it| it.num_deletions).sum());
+        Some(Garbage { bytes, is_in_last_level: kept > 0, is_in_old_files: kept > located })
     }
 
     /// After a rewrite, which old numbers would start again.

@@ -212,7 +212,7 @@ pub(super) mod tests {
     ) -> Option<(u8, u8)> {
         let mut files: Vec<_> = (0..8).map(|at| file(6, 10 * at, 10 * at + 9, 128)).collect();
         files.extend([file(0, 1, 78, 0), file(0, 90, 99, new_mib)]);
-        let garbage = Garbage { bytes: deleted_mib * MIB, is_in_last_level: false };
+        let garbage = Garbage { bytes: deleted_mib * MIB, ..Garbage::default() };
         let step = rewrite.next_step(&files, garbage, headroom, Sequences::default(), now).ok()?;
         let keys = (step.first_key.as_ref()?[0], step.last_key.as_ref()?[0]);
         rewrite.finish(step);

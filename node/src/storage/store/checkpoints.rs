@@ -165,6 +165,18 @@ impl Store {
         Ok(self.map_io_error(removed)?)
     }
 
+    /// Removes these checkpoints if they exist, and those for which that has failed before. Logs each first failure.
+    pub fn discard_checkpoints<'n>(&self, names: impl IntoIterator<Item = &'n str>) {
+        let failed = std::mem::take(&mut *self.failed_removals.lock());
+        for name in names.into_iter().map(str::to_owned).chain(failed.iter().cloned()) {
+            let Err(CheckpointError::Engine(error)) = self.remove_checkpoint(&name) else { continue };
+            if !failed.contains(&name) {
+                tracing::warn!(name, %error, "checkpoint removal failed");
+            }
+            self.failed_removals.lock().push(name);
+        }
+    }
+
     fn existing_checkpoint(&self, name: &str) -> Result<PathBuf, CheckpointError> {
         let dir = self.checkpoint_dir(name)?;
         if self.exists(&dir)? { Ok(dir) } else { Err(CheckpointError::Missing { name: name.to_owned() }) }
