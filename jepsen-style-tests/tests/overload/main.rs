@@ -4,6 +4,7 @@
 
 #![cfg(not(madsim))]
 
+mod deletions;
 mod faults;
 mod floods;
 mod keys;

@@ -45,18 +45,14 @@ pub async fn require_small_reads(ops: &Ops, command: &Command, call: &CallContex
 
 /// Skips a trial read without the permissions for `command`, because a rejection would reveal the size of a range.
 /// Apply reports missing permissions, and the errors of the branch that it takes.
-pub fn if_authorized<F: Fn(&CountedView<'_>)>(
+pub fn if_authorized<T, F: Fn(&CountedView<'_>) -> T>(
     command: &Command,
     call: &CallContext,
     read: F,
-) -> impl Fn(&CountedView<'_>) + use<F> {
+) -> impl Fn(&CountedView<'_>) -> Option<T> + use<T, F> {
     let access = |request| auth::required_access_of_command(request, command.guard.as_ref());
     let (caller, needs) = (call.caller.at_any_revision(), command.request.as_ref().map(access).unwrap_or_default());
-    move |view| {
-        if authorize_in(view, &caller, &needs).is_ok() {
-            read(view);
-        }
-    }
+    move |view| authorize_in(view, &caller, &needs).is_ok().then(|| read(view))
 }
 
 fn read_of(key: &Bytes, range_end: &Bytes) -> RangeRequest {

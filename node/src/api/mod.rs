@@ -32,6 +32,7 @@ mod grpc_status;
 mod health;
 mod kept_values;
 mod kv;
+mod large_deletions;
 mod large_ranges;
 mod large_response;
 mod leader_monitor;

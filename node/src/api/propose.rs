@@ -12,6 +12,7 @@ use tonic::Status;
 use super::deferred_ranges::complete_txn;
 use super::grpc_status;
 use super::kept_values::count_kept_values;
+use super::large_deletions::require_small_deletions;
 use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
 use super::rpc::{CallContext, RequiredRole, RpcContext};
@@ -66,6 +67,7 @@ impl RpcContext {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
+        require_small_deletions(self, &command, call).await?;
         match self.execute(command, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {

@@ -66,6 +66,8 @@ impl ApplyMetrics {
         let (engine, changing, keys) = (store.engine(), Arc::clone(changing), self.metrics.keys.clone());
         let count = Arc::clone(&self.latest_count_id);
         let own_count = count.fetch_add(1, Ordering::SeqCst) + 1;
+        let is_counted = Arc::clone(&self.metrics.has_counted_keys);
+        is_counted.store(false, Ordering::SeqCst);
         keys.set(0);
         rt::spawn(async move {
             let counted = rt::spawn_blocking(move || {
@@ -81,6 +83,7 @@ impl ApplyMetrics {
                 drop(view);
                 if scanned.is_ok() && count.load(Ordering::SeqCst) == own_count {
                     keys.add(found - noted);
+                    is_counted.store(true, Ordering::SeqCst);
                 }
             });
             // Not needed on shutdown. Corruption is reported by client reads.

@@ -129,6 +129,12 @@ pub const SETTINGS: &[FlagSpec] = &[
     value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 2147483648]"),
     value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1572864]"),
     value(LIMITS, "max-txn-ops", "N", "Maximum number of operations in a transaction [default: 128]"),
+    value(
+        LIMITS,
+        "max-delete-keys",
+        "N",
+        "Maximum number of keys that a request deletes [default, or with 0: 262144 for each GiB of memory]",
+    ),
     duration(LIMITS, "request-timeout", "Timeout of requests that set none [default: 5s]"),
     value(
         LIMITS,

@@ -285,6 +285,7 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
     Ok(Limits {
         request_bytes_max: reader.size("max-request-bytes", default.request_bytes_max, 1, REQUEST_BYTES_MAX)?,
         txn_ops_max: reader.size("max-txn-ops", default.txn_ops_max, 1, 1_000_000)?,
+        delete_keys_max: Some(reader.number("max-delete-keys", 0, 0, u64::MAX)?).filter(|keys| *keys > 0),
         // As in etcd, 0 means the default.
         quota_bytes_max: if quota == 0 { default.quota_bytes_max } else { quota },
         learners_max: reader.size("max-learners", default.learners_max, 0, 1000)?,

@@ -41,7 +41,7 @@ pub use gateway::GatewayMetrics;
 pub use gauges::{GaugeValues, STATE_NAMES};
 pub use grpc::{GrpcMetrics, MethodMetrics, RpcKind, status_name};
 pub use peer::{OnePeerMetrics, PeerMetrics};
-pub use process::{ProcessUsage, process_read_bytes};
+pub use process::{ProcessUsage, memory_limit_bytes, process_read_bytes};
 pub use raft::ReplicationMetrics;
 pub use repair::RepairMetrics;
 pub use space::SpaceMetrics;

@@ -4,6 +4,7 @@
 //! `/proc` the metrics are missing.
 
 use std::fmt::Write;
+use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, RawDir};
 
@@ -47,6 +48,26 @@ pub fn append(text: &mut String) {
             let _infallible = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
         }
     }
+}
+
+/// The memory of the machine, or a lower limit of this process's control groups. `None` without `/proc`.
+pub fn memory_limit_bytes() -> Option<u64> {
+    memory_limit_in(read)
+}
+
+fn memory_limit_in(read: impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let kib = read("/proc/meminfo")?.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok()?;
+    let mut bytes = kib * 1024;
+    for line in read("/proc/self/cgroup").unwrap_or_default().lines() {
+        let (root, group, file) = match line.split_once(':').and_then(|(_number, rest)| rest.split_once(':')) {
+            Some(("", group)) => ("/sys/fs/cgroup", group, "memory.max"),
+            Some(("memory", group)) => ("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        let limit = |group: &Path| read(&format!("{root}{}", group.join(file).display()))?.trim().parse().ok();
+        bytes = Path::new(group).ancestors().filter_map(limit).fold(bytes, u64::min);
+    }
+    Some(bytes)
 }
 
 fn read(path: &str) -> Option<String> {
@@ -136,5 +157,26 @@ mod tests {
         assert!(value("process_max_fds") >= value("process_open_fds"));
         assert!(value("process_start_time_seconds") > 1.6e9);
         assert!(value("process_cpu_seconds_total") >= 0.0);
+    }
+
+    #[test]
+    fn memory_limit_is_the_lowest_of_the_machine_and_the_control_groups() {
+        let limit = |groups: &str| {
+            memory_limit_in(|path| {
+                Some(String::from(match path {
+                    "/proc/meminfo" => "MemTotal:       8 kB\nMemFree: 1 kB\n",
+                    "/proc/self/cgroup" => groups,
+                    "/sys/fs/cgroup/pod/member/memory.max" => "max\n",
+                    "/sys/fs/cgroup/pod/memory.max" => "2000\n",
+                    "/sys/fs/cgroup/memory/memory.limit_in_bytes" => "3000\n",
+                    _ => return None,
+                }))
+            })
+        };
+        assert_eq!(
+            ["0::/", "0::/pod/member", "5:cpu:/pod\n4:memory:/docker/1"].map(limit),
+            [8192, 2000, 3000].map(Some)
+        );
+        assert!(memory_limit_bytes().is_some());
     }
 }
