@@ -74,6 +74,21 @@ fn state_recovery_on_full_disk_under_many_seeds() {
 }
 
 #[test]
+fn log_for_absent_member_under_many_seeds() {
+    under_many_seeds(sim::log_for_absent_member);
+}
+
+#[test]
+fn log_for_slow_member_under_many_seeds() {
+    under_many_seeds(sim::log_for_slow_member);
+}
+
+#[test]
+fn log_of_witness_under_many_seeds() {
+    under_many_seeds(sim::log_of_witness);
+}
+
+#[test]
 fn snapshot_without_quorum_under_many_seeds() {
     under_many_seeds(sim::snapshot_without_quorum);
 }

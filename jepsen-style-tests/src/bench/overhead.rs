@@ -301,8 +301,7 @@ impl Overhead<'_> {
 
 fn large_state_flags(mib: u64) -> String {
     let quota = (4 * mib + 8192) << 20;
-    // With the defaults and such large requests, the log would be as large as the state.
-    format!("--quota-backend-bytes={quota} --snapshot-count=500 --snapshot-catchup-entries=100")
+    format!("--quota-backend-bytes={quota}")
 }
 
 async fn run_and_log(load: BenchLoad) -> Result<Measured, BenchError> {

@@ -130,8 +130,6 @@ pub async fn restart_and_new_member() {
     let members = setting("HOLDFAST_BIG_MEMBERS", 3);
     assert!(members >= 2, "HOLDFAST_BIG_MEMBERS={members}: a transfer needs two members");
     let spec = ProcessClusterSpec::from_env(members).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
-    // With the defaults and such large requests, the log alone would be as large as the store.
-    let spec = spec.flag("--snapshot-count", 500).flag("--snapshot-catchup-entries", 100);
     let mut cluster = ProcessCluster::start(&spec).await;
     if !has_free_space(&cluster) {
         return;

@@ -18,13 +18,13 @@ use tonic_types::StatusExt as _;
 
 use crate::{channel, expect_error, metric, started};
 
-const PASSWORD: &str = "password";
+pub const PASSWORD: &str = "password";
 
 fn prefix(prefix: &str) -> Tenant {
     Tenant::Prefix(prefix.into())
 }
 
-fn login(cluster: &ProcessCluster, user: &str) -> Client {
+pub fn login(cluster: &ProcessCluster, user: &str) -> Client {
     let options =
         Options { login: Some(Login { user: user.to_owned(), password: PASSWORD.to_owned() }), ..Options::default() };
     Client::connect([cluster.endpoint(0)], options).expect("an endpoint")

@@ -34,6 +34,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         purged_index: status.purged_index,
         missing_entries: ops.missing_entries(),
         proposals_waiting: ops.proposals_waiting() as u64,
+        wal_bytes: ops.replica().log_file_bytes(),
         wal_corrupt_entries: ops.replica().unreadable_entries() as u64
             + match &state {
                 NodeState::LogCorrupt { corrupt_entries: corrupt } => corrupt.len() as u64,

@@ -24,6 +24,7 @@ use crate::env::sometimes;
 use crate::mvcc;
 use crate::ops::{Deadline, Ops, OpsError, range_kind, read_kind};
 use crate::rt::{self, ResponseKind};
+use crate::state::command::for_each_operation;
 use crate::state::read_deferred;
 use crate::storage::CountedView;
 use crate::types::{Priority, RequestClass};
@@ -94,12 +95,12 @@ impl LargeTxns {
 
 /// Of all branches, without single keys.
 fn ranges_of(txn: &TxnRequest) -> Vec<RangeRequest> {
-    let of_operation = |operation: &Operation| match operation {
-        Operation::RequestRange(range) if !range.range_end.is_empty() => vec![range.clone()],
-        Operation::RequestTxn(inner) => ranges_of(inner),
-        Operation::RequestRange(_) | Operation::RequestPut(_) | Operation::RequestDeleteRange(_) => Vec::new(),
-    };
-    txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).flat_map(of_operation).collect()
+    let mut ranges = Vec::new();
+    for_each_operation(txn, &mut |operation| match operation {
+        Operation::RequestRange(range) if !range.range_end.is_empty() => ranges.push(range.clone()),
+        _ => {}
+    });
+    ranges
 }
 
 /// Reads the deferred ranges, for which apply has checked the permissions. Any failure is an unknown outcome, because

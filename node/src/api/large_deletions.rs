@@ -4,10 +4,9 @@
 //! restart, and so would all others. Apply must not reject a command for a local limit, so the keys are counted first.
 
 use std::ops::ControlFlow;
-use std::sync::LazyLock;
 
+use holdfast_proto::etcdserverpb::DeleteRangeRequest;
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
-use holdfast_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use holdfast_proto::log::Command;
 use holdfast_proto::log::command::Request;
 use tonic::Status;
@@ -15,17 +14,10 @@ use tonic::Status;
 use super::grpc_status;
 use super::large_ranges::if_authorized;
 use super::rpc::{CallContext, RpcContext};
-use crate::metrics::memory_limit_bytes;
 use crate::mvcc::{self, AsOf};
 use crate::state;
 use crate::storage::{CountedView, EngineError, View};
 use crate::types::{KeyRange, Priority, RequestClass};
-
-/// Twice what the deletion of a key of 100 bytes takes, to leave half of the memory.
-const MEMORY_BYTES_PER_KEY: u64 = 4096;
-
-static DEFAULT_KEYS_MAX: LazyLock<u64> =
-    LazyLock::new(|| memory_limit_bytes().unwrap_or(u64::MAX) / MEMORY_BYTES_PER_KEY);
 
 /// Counts both branches of a transaction. Reads nothing if all keys that this member knows would fit.
 pub async fn require_small_deletions(
@@ -36,13 +28,17 @@ pub async fn require_small_deletions(
     let (ops, mut ranges) = (context.ops(), Vec::new());
     match &command.request {
         Some(Request::DeleteRange(delete)) => add_delete(delete, &mut ranges),
-        Some(Request::Txn(txn)) => add_txn(txn, &mut ranges),
+        Some(Request::Txn(txn)) => state::command::for_each_operation(txn, &mut |operation| {
+            if let Operation::RequestDeleteRange(delete) = operation {
+                add_delete(delete, &mut ranges);
+            }
+        }),
         _ => {}
     }
     if ranges.is_empty() {
         return Ok(());
     }
-    let keys_max = ops.limits().delete_keys_max.unwrap_or_else(|| *DEFAULT_KEYS_MAX);
+    let keys_max = ops.limits().delete_keys_max;
     if ops.state_metrics().key_count().is_some_and(|keys| keys <= keys_max) {
         return Ok(());
     }
@@ -88,14 +84,4 @@ fn has_more_keys(view: &dyn View, ranges: &[KeyRange], keys_max: u64) -> Result<
 
 fn add_delete(DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest, ranges: &mut Vec<KeyRange>) {
     ranges.extend((!range_end.is_empty()).then(|| KeyRange::from_wire(key.clone(), range_end.clone())));
-}
-
-fn add_txn(txn: &TxnRequest, ranges: &mut Vec<KeyRange>) {
-    for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
-        match operation {
-            Operation::RequestDeleteRange(delete) => add_delete(delete, ranges),
-            Operation::RequestTxn(inner) => add_txn(inner, ranges),
-            Operation::RequestRange(_) | Operation::RequestPut(_) => {}
-        }
-    }
 }

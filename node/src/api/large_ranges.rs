@@ -12,6 +12,7 @@ use tonic::Status;
 use super::authenticator::authorize_in;
 use super::rpc::CallContext;
 use crate::ops::Ops;
+use crate::state::command::for_each_operation;
 use crate::storage::CountedView;
 use crate::types::KeyRange;
 use crate::{auth, mvcc};
@@ -64,18 +65,20 @@ fn add_delete(delete: &DeleteRangeRequest, reads: &mut Vec<RangeRequest>) {
     reads.extend(delete.prev_kv.then(|| read_of(&delete.key, &delete.range_end)));
 }
 
-/// The comparisons, and both branches.
-fn add_txn(txn: &TxnRequest, reads: &mut Vec<RangeRequest>) {
+fn add_compares(txn: &TxnRequest, reads: &mut Vec<RangeRequest>) {
     for compare in &txn.compare {
         let keys_only = compare.target() != CompareTarget::Value;
         reads.push(RangeRequest { keys_only, ..read_of(&compare.key, &compare.range_end) });
     }
-    for operation in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
-        match operation {
-            Operation::RequestRange(range) => reads.push(range.clone()),
-            Operation::RequestPut(put) => reads.extend(put.prev_kv.then(|| read_of(&put.key, &Bytes::new()))),
-            Operation::RequestDeleteRange(delete) => add_delete(delete, reads),
-            Operation::RequestTxn(inner) => add_txn(inner, reads),
-        }
-    }
+}
+
+/// The comparisons, and both branches.
+fn add_txn(txn: &TxnRequest, reads: &mut Vec<RangeRequest>) {
+    add_compares(txn, reads);
+    for_each_operation(txn, &mut |operation| match operation {
+        Operation::RequestRange(range) => reads.push(range.clone()),
+        Operation::RequestPut(put) => reads.extend(put.prev_kv.then(|| read_of(&put.key, &Bytes::new()))),
+        Operation::RequestDeleteRange(delete) => add_delete(delete, reads),
+        Operation::RequestTxn(nested) => add_compares(nested, reads),
+    });
 }

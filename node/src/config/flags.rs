@@ -127,6 +127,13 @@ pub const SETTINGS: &[FlagSpec] = &[
         "Log entries kept before a checkpoint for slow members [default: 5000]",
     ),
     value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 2147483648]"),
+    value(
+        LIMITS,
+        "max-raft-log-bytes",
+        "BYTES",
+        "Maximum size of the Raft log while a member is behind; otherwise an eighth of it, unless the archive is \
+         behind [default: 4294967296]",
+    ),
     value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1572864]"),
     value(LIMITS, "max-txn-ops", "N", "Maximum number of operations in a transaction [default: 128]"),
     value(

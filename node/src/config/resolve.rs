@@ -13,10 +13,10 @@ use super::{
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
 use crate::auth::{AuthSettings, TokenSettings};
 use crate::gateway::HttpAccess;
+use crate::metrics::memory_limit_bytes;
 use crate::node::settings::{ClusterState, Keepalive, Settings};
 use crate::ops::{AutoCompaction, LearnerPromotion};
-use crate::raft::PEER_MESSAGE_BYTES_MAX;
-use crate::raft::Timing;
+use crate::raft::{LogSizeLimits, PEER_MESSAGE_BYTES_MAX, Timing};
 use crate::types::{AuditLimits, FeatureLevel, Limits, MemberRole};
 use crate::wal::WalOptions;
 
@@ -26,6 +26,8 @@ const HEARTBEATS_PER_ELECTION: u64 = 3;
 const ELECTION_MS_MAX: u64 = 50_000;
 /// Larger requests would starve others. A request must also fit into a message between members, with its envelope.
 const REQUEST_BYTES_MAX: u64 = PEER_MESSAGE_BYTES_MAX as u64 * 3 / 4;
+/// Twice what the deletion of a key of 100 bytes takes, to leave half of the memory.
+const MEMORY_BYTES_PER_DELETED_KEY: u64 = 4096;
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Whether `--initial-cluster` and `--initial-advertise-peer-urls` must be right. As in etcd, they have no effect on a
@@ -262,11 +264,14 @@ fn timing(reader: &FlagReader<'_>) -> Result<Timing, ConfigError> {
              least {HEARTBEATS_PER_ELECTION} heartbeats"
         )));
     }
+    let log_bytes_max =
+        reader.number("max-raft-log-bytes", default.log_size.bytes_max, LogSizeLimits::LOWEST_BYTES_MAX, u64::MAX)?;
     Ok(Timing {
         heartbeat_ms,
         election_ms,
         snapshot_entries: reader.number("snapshot-count", default.snapshot_entries, 1, u64::MAX)?,
         catch_up_entries: reader.number("snapshot-catchup-entries", default.catch_up_entries, 1, u64::MAX)?,
+        log_size: LogSizeLimits::with_max(log_bytes_max),
     })
 }
 
@@ -285,7 +290,10 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
     Ok(Limits {
         request_bytes_max: reader.size("max-request-bytes", default.request_bytes_max, 1, REQUEST_BYTES_MAX)?,
         txn_ops_max: reader.size("max-txn-ops", default.txn_ops_max, 1, 1_000_000)?,
-        delete_keys_max: Some(reader.number("max-delete-keys", 0, 0, u64::MAX)?).filter(|keys| *keys > 0),
+        delete_keys_max: match reader.number("max-delete-keys", 0, 0, u64::MAX)? {
+            0 => memory_limit_bytes().map_or(default.delete_keys_max, |bytes| bytes / MEMORY_BYTES_PER_DELETED_KEY),
+            keys => keys,
+        },
         // As in etcd, 0 means the default.
         quota_bytes_max: if quota == 0 { default.quota_bytes_max } else { quota },
         learners_max: reader.size("max-learners", default.learners_max, 0, 1000)?,

@@ -36,6 +36,8 @@ probes! {
     LogTruncated "a new leader's log cut entries off this one's"
     SyncedEntryTruncated "... and some of them were synced already"
     LogPurged "the log was purged behind a snapshot"
+    LogPurgedForSize "the log was purged because of its size"
+    LogNotKeptForMember "... although a member needed the entries"
     PurgedWhileSent "a log was purged while a stream still read it for a follower"
     AppendsGathered "several appends shared one sync"
     CorruptEntryRestored "a corrupt entry was restored from another member's log"

@@ -39,6 +39,7 @@ pub struct GaugeValues {
     pub missing_entries: u64,
     /// Commands waiting to be proposed.
     pub proposals_waiting: u64,
+    pub wal_bytes: u64,
     /// Corrupt entries of the Raft log.
     pub wal_corrupt_entries: u64,
     pub members: u64,
@@ -88,7 +89,7 @@ fn number(value: u64) -> i64 {
 /// Name, help text, and how to read the value.
 type Row = (&'static str, &'static str, ReadValue);
 
-const ROWS: [Row; 30] = [
+const ROWS: [Row; 31] = [
     ("etcd_server_has_leader", "Whether this member has a leader.", |f| i64::from(f.has_leader)),
     ("etcd_server_is_leader", "Whether this member is the leader.", |f| i64::from(f.is_leader)),
     ("etcd_server_is_learner", "Whether this member is a learner.", |f| i64::from(f.is_learner)),
@@ -110,6 +111,7 @@ const ROWS: [Row; 30] = [
     ("holdfast_raft_snapshot_index", "Index of the last entry in the newest checkpoint.", |f| number(f.snapshot_index)),
     ("holdfast_raft_purged_index", "Index of the last purged log entry.", |f| number(f.purged_index)),
     ("holdfast_raft_missing_entries", "Entries that a lagging log lacks.", |f| number(f.missing_entries)),
+    ("holdfast_wal_size_bytes", "Size of the segment files of the Raft log.", |f| number(f.wal_bytes)),
     ("holdfast_wal_corrupt_entries", "Corrupt entries of the Raft log.", |f| number(f.wal_corrupt_entries)),
     ("holdfast_disk_free_bytes", "Free bytes of the fuller file system of data and log directory.", |f| {
         number(f.disk_free_bytes)

@@ -94,6 +94,8 @@ impl Voter<'_> {
         let acknowledges = can_lead || is_repairing || state == NodeState::Witness.name();
         let catch_up = member.catch_up.as_ref().filter(|_| acknowledges);
         let acknowledges = acknowledges && catch_up.is_none();
+        // Waiting would not help it.
+        let catch_up = catch_up.filter(|catch_up| **catch_up != CatchUp::NoSource);
         let can_lead = can_lead && acknowledges && !member.entry.is_witness();
         Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space, catch_up }
     }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use holdfast_proto::peer::HelloResponse;
 
+use super::Remedy;
 use crate::types::ByteSize;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,12 +15,17 @@ pub enum CatchUp {
     },
     /// It needs a snapshot that does not fit, for this reason.
     NoSpace(String),
+    /// It needs a snapshot, but the leader is a witness.
+    NoSource,
     Entries(u64),
 }
 
 impl CatchUp {
     /// `None` also if only the member's apply is behind, because its log acknowledges.
     pub(super) fn of(member: &HelloResponse, leader: &HelloResponse) -> Option<Self> {
+        if member.last_index < leader.witness_purged_index {
+            return Some(Self::NoSource);
+        }
         if let Some(transfer) = leader.transfers.iter().find(|transfer| transfer.member_id == member.member_id) {
             let total_bytes = transfer.total_bytes;
             return Some(Self::Snapshot { sent_bytes: total_bytes.saturating_sub(transfer.unsent_bytes), total_bytes });
@@ -28,6 +34,14 @@ impl CatchUp {
             return Some(Self::NoSpace(member.snapshot_rejection.clone()));
         }
         (member.missing_entries > 0).then_some(Self::Entries(member.missing_entries))
+    }
+
+    pub(super) fn remedy(&self) -> Remedy {
+        match self {
+            Self::Snapshot { .. } | Self::Entries(_) => Remedy::LAGGING,
+            Self::NoSpace(_) => Remedy::SNAPSHOT_SPACE,
+            Self::NoSource => Remedy::WITNESS,
+        }
     }
 }
 
@@ -38,6 +52,9 @@ impl fmt::Display for CatchUp {
                 write!(out, "receiving a snapshot, {} of {} sent", ByteSize(sent_bytes), ByteSize(total_bytes))
             }
             Self::NoSpace(ref reason) => out.write_str(reason),
+            Self::NoSource => {
+                out.write_str("the witness has purged the entries that it lacks; start another data member")
+            }
             Self::Entries(entries) => write!(out, "its log lacks {entries} entries"),
         }
     }

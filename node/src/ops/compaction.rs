@@ -172,12 +172,7 @@ async fn run_gc_step(ops: &Ops) -> Result<StepResult, OpsError> {
 async fn flush_deletions(ops: &Ops) {
     let store = Arc::clone(ops.store());
     let flushed = rt::spawn_blocking(move || {
-        let engine = store.engine();
-        if engine.unflushed_deletions()? < UNFLUSHED_DELETIONS_MAX {
-            return Ok(());
-        }
-        store.check_space_to_flush()?;
-        engine.flush()
+        if store.engine().unflushed_deletions()? < UNFLUSHED_DELETIONS_MAX { Ok(()) } else { store.flush_if_space() }
     });
     if let Ok(Err(error)) = flushed.await {
         // Harmless: a failed engine fails the next write too, and a full one recovers.

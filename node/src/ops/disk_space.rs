@@ -360,7 +360,7 @@ impl Reclaimed {
 
 async fn flush_state(ops: &Ops) -> Result<(), EngineError> {
     let store = Arc::clone(ops.store());
-    rt::spawn_blocking(move || store.check_space_to_flush().and_then(|()| store.engine().flush())).await?
+    rt::spawn_blocking(move || store.flush_if_space()).await?
 }
 
 /// Releases the space freed by compaction. Once per compaction and after its GC, because it rewrites the whole state.

@@ -138,6 +138,7 @@ impl Ops {
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
             snapshot_rejection: self.replica().admission().snapshot_rejection().unwrap_or_default(),
+            witness_purged_index: if self.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
         }
@@ -418,8 +419,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX || row.catch_up.is_some() =>
         {
             let lag = row.catch_up.as_ref().map_or_else(|| format!("{} entries", row.lag_entries), CatchUp::to_string);
-            let needs_space = matches!(row.catch_up, Some(CatchUp::NoSpace(_)));
-            let remedy = if needs_space { Remedy::SNAPSHOT_SPACE } else { Remedy::LAGGING };
+            let remedy = row.catch_up.as_ref().map_or(Remedy::LAGGING, CatchUp::remedy);
             let risk = if row.entry.is_voter {
                 "until it catches up, losing another member may stop writes"
             } else {

@@ -1,4 +1,4 @@
-//! Ends an append stream of `network.rs` at an unreadable entry, or when a response is overdue.
+//! Ends an append stream of `network.rs` at an unreadable entry, for a purge, or when a response is overdue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,8 +51,21 @@ pub(super) fn before_unreadable(
     requests.take_while(move |request| {
         let prev = request.prev_log_id.as_ref().map(|prev| prev.index);
         let continues = !request.entries.is_empty() || !snapshot_fallback.is_next(prev);
-        is_stuck.store(!continues, Ordering::Relaxed);
+        is_stuck.fetch_or(!continues, Ordering::Relaxed);
         futures::future::ready(continues)
+    })
+}
+
+/// Ends the responses of a follower that is so far behind that it blocks a purge. It then gets a snapshot.
+pub(super) fn while_log_is_kept<E: Send>(
+    answers: impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send,
+    blocks_purge: impl Fn(u64) -> bool + Send,
+    is_stuck: Arc<AtomicBool>,
+) -> impl Stream<Item = Result<AppendResult<TypeConfig>, E>> + Send {
+    answers.take_while(move |answer| {
+        let ends = matches!(answer, Ok(Ok(Some(matched))) if blocks_purge(matched.index));
+        is_stuck.fetch_or(ends, Ordering::Relaxed);
+        futures::future::ready(!ends)
     })
 }
 

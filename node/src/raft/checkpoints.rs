@@ -3,23 +3,26 @@
 //! Entries are applied while a checkpoint is made. The engine copies the state as of one batch, and each batch has its
 //! applied index, so the position of a checkpoint is read from its own rows.
 
+mod log_retention;
+mod purge_plan;
 mod renewal;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+pub use self::purge_plan::LogSizeLimits;
 use super::file_digests::FileDigests;
 use super::peers::PeerPool;
 use super::receivers::Receivers;
 use super::snapshot::SnapshotFiles;
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{SnapshotMeta, StoredMembership, TypeConfig};
-use super::{MemberEntry, MemberList, ReplicaDeps, convert};
+use super::{ReplicaDeps, convert};
 use crate::apply::Applier;
 use crate::env::{Disk, sometimes};
 use crate::rt;
@@ -33,14 +36,6 @@ use crate::wal::Wal;
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the state is damaged.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Limits of the log that is kept for members that receive a snapshot. A member that needs purged entries gets another
-/// snapshot, but only the files that changed.
-const KEPT_LOG_BYTES_MAX: u64 = 4 * 1024 * 1024 * 1024;
-/// The log has an index of its entries in memory.
-const KEPT_LOG_ENTRIES_MAX: u64 = 1_000_000;
-/// Free space without which no log is kept.
-const KEPT_LOG_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 
@@ -64,6 +59,11 @@ struct Inner {
     snapshot_fallback: SnapshotFallback,
     /// Entries that openraft keeps behind a snapshot.
     catch_up_entries: u64,
+    log_size: LogSizeLimits,
+    /// The last purge for the size of the log. openraft starts no stream before this entry.
+    purge_requested_upto: AtomicU64,
+    /// See [`Checkpoints::is_due`].
+    is_due: AtomicBool,
     receivers: Receivers,
     /// Each further reference keeps the log: see [`Checkpoints::keep_log`].
     log_keepers: Arc<()>,
@@ -123,6 +123,9 @@ impl Checkpoints {
             peers: deps.peers.clone(),
             snapshot_fallback,
             catch_up_entries: deps.timing.catch_up_entries,
+            log_size: deps.timing.log_size,
+            purge_requested_upto: AtomicU64::default(),
+            is_due: AtomicBool::default(),
             receivers: Receivers::default(),
             log_keepers: Arc::default(),
             changing: Mutex::default(),
@@ -163,12 +166,7 @@ impl Checkpoints {
 
     /// False if there is little space, or if openraft must not purge the log yet.
     pub fn may_make(&self) -> bool {
-        self.inner.store.check_space_to_flush().is_ok() && !self.inner.is_log_needed()
-    }
-
-    /// Whether a data voter may lack the entry at `index`, and has all before this member's log.
-    pub fn is_data_member_behind(&self, index: u64) -> bool {
-        self.inner.log.first().is_some_and(|first| self.inner.is_log_needed_on_witness(first, index))
+        self.inner.store.check_space_to_flush().is_ok() && !self.inner.postpones_checkpoint()
     }
 
     /// Call once openraft has started.
@@ -257,21 +255,6 @@ impl Checkpoints {
 }
 
 impl Inner {
-    /// A witness cannot send a snapshot. If the leader fails, its log is all that can bring a data member up to date.
-    fn is_log_needed_on_witness(&self, first: LogId, kept_from: u64) -> bool {
-        let membership = state::membership(self.store.engine().view().as_ref()).ok().flatten();
-        let members = membership.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
-        let is_behind = |voter: &MemberEntry| match self.peers.acknowledged().of(voter.id.0).and_then(|it| it.last) {
-            // Its next entry is purged already.
-            Some(last) if last.index + 1 < first.index => false,
-            Some(last) => {
-                last.index < kept_from || self.log.log_id_at(last.index).is_some_and(|it| it.term != last.term)
-            }
-            None => true,
-        };
-        members.with_data().voters().filter(|voter| voter.id != self.peers.member_id()).any(is_behind)
-    }
-
     fn make_for_witness(&self, member: u64, index: u64) -> io::Result<(Snapshot, Vec<Bytes>)> {
         if let Some(detail) = self.store.damage() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, detail));
@@ -286,43 +269,6 @@ impl Inner {
             SnapshotFiles { is_for_witness: true, ..SnapshotFiles::new(Arc::clone(&self.disk), dir, copy.files) };
         let digests = files.digest_all()?;
         Ok((Snapshot { meta, snapshot: files }, digests))
-    }
-
-    /// Whether another member or a repair needs entries that openraft would purge after the next checkpoint.
-    fn is_log_needed(&self) -> bool {
-        let log = &self.log;
-        let (Some(first), Some(last)) = (log.first(), log.last()) else { return false };
-        let acknowledged = |member| self.peers.acknowledged().of(member).and_then(|record| record.last);
-        let kept_from = last.index.saturating_sub(self.catch_up_entries);
-        let is_kept = Arc::strong_count(&self.log_keepers) > 1;
-        let reason = if is_kept {
-            "the state is being rebuilt"
-        } else if self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
-            "a member receives the last one"
-        } else if self.peers.is_witness() && self.is_log_needed_on_witness(first, kept_from) {
-            "a data member is behind"
-        } else {
-            return false;
-        };
-        // Earlier entries wait for the archive, and have their own limit.
-        let oldest = log.covered().map_or(0, |covered| covered.index.saturating_sub(self.catch_up_entries));
-        let is_within_limits = log.stored_bytes_from(oldest) < KEPT_LOG_BYTES_MAX
-            && last.index.saturating_sub(first.index.max(oldest)) < KEPT_LOG_ENTRIES_MAX
-            && log.free_bytes().is_ok_and(|free| free >= KEPT_LOG_FREE_BYTES_MIN);
-        if !is_within_limits {
-            tracing::warn!(
-                reason = "log too large",
-                doc = "docs/OPERATIONS.md#slow-link",
-                "raft log not kept for snapshot receivers"
-            );
-        }
-        // Entries that a follower cannot get otherwise need a checkpoint.
-        let is_needed = is_within_limits && (self.peers.is_witness() || !self.snapshot_fallback.is_active());
-        if is_needed {
-            sometimes!(CheckpointPostponed);
-            tracing::info!(reason, "checkpoint postponed");
-        }
-        is_needed
     }
 
     fn make(&self) -> io::Result<Snapshot> {
@@ -539,6 +485,9 @@ mod tests {
             peers: PeerPool::in_memory(),
             snapshot_fallback: SnapshotFallback::new(rt::watch::channel(LogId::default()).1, CorruptEntries::default()),
             catch_up_entries: 5,
+            log_size: LogSizeLimits::default(),
+            purge_requested_upto: AtomicU64::default(),
+            is_due: AtomicBool::default(),
             receivers: Receivers::default(),
             changing: Mutex::default(),
             list: Mutex::default(),

@@ -72,6 +72,7 @@ use openraft::impls::ProgressResponder;
 
 pub use acknowledged::{Acknowledged, HistoryMismatch, StaleDisk, run_saving};
 pub use bootstrap_record::{BootstrapRecord, Incarnation};
+pub use checkpoints::LogSizeLimits;
 pub use convert::{member_from_wire, member_to_wire};
 pub use entry_admission::{AdmissionMode, EntryAdmission};
 pub use entry_copies::{EntryCopy, is_uncommitted};
@@ -116,11 +117,18 @@ pub struct Timing {
     pub snapshot_entries: u64,
     /// Entries kept behind a snapshot for slightly slower followers.
     pub catch_up_entries: u64,
+    pub log_size: LogSizeLimits,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { heartbeat_ms: 100, election_ms: 400, snapshot_entries: 10_000, catch_up_entries: 5_000 }
+        Self {
+            heartbeat_ms: 100,
+            election_ms: 400,
+            snapshot_entries: 10_000,
+            catch_up_entries: 5_000,
+            log_size: LogSizeLimits::default(),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each follower has one pipelined stream for entries. openraft sets no deadline on it, and a partition does not close
 //! it, so requests get one here, based on the follower's rate (`flow.rs`). The stream ends if the next entry cannot be
-//! read, and openraft then checks again what the follower needs.
+//! read or must be purged, and openraft then checks again what the follower needs.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::acknowledged::AckPosition;
-use super::append_stream::{before_unreadable, read_ahead, with_answer_timeouts};
+use super::append_stream::{before_unreadable, read_ahead, while_log_is_kept, with_answer_timeouts};
 use super::checkpoints::Checkpoints;
 use super::convert::{self, unreachable};
 use super::election_backoff::ElectionBackoff;
@@ -50,7 +50,7 @@ const HEARTBEAT_TIMEOUT_INTERVALS: f64 = 1.5;
 /// After so many heartbeat intervals without an answer, a member is logged as unreachable: a second by default.
 const UNANSWERED_HEARTBEATS_MAX: u32 = 10;
 
-const NEXT_ENTRY_UNREADABLE: &str = "next entry unreadable: a snapshot replaces it";
+const NEXT_ENTRY_UNAVAILABLE: &str = "next entry unavailable: a snapshot replaces it";
 
 #[derive(Clone, Debug)]
 pub struct PeerNetwork {
@@ -291,7 +291,7 @@ impl PeerConnection {
         };
         let stuck = Arc::clone(&is_stuck);
         let why_it_ended = futures::stream::once(async move {
-            stuck.load(Ordering::Relaxed).then(|| Err(unreachable(NEXT_ENTRY_UNREADABLE)))
+            stuck.load(Ordering::Relaxed).then(|| Err(unreachable(NEXT_ENTRY_UNAVAILABLE)))
         });
         let (peers, target) = (self.peers.clone(), self.target);
         let failure = Arc::new(Mutex::new(None));
@@ -303,6 +303,8 @@ impl PeerConnection {
             Ok::<_, Status>(answer)
         });
         let answers = with_answer_timeouts(answers, flow, self.target);
+        let (checkpoints, stuck) = (self.checkpoints.clone(), Arc::clone(&is_stuck));
+        let answers = while_log_is_kept(answers, move |matched| checkpoints.is_purge_blocked_by(matched), stuck);
         let answers = answers.chain(why_it_ended.filter_map(futures::future::ready));
         Ok(Box::pin(answers.inspect(move |answer| match answer {
             Ok(_) => self.note_answer(),

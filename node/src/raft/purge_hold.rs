@@ -74,7 +74,8 @@ impl PurgeHold {
             } else {
                 return true;
             };
-        tracing::warn!(%upto, reason, doc = "docs/OPERATIONS.md#archive-gap", "raft log not kept for the archive");
+        let doc = "docs/OPERATIONS.md#archive-gap";
+        tracing::warn!(event = "archive", %upto, reason, doc, "raft log not kept for the archive");
         false
     }
 

@@ -17,7 +17,8 @@ use crate::metrics::DiskMetrics;
 use crate::rt;
 use crate::types::LogId;
 
-/// No checkpoints are made while the state is further behind the committed entries: it would soon need another one.
+/// A state that is further behind the committed entries would soon need another checkpoint. So it gets one only if the
+/// log is large.
 const CHECKPOINT_LAG_MAX: u64 = 1000;
 
 /// Cheap to clone; clones share the state.
@@ -93,9 +94,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
         // openraft retries after another snapshot interval.
-        let is_near =
-            || self.committed.covers(&self.applier) && self.committed.lag(&self.applier) <= CHECKPOINT_LAG_MAX;
-        let may_build = || is_near() && self.checkpoints.may_make();
+        let is_useful = || self.committed.lag(&self.applier) <= CHECKPOINT_LAG_MAX || self.checkpoints.is_due();
+        let may_build = || self.committed.covers(&self.applier) && is_useful() && self.checkpoints.may_make();
         (force || may_build()).then(|| self.clone())
     }
 

@@ -98,7 +98,11 @@ pub(super) fn checksum_of(put: &PutRequest) -> u32 {
 pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
     match request {
         Request::Put(put) => show(put),
-        Request::Txn(txn) => for_each_put_of_txn(txn, show),
+        Request::Txn(txn) => for_each_operation(txn, &mut |operation| {
+            if let Op::RequestPut(put) = operation {
+                show(put);
+            }
+        }),
         Request::DeleteRange(_)
         | Request::Compact(_)
         | Request::LeaseGrant(_)
@@ -111,17 +115,17 @@ pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
     }
 }
 
-fn for_each_put_of_txn(txn: &TxnRequest, show: &mut dyn FnMut(&PutRequest)) {
-    for_each_put_of_ops(&txn.success, show);
-    for_each_put_of_ops(&txn.failure, show);
+/// Visits all branches, depth first. A nested transaction comes before its own operations.
+pub fn for_each_operation(txn: &TxnRequest, visit: &mut dyn FnMut(&Op)) {
+    for_each_in_branch(&txn.success, visit);
+    for_each_in_branch(&txn.failure, visit);
 }
 
-fn for_each_put_of_ops(ops: &[RequestOp], show: &mut dyn FnMut(&PutRequest)) {
-    for op in ops {
-        match &op.request {
-            Some(Op::RequestPut(put)) => show(put),
-            Some(Op::RequestTxn(txn)) => for_each_put_of_txn(txn, show),
-            Some(Op::RequestRange(_) | Op::RequestDeleteRange(_)) | None => {}
+fn for_each_in_branch(branch: &[RequestOp], visit: &mut dyn FnMut(&Op)) {
+    for operation in branch.iter().flat_map(|op| &op.request) {
+        visit(operation);
+        if let Op::RequestTxn(nested) = operation {
+            for_each_operation(nested, visit);
         }
     }
 }
@@ -133,6 +137,6 @@ pub(super) fn puts_of(txn: &TxnRequest) -> usize {
 
 pub(super) fn puts_of_ops(ops: &[RequestOp]) -> usize {
     let mut puts = 0;
-    for_each_put_of_ops(ops, &mut |_| puts += 1);
+    for_each_in_branch(ops, &mut |operation| puts += usize::from(matches!(operation, Op::RequestPut(_))));
     puts
 }

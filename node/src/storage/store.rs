@@ -219,6 +219,11 @@ impl Store {
         self.current.read().damage().sources().map(<[u64]>::to_vec)
     }
 
+    /// A flush that can wait: fails instead of filling the disk.
+    pub fn flush_if_space(&self) -> Result<(), EngineError> {
+        self.check_space_to_flush().and_then(|()| self.engine().flush())
+    }
+
     /// Fails if a flush could fill the disk. Call this before a flush, checkpoint or compaction that can wait.
     pub fn check_space_to_flush(&self) -> Result<(), EngineError> {
         match self.disk.free_bytes(&self.dir) {
@@ -368,12 +373,26 @@ mod tests {
     use crate::env::FaultyDisk;
     use crate::storage::MemoryEngineFactory;
 
+    fn open() -> (Store, Arc<FaultyDisk>, &'static Path) {
+        let (disk, dir) = (Arc::new(FaultyDisk::new(1)), Path::new("/data"));
+        let factory = Arc::new(MemoryEngineFactory::new(disk.clone()));
+        (Store::open(factory, disk.clone(), dir, FeatureLevel::FIRST).unwrap(), disk, dir)
+    }
+
+    #[test]
+    fn removal_of_a_checkpoint_that_failed_after_its_rename_is_retried() {
+        let (store, disk, dir) = open();
+        store.checkpoint_files("old").unwrap();
+        disk.fail_next_sync();
+        store.discard_checkpoints(["old"]);
+        assert_eq!(disk.list(&dir.join(SNAPSHOTS)).unwrap(), ["old.tmp"]);
+        store.discard_checkpoints([]);
+        assert!(disk.list(&dir.join(SNAPSHOTS)).unwrap().is_empty() && store.failed_removals.lock().is_empty());
+    }
+
     #[test]
     fn flush_is_rejected_on_an_almost_full_disk() {
-        let disk = Arc::new(FaultyDisk::new(1));
-        let dir = Path::new("/data");
-        let factory = Arc::new(MemoryEngineFactory::new(disk.clone()));
-        let store = Store::open(factory, disk.clone(), dir, FeatureLevel::FIRST).unwrap();
+        let (store, disk, dir) = open();
         store.check_space_to_flush().unwrap();
         disk.set_free_bytes(dir, FLUSH_FREE_BYTES_MIN - 1);
         assert!(is_no_space(&store.check_space_to_flush().unwrap_err()));

@@ -9,8 +9,8 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Operations in one transaction: the larger of its compares, its success list and its failure list.
     pub txn_ops_max: usize,
-    /// Keys in the ranges that one request deletes. `None`: as many as fit into half of the memory.
-    pub delete_keys_max: Option<u64>,
+    /// Keys in the ranges that one request deletes. The default suits 4 GiB of memory.
+    pub delete_keys_max: u64,
     /// State size at which growing writes are rejected. etcd's `--quota-backend-bytes`.
     pub quota_bytes_max: u64,
     /// Number of learners.
@@ -74,7 +74,7 @@ impl Default for Limits {
         Self {
             request_bytes_max: 3 * 512 * 1024,
             txn_ops_max: 128,
-            delete_keys_max: None,
+            delete_keys_max: 1024 * 1024,
             quota_bytes_max: 2 * 1024 * 1024 * 1024,
             learners_max: 1,
             lease_ttl_s_max: 9_000_000_000,

@@ -87,6 +87,10 @@ impl SegmentIndex {
     pub fn end(&self) -> u64 {
         self.base + self.entries.len() as u64
     }
+
+    fn file_bytes(&self) -> u64 {
+        self.segment.header.geometry.file_bytes()
+    }
 }
 
 /// Where to restore a corrupt entry.
@@ -238,12 +242,30 @@ impl Wal {
 
     /// Size of the entries on disk, with headers.
     pub fn stored_bytes(&self) -> u64 {
-        self.stored_bytes_from(0)
+        self.shared.read().segments.iter().map(|segment| segment.cursor).sum()
     }
 
-    /// The same without the segments that end before the entry at `index`.
-    pub fn stored_bytes_from(&self, index: u64) -> u64 {
-        self.shared.read().segments.iter().filter(|segment| segment.end() > index).map(|segment| segment.cursor).sum()
+    /// Size of the segment files, without the spare. Many small entries fill a file too.
+    pub fn file_bytes(&self) -> u64 {
+        self.shared.read().segments.iter().map(SegmentIndex::file_bytes).sum()
+    }
+
+    /// The first index of the newest segments that have `bytes`, rounded up to whole files. `None` if that is all.
+    pub fn first_within(&self, bytes: u64) -> Option<u64> {
+        let shared = self.shared.read();
+        let (newest, older) = shared.segments.split_last()?;
+        let mut total = newest.file_bytes();
+        let is_beyond = |segment: &&SegmentIndex| {
+            let is_beyond = total >= bytes;
+            total += segment.file_bytes();
+            is_beyond
+        };
+        older.iter().rev().find(is_beyond).map(SegmentIndex::end)
+    }
+
+    /// The first index of the last segment that begins at or before `index`.
+    pub fn segment_start(&self, index: u64) -> Option<u64> {
+        self.shared.read().segments.iter().map(|segment| segment.base).rfind(|base| *base <= index)
     }
 
     /// The number of segment files, without the spare.

@@ -36,8 +36,6 @@ use crate::testbed::{NodeIndex, StateHash};
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay before a node that could not join retries.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Entries kept after a snapshot.
-const CATCH_UP_ENTRIES: u64 = 20;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 
@@ -141,7 +139,8 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
         rejoins: true,
         timing: Timing {
             snapshot_entries: options.snapshot_entries,
-            catch_up_entries: (options.snapshot_entries / 2).min(CATCH_UP_ENTRIES),
+            catch_up_entries: (options.snapshot_entries / 2).min(options.catch_up_entries_max),
+            log_size: options.log_size,
             ..Timing::default()
         },
         limits: Limits { learners_max: options.roles.len().max(1), ..limits::limits() },

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_node::ops::{ArchiveSettings, Placement};
+use holdfast_node::raft::LogSizeLimits;
 use holdfast_node::types::{FeatureLevel, MemberRole};
 use holdfast_node::wal::WalOptions;
 
@@ -11,6 +12,8 @@ use crate::nemesis::ClusterSpec;
 use crate::testbed::NodeIndex;
 
 pub(super) const LOG_SLOTS: u32 = 128;
+/// Entries kept after a snapshot.
+const CATCH_UP_ENTRIES: u64 = 20;
 
 /// Limits are small, so that segments roll over and snapshots are made within seconds.
 #[derive(Clone, Debug)]
@@ -18,7 +21,9 @@ pub struct ClusterOptions {
     /// Indexed by node.
     pub zones: Vec<String>,
     pub snapshot_entries: u64,
+    pub catch_up_entries_max: u64,
     pub log: WalOptions,
+    pub log_size: LogSizeLimits,
     /// Nodes that represent another version.
     pub feature_levels: BTreeMap<NodeIndex, FeatureLevel>,
     /// Of nodes that are no ordinary data members.
@@ -34,7 +39,9 @@ impl Default for ClusterOptions {
         Self {
             zones: ["a", "b", "c"].map(str::to_owned).to_vec(),
             snapshot_entries: 100,
+            catch_up_entries_max: CATCH_UP_ENTRIES,
             log: WalOptions { slots: LOG_SLOTS, data_bytes: 16 * 1024, ..WalOptions::default() },
+            log_size: LogSizeLimits::default(),
             feature_levels: BTreeMap::new(),
             roles: BTreeMap::new(),
             placement: Placement::default(),
@@ -50,6 +57,8 @@ impl From<&ClusterSpec> for ClusterOptions {
             zones: spec.zones.clone(),
             snapshot_entries: spec.snapshot_entries,
             log: WalOptions { slots: LOG_SLOTS, data_bytes: spec.segment_bytes, ..WalOptions::default() },
+            // With large segments, the size of the log limits it before the number of its entries.
+            log_size: LogSizeLimits { target_bytes: 96 * 1024, bytes_max: 192 * 1024 },
             ..Self::default()
         }
     }

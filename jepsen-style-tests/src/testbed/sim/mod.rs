@@ -24,6 +24,7 @@ mod floods;
 mod follower_reads;
 mod leaders;
 mod limits;
+mod log_size;
 mod members;
 mod object_store;
 mod overload;
@@ -50,6 +51,7 @@ pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_tar
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
 pub use leaders::{automatic_transfers, deaf_leader, hung_followers, lost_transfer, returning_follower};
+pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
     renewal_beside_slow_apply,

@@ -11,6 +11,8 @@ use super::garbage::total_bytes;
 const LAST_LEVEL: usize = 6;
 /// The last level has most files. On average, an estimate reads at most so many of them.
 const COUNTED_FILES_MAX: usize = 50;
+/// Estimates that are skipped after a file was unreadable, because reading a bad sector may take seconds.
+const SKIPPED_AFTER_FAILURE: usize = 30;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Garbage {
@@ -41,6 +43,8 @@ pub(super) struct DeletedRows {
     levels: [(u64, RowCounts); LAST_LEVEL + 1],
     /// Estimates until the last level may be counted again.
     recount_delay: usize,
+    /// Estimates until any level may be counted again.
+    retry_delay: usize,
 }
 
 impl DeletedRows {
@@ -50,6 +54,10 @@ impl DeletedRows {
         files: &[LiveFile],
         mut count: impl FnMut(usize) -> Option<RowCounts>,
     ) -> Option<Garbage> {
+        if self.retry_delay > 0 {
+            self.retry_delay -= 1;
+            return None;
+        }
         let of_level = |level| files.iter().filter(move |file| file.level as usize == level);
         self.recount_delay = self.recount_delay.saturating_sub(1);
         let (mut all_bytes, mut values, mut deletions) = (0, 0, 0);
@@ -59,7 +67,11 @@ impl DeletedRows {
                 if level == LAST_LEVEL {
                     self.recount_delay = of_level(level).count() / COUNTED_FILES_MAX;
                 }
-                (*counted_bytes, *counts) = (bytes, count(level)?);
+                let Some(counted) = count(level) else {
+                    self.retry_delay = SKIPPED_AFTER_FAILURE;
+                    return None;
+                };
+                (*counted_bytes, *counts) = (bytes, counted);
             }
             all_bytes += *counted_bytes;
             (values, deletions) = (values + counts.values, deletions + counts.deletions);
@@ -76,7 +88,7 @@ impl DeletedRows {
 
     /// After a rewrite, which old numbers would start again.
     pub fn recount_at_once(&mut self) {
-        self.recount_delay = 0;
+        (self.recount_delay, self.retry_delay) = (0, 0);
     }
 }
 
@@ -92,6 +104,14 @@ pub(super) fn count(db: &DB, column: &ColumnFamily, level: usize) -> Option<RowC
 mod tests {
     use super::super::garbage::tests::file;
     use super::*;
+
+    #[test]
+    fn unreadable_level_is_counted_again_after_a_pause() {
+        let (mut deleted, files) = (DeletedRows::default(), [file(0, 0, 9, 1)]);
+        assert_eq!(deleted.estimate(&files, |_| None), None);
+        let first = (0..100).find(|_| deleted.estimate(&files, |_| Some(RowCounts::default())).is_some());
+        assert_eq!(first, Some(SKIPPED_AFTER_FAILURE));
+    }
 
     #[test]
     fn large_last_level_is_not_counted_after_each_change() {

@@ -17,9 +17,11 @@ const HISTORY_RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
 const MANIFEST_BYTES: usize = 1024 * 1024;
 
-/// Size of the first level of the columns without values. A flush adds about a megabyte from all over their keys, and
-/// every few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.
-const BASE_LEVEL_BYTES: u64 = 16 * 1024 * 1024;
+/// Size of the first level of the columns without values. A flush adds 0.1 to 1 MB from all over their keys, and every
+/// few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.
+const BASE_LEVEL_BYTES: u64 = 4 * 1024 * 1024;
+/// Half of the default. These columns are small, so fewer rewrites matter more than the space of replaced rows.
+const LEVEL_GROWTH: f64 = 5.0;
 
 /// Twice the default, because every write adds a row to this column, and reads of current keys do not need it.
 const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
@@ -84,7 +86,8 @@ impl RocksEngineFactory {
         options.set_arena_block_size((self.limits.memtables_bytes_max / 256).clamp(4 * 1024, 256 * 1024));
         if column != Column::History {
             options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
-            options.set_target_file_size_base(BASE_LEVEL_BYTES / 2);
+            options.set_max_bytes_for_level_multiplier(LEVEL_GROWTH);
+            options.set_target_file_size_base(2 * BASE_LEVEL_BYTES);
             // Scans must skip deletions until they are compacted. For History, see `garbage.rs`.
             options.add_compact_on_deletion_collector_factory(DELETIONS_WINDOW, DELETIONS_IN_WINDOW_MAX, 0.0);
         }
@@ -105,6 +108,7 @@ impl RocksEngineFactory {
             Column::Versions => {
                 blocks.set_block_size(8 * 1024);
                 options.set_level_zero_file_num_compaction_trigger(VERSIONS_FLUSHES_PER_COMPACTION);
+                options.set_max_bytes_for_level_base(2 * BASE_LEVEL_BYTES);
             }
             // Keys only increase here too. Leveled compaction would keep a file with a few rows for every flush.
             Column::Times => options.set_compaction_style(DBCompactionStyle::Universal),

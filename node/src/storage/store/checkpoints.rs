@@ -152,10 +152,13 @@ impl Store {
     /// After a crash, the checkpoint is complete or no longer listed, unless the disk was too full for a rename.
     pub fn remove_checkpoint(&self, name: &str) -> Result<(), CheckpointError> {
         let _one_at_a_time = self.checkpointing.lock();
+        let doomed = temporary(&self.checkpoint_dir(name)?);
+        // An earlier attempt may have failed after its rename.
+        self.map_io_error(remove_dir_if_exists(&*self.disk, &doomed))?;
         let dir = self.existing_checkpoint(name)?;
-        let doomed = temporary(&dir);
-        let removed = remove_dir_if_exists(&*self.disk, &doomed)
-            .and_then(|()| self.disk.rename(&dir, &doomed))
+        let removed = self
+            .disk
+            .rename(&dir, &doomed)
             .and_then(|()| self.disk.sync_dir(parent(&dir)?))
             .and_then(|()| self.disk.remove_dir_all(&doomed))
             .or_else(|error| match is_no_space(&error) {

@@ -34,11 +34,14 @@ fn entry_larger_than_a_segment_gets_its_own_segment() {
 }
 
 #[test]
-fn size_from_an_entry_omits_earlier_segments() {
+fn sizes_count_whole_segment_files() {
     let log = voted(&FaultyDisk::new(1));
     log.append(&run_of(0, 3, 5000)).unwrap();
     log.sync().unwrap();
-    assert_eq!([0, 1, 2, 3].map(|index| log.stored_bytes_from(index) / 5000), [3, 2, 1, 0]);
+    let file = log.file_bytes() / 3;
+    let limits = [0, file, file + 1, 3 * file];
+    assert_eq!(limits.map(|bytes| log.first_within(bytes)), [Some(2), Some(2), Some(1), None]);
+    assert_eq!([1, 9].map(|index| log.segment_start(index)), [Some(1), Some(2)]);
 }
 
 #[test]
