@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::fsync_monitor::FsyncMonitor;
@@ -38,9 +39,13 @@ pub(super) enum WalTask {
     Purge(LogId, oneshot::Sender<io::Result<()>>),
     /// Drops a corrupt entry that is not committed, and all after it, if this is still the member's vote.
     DropUncommitted(LogId, Vote),
-    /// The commit index has changed.
-    WriteCommitted,
+    /// The commit index has changed, or a purge was requested.
+    Wake,
 }
+
+/// The newest purge that is requested and not done. It replaces older ones, which would pile up on a slow disk and
+/// delay the appends between them.
+pub(super) type RequestedPurge = Arc<Mutex<Option<LogId>>>;
 
 pub(super) struct Flusher {
     pub log: Arc<Wal>,
@@ -49,6 +54,7 @@ pub(super) struct Flusher {
     pub memory_freed: Arc<Notify>,
     pub fsync_monitor: FsyncMonitor,
     pub has_committed: Arc<AtomicBool>,
+    pub requested_purge: RequestedPurge,
     pub unreadable: SnapshotFallback,
     pub purge_hold: PurgeHold,
     pub halt: Halt,
@@ -65,11 +71,16 @@ impl Flusher {
             };
             let Some(work) = next else { return };
             self.fsync_monitor.begin(rt::now());
-            let result = self.run_task(work, &mut queue, &mut put_back).await;
+            let mut result = self.run_task(work, &mut queue, &mut put_back).await;
             if self.has_committed.swap(false, Ordering::Relaxed) {
                 rt::block_in_place(|| self.log.write_committed()).await;
             }
             self.fsync_monitor.end(rt::now());
+            if result.is_ok() && self.requested_purge.lock().is_some() {
+                self.fsync_monitor.begin(rt::now());
+                result = self.run_requested_purge(|upto| self.purge_unless_held(upto)).await;
+                self.fsync_monitor.end(rt::now());
+            }
             if let Err(error) = result {
                 self.halt.trigger(&format!("wal write failed: {error}"));
                 return;
@@ -93,7 +104,7 @@ impl Flusher {
                 while let Ok(more) = queue.try_recv() {
                     match more {
                         WalTask::Appended(callback) => waiting.push(callback),
-                        WalTask::WriteCommitted => {}
+                        WalTask::Wake => {}
                         other => {
                             *put_back = Some(other);
                             break;
@@ -104,15 +115,25 @@ impl Flusher {
             }
             WalTask::SaveVote(vote, done) => run_on_disk(log, done, move |log| log.save_vote(vote)).await,
             WalTask::TruncateAfter(last, done) => run_on_disk(log, done, move |log| log.truncate_after(last)).await,
-            // The files are removed in the background, see `run_preallocation`.
             WalTask::Purge(upto, done) => {
-                let purge = |log: &Wal| self.purge_hold.limit(log, upto).map_or(Ok(()), |upto| log.purge_entries(upto));
-                run_on_disk(log, done, |log| allow_no_space(purge(log))).await
+                run_on_disk(log, done, |_| allow_no_space(self.purge_unless_held(upto))).await
             }
             WalTask::DropUncommitted(entry, vote) => self.drop_uncommitted(entry, vote).await,
-            // Written after every task.
-            WalTask::WriteCommitted => Ok(()),
+            // Both are checked after every task.
+            WalTask::Wake => Ok(()),
         }
+    }
+
+    /// The files are removed in the background, see `run_preallocation`.
+    fn purge_unless_held(&self, upto: LogId) -> Result<(), WalError> {
+        self.purge_hold.limit(&self.log, upto).map_or(Ok(()), |upto| self.log.purge_entries(upto))
+    }
+
+    async fn run_requested_purge(&self, purge: impl FnOnce(LogId) -> Result<(), WalError> + Send) -> io::Result<()> {
+        let Some(upto) = *self.requested_purge.lock() else { return Ok(()) };
+        let purged = rt::block_in_place(|| allow_no_space(purge(upto))).await;
+        self.requested_purge.lock().take_if(|requested| *requested == upto);
+        purged.map_err(|error| io::Error::other(error.to_string()))
     }
 
     /// Ends the node, because openraft learns of the new end of the log only at startup. In this thread, so that the
@@ -185,7 +206,7 @@ impl Flusher {
         result
     }
 
-    /// Runs a purge that is queued behind a sync. Nothing else may overtake it: for openraft, a durable vote proves
+    /// Runs a purge that waits behind a sync. Nothing else may overtake it: for openraft, a durable vote proves
     /// that earlier entries are durable.
     ///
     /// While a vote or a truncation is queued, openraft's core waits for it and requests no purge. Then the oldest
@@ -197,6 +218,9 @@ impl Flusher {
         queue: &mut mpsc::Receiver<WalTask>,
         put_back: &mut Option<WalTask>,
     ) -> io::Result<()> {
+        if self.requested_purge.lock().is_some() {
+            return self.run_requested_purge(|upto| self.log.purge(upto)).await;
+        }
         while let Some(work) = put_back.take().or_else(|| queue.try_recv().ok()) {
             match work {
                 WalTask::Appended(callback) => waiting.push(callback),
@@ -204,7 +228,7 @@ impl Flusher {
                     // It may free enough space.
                     return run_on_disk(self.log.as_ref(), done, |log| allow_no_space(log.purge(upto))).await;
                 }
-                WalTask::WriteCommitted => {}
+                WalTask::Wake => {}
                 WalTask::SaveVote(..) | WalTask::TruncateAfter(..) | WalTask::DropUncommitted(..) => {
                     *put_back = Some(work);
                     break;

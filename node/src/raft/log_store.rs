@@ -5,8 +5,8 @@
 //!                 --vote, truncate, purge-----+--> queue --> flusher --> one blocking call --> callbacks
 //! ```
 //!
-//! One thread writes everything, in openraft's order. Appends that arrive during an fsync share the next one. See
-//! `flusher.rs`.
+//! One thread writes everything, in openraft's order, except that purges may be late. Appends that arrive during an
+//! fsync share the next one. See `flusher.rs`.
 //!
 //! A corrupt entry has a log id, but no data. openraft gets a blank entry instead, so that the member can vote and
 //! acknowledge. `apply/` reads the log itself, and stops there. Blanks must never reach other members: a follower that
@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::convert;
 use super::election_backoff::ElectionBackoff;
-use super::flusher::{Flusher, WalTask};
+use super::flusher::{Flusher, RequestedPurge, WalTask};
 use super::fsync_monitor::FsyncMonitor;
 use super::index_sync;
 use super::purge_hold::PurgeHold;
@@ -47,9 +47,6 @@ const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The same for replication. Each read is one message, and small ones make steady progress on slow links (`flow.rs`).
 const MESSAGE_BYTES_MAX: usize = 512 * 1024;
 
-/// How long openraft's core waits for a purge. Less than a heartbeat interval.
-const PURGE_TIMEOUT: Duration = Duration::from_millis(30);
-
 /// Delays of segment preallocation: between urgent steps, between others, and when idle.
 const PREALLOCATION_URGENT_INTERVAL: Duration = Duration::from_millis(5);
 const PREALLOCATION_STEP_INTERVAL: Duration = Duration::from_millis(40);
@@ -68,6 +65,7 @@ pub struct LogStore {
     election_backoff: ElectionBackoff,
     /// The commit index has changed and is not written yet.
     has_committed: Arc<AtomicBool>,
+    requested_purge: RequestedPurge,
     halt: Halt,
     metrics: DiskMetrics,
 }
@@ -102,6 +100,7 @@ impl LogStore {
             memory_freed: Arc::clone(&self.memory_freed),
             fsync_monitor: self.fsync_monitor.clone(),
             has_committed: Arc::clone(&self.has_committed),
+            requested_purge: Arc::clone(&self.requested_purge),
             unreadable: self.snapshot_fallback.clone(),
             purge_hold,
             halt: self.halt.clone(),
@@ -129,6 +128,7 @@ impl LogStore {
             fsync_monitor,
             election_backoff: ElectionBackoff::default(),
             has_committed,
+            requested_purge: Arc::default(),
             halt,
             metrics,
         };
@@ -169,6 +169,18 @@ impl LogStore {
                 () = self.queue.closed() => return Err(flusher_gone()),
             }
         }
+    }
+
+    fn wake_flusher(&self) {
+        // If the queue is full, the flusher is awake.
+        let _is_busy = self.queue.try_send(WalTask::Wake);
+    }
+
+    /// The last entry that is purged, or will be.
+    fn purged(&self) -> Option<LogId> {
+        // In this order, because the flusher clears the request after the purge.
+        let requested = *self.requested_purge.lock();
+        requested.max(self.log.purged())
     }
 
     async fn run_task(&self, work: impl FnOnce(oneshot::Sender<io::Result<()>>) -> WalTask) -> io::Result<()> {
@@ -285,7 +297,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> io::Result<Vec<OpenraftEntry>> {
         let (start, end) = bounds(&range);
         // openraft allows missing entries at both ends of a range, and reads from before the log.
-        let mut next = start.max(self.log.first().map_or(u64::MAX, |first| first.index));
+        let first = self.log.first().map_or(u64::MAX, |first| first.index);
+        let mut next = start.max(first).max(self.purged().map_or(0, |purged| purged.index + 1));
         let mut all = Vec::new();
         while next < end {
             match self.step(next, end, usize::MAX).await? {
@@ -365,7 +378,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let purged = self.log.purged();
+        let purged = self.purged();
         let last = self.log.last().or(purged);
         Ok(LogState {
             last_purged_log_id: purged.map(convert::raft_log_id),
@@ -389,8 +402,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(committed) = committed {
             self.log.set_committed(convert::log_id(&committed));
             if !self.has_committed.swap(true, Ordering::Relaxed) {
-                // If the queue is full, the flusher is busy and writes it afterwards.
-                let _is_busy = self.queue.try_send(WalTask::WriteCommitted);
+                self.wake_flusher();
             }
         }
         Ok(())
@@ -423,14 +435,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, upto: OpenraftLogId) -> io::Result<()> {
         let upto = convert::log_id(&upto);
-        let purging = self.run_task(|done| WalTask::Purge(upto, done));
         if self.log.last().is_none_or(|last| last.index < upto.index) {
             // A snapshot is ahead of the log: purge before the next append.
-            return purging.await;
+            return self.run_task(|done| WalTask::Purge(upto, done)).await;
         }
-        // openraft's core, and so every heartbeat, waits for this. Purging late is harmless, and the next purge covers
-        // one that was never queued.
-        rt::timeout(PURGE_TIMEOUT, purging).await.unwrap_or(Ok(()))
+        // Only requests it, because heartbeats, reads and lease renewals wait for openraft's core. Purging late is
+        // harmless, and the flusher halts the node after an error.
+        *self.requested_purge.lock() = Some(upto);
+        self.wake_flusher();
+        Ok(())
     }
 }
 
@@ -600,10 +613,23 @@ mod tests {
         let log = written(&FaultyDisk::new(1));
         Rt::run(async move {
             let mut store = started(log, CorruptEntries::default(), nothing_applied());
-            store.purge(convert::raft_log_id(LogId { term: 2, index: 3 })).await.unwrap();
+            store.log.purge(LogId { term: 2, index: 3 }).unwrap();
             assert_eq!(summary(&store.limited_get_log_entries(2, 6).await.unwrap()), []);
             assert_eq!(summary(&store.limited_get_log_entries(4, 6).await.unwrap()), [(4, false), (5, false)]);
             assert!(!store.halt.is_triggered());
+        });
+    }
+
+    #[test]
+    fn purge_does_not_wait_for_the_disk() {
+        let log = written(&FaultyDisk::new(1));
+        let (mut store, _stalled_flusher) =
+            LogStore::new(log, CorruptEntries::default(), nothing_applied(), halt(), metrics());
+        let upto = convert::raft_log_id(LogId { term: 2, index: 3 });
+        Rt::run(async move {
+            store.purge(upto).now_or_never().expect("it is only requested").unwrap();
+            assert_eq!(store.get_log_state().await.unwrap().last_purged_log_id, Some(upto));
+            assert_eq!(summary(&store.try_get_log_entries(0..6).await.unwrap()), [(4, false), (5, false)]);
         });
     }
 
@@ -728,12 +754,9 @@ mod tests {
             let (mut store, work) =
                 LogStore::new(Arc::clone(&log), CorruptEntries::default(), fallback.clone(), halt(), metrics());
             store.append([next_entry()], IOFlushed::noop()).await.unwrap();
-            let upto = convert::raft_log_id(LogId { term: 1, index: 7 });
-            let mut core = store.clone();
-            let mut purging = std::pin::pin!(core.purge(upto));
-            assert!(purging.as_mut().now_or_never().is_none(), "it is queued behind the entry");
+            store.purge(convert::raft_log_id(LogId { term: 1, index: 7 })).await.unwrap();
+            assert_eq!(log.purged(), None, "it waits behind the entry");
             store.start_flusher(work, PurgeHold::default()).unwrap();
-            purging.await.unwrap();
             while log.last_synced() != log.last() {
                 rt::sleep(Duration::from_millis(5)).await;
             }
