@@ -89,6 +89,11 @@ fn log_of_witness_under_many_seeds() {
 }
 
 #[test]
+fn log_on_short_disk_under_many_seeds() {
+    under_many_seeds(sim::log_on_short_disk);
+}
+
+#[test]
 fn snapshot_without_quorum_under_many_seeds() {
     under_many_seeds(sim::snapshot_without_quorum);
 }

@@ -131,8 +131,8 @@ pub const SETTINGS: &[FlagSpec] = &[
         LIMITS,
         "max-raft-log-bytes",
         "BYTES",
-        "Maximum size of the Raft log while a member is behind; otherwise an eighth of it, unless the archive is \
-         behind [default: 4294967296]",
+        "Maximum size of the Raft log while a member is behind or under repair; otherwise an eighth of it, unless \
+         the archive is behind. At least 536870912 [default: 4294967296]",
     ),
     value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1572864]"),
     value(LIMITS, "max-txn-ops", "N", "Maximum number of operations in a transaction [default: 128]"),

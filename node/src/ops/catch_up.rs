@@ -4,7 +4,7 @@ use std::fmt;
 
 use holdfast_proto::peer::HelloResponse;
 
-use super::Remedy;
+use super::{NodeState, Remedy};
 use crate::types::ByteSize;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum CatchUp {
 impl CatchUp {
     /// `None` also if only the member's apply is behind, because its log acknowledges.
     pub(super) fn of(member: &HelloResponse, leader: &HelloResponse) -> Option<Self> {
-        if member.last_index < leader.witness_purged_index {
+        if member.last_index < leader.witness_purged_index && member.state != NodeState::Witness.name() {
             return Some(Self::NoSource);
         }
         if let Some(transfer) = leader.transfers.iter().find(|transfer| transfer.member_id == member.member_id) {

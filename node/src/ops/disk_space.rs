@@ -313,25 +313,11 @@ pub async fn run_space_recovery(ops: Ops) {
         rt::sleep(RECLAIM_INTERVAL).await;
         let is_short = ops.space().level != SpaceLevel::Enough;
         if is_short && ops.replica().has_old_segments() {
-            trim_log(&ops).await;
+            ops.replica().trim_log().await;
         }
         if is_short || ops.has_space_alarm() {
             defragment_after_compaction(&ops, &mut reclaimed).await;
         }
-    }
-}
-
-/// Makes a checkpoint, and with the next call purges the log up to it. A leader keeps what running followers lack:
-/// their disks are probably short too, and have no space for a snapshot.
-async fn trim_log(ops: &Ops) {
-    let status = ops.status();
-    // Both fail only if Raft has stopped.
-    if status.purged_index < status.snapshot_index {
-        let (running, replicated) = (ops.replica().started(), ops.replica().replication());
-        let needed = replicated.into_iter().filter(|(id, _)| running.contains(id)).map(|(_, index)| index);
-        let _stopped = ops.replica().purge_log(needed.fold(status.snapshot_index, u64::min)).await;
-    } else if status.applied_index > status.snapshot_index {
-        let _stopped = ops.replica().trigger_snapshot().await;
     }
 }
 

@@ -296,7 +296,7 @@ impl Ops {
             halt.supervise_job("auto-compaction", compaction::run_auto(ops.clone()));
             halt.supervise("audit", audit::run(ops.clone()));
         }
-        halt.supervise("log-size", ops.replica().clone().limit_log_size());
+        halt.supervise("log-retention", ops.replica().clone().run_log_retention());
         halt.supervise("disk-space", disk_space::run(ops.clone()));
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));

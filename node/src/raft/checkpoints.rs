@@ -9,12 +9,13 @@ mod renewal;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::log_retention::RetentionState;
 pub use self::purge_plan::LogSizeLimits;
 use super::file_digests::FileDigests;
 use super::peers::PeerPool;
@@ -57,13 +58,10 @@ struct Inner {
     log: Arc<Wal>,
     peers: PeerPool,
     snapshot_fallback: SnapshotFallback,
-    /// Entries that openraft keeps behind a snapshot.
+    /// Entries that are kept behind a snapshot.
     catch_up_entries: u64,
     log_size: LogSizeLimits,
-    /// The last purge for the size of the log. openraft starts no stream before this entry.
-    purge_requested_upto: AtomicU64,
-    /// See [`Checkpoints::is_due`].
-    is_due: AtomicBool,
+    retention: RetentionState,
     receivers: Receivers,
     /// Each further reference keeps the log: see [`Checkpoints::keep_log`].
     log_keepers: Arc<()>,
@@ -124,8 +122,7 @@ impl Checkpoints {
             snapshot_fallback,
             catch_up_entries: deps.timing.catch_up_entries,
             log_size: deps.timing.log_size,
-            purge_requested_upto: AtomicU64::default(),
-            is_due: AtomicBool::default(),
+            retention: RetentionState::default(),
             receivers: Receivers::default(),
             log_keepers: Arc::default(),
             changing: Mutex::default(),
@@ -145,7 +142,7 @@ impl Checkpoints {
         &self.inner.store
     }
 
-    /// Postpones checkpoints, and so purges, until the result is dropped. The limits are those for snapshot receivers.
+    /// Postpones checkpoints and purges until the result is dropped. The limits are those for snapshot receivers.
     #[must_use]
     pub fn keep_log(&self) -> impl Send + use<> {
         Arc::clone(&self.inner.log_keepers)
@@ -164,7 +161,7 @@ impl Checkpoints {
         }
     }
 
-    /// False if there is little space, or if openraft must not purge the log yet.
+    /// False if there is little space, or if the log must not be purged yet.
     pub fn may_make(&self) -> bool {
         self.inner.store.check_space_to_flush().is_ok() && !self.inner.postpones_checkpoint()
     }
@@ -469,7 +466,7 @@ mod tests {
     }
 
     /// With entry 10 applied.
-    fn checkpoints(factory: impl Fn(MemoryEngineFactory) -> Arc<dyn EngineFactory>) -> Inner {
+    pub(super) fn checkpoints(factory: impl Fn(MemoryEngineFactory) -> Arc<dyn EngineFactory>) -> Inner {
         let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1));
         let factory = factory(MemoryEngineFactory::new(Arc::clone(&disk)));
         let store =
@@ -486,8 +483,7 @@ mod tests {
             snapshot_fallback: SnapshotFallback::new(rt::watch::channel(LogId::default()).1, CorruptEntries::default()),
             catch_up_entries: 5,
             log_size: LogSizeLimits::default(),
-            purge_requested_upto: AtomicU64::default(),
-            is_due: AtomicBool::default(),
+            retention: RetentionState::default(),
             receivers: Receivers::default(),
             changing: Mutex::default(),
             list: Mutex::default(),

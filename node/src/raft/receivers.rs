@@ -1,7 +1,7 @@
 //! Members that receive a snapshot from this one, or catch up after it.
 //!
-//! Meanwhile this member makes no newer checkpoint. openraft purges the log only after one, so the log keeps the
-//! entries that the receiver needs next, and an interrupted transfer goes on with the same files.
+//! Meanwhile this member keeps its checkpoint and its log, within the limits of `checkpoints/log_retention.rs`. So the
+//! log has the entries that the receiver needs next, and an interrupted transfer goes on with the same files.
 //!
 //! ```text
 //!   offered --answer--> receiving --end--> catching up --> forgotten, with the newest entries or without progress

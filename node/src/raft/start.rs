@@ -47,15 +47,14 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         enable_leader_restore: Some(false),
         enable_elect: corrupt_entries.is_empty(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.snapshot_entries),
-        max_in_snapshot_log_to_keep: timing.catch_up_entries,
+        // `checkpoints/log_retention.rs` requests the purges.
+        max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: timing.catch_up_entries,
         // A member that lost its disk before it took part may rejoin with the same id and an empty log. Lost
         // acknowledgements are caught by `acknowledged.rs`.
         allow_log_reversion: Some(true),
         // Entries are batches of up to a megabyte, and log reads are limited in bytes too.
         max_payload_entries: 64,
-        // At most one snapshot interval, so that each snapshot shortens the log.
-        purge_batch_size: timing.snapshot_entries.clamp(1, 256),
         // Find members soon after they return: openraft would double a single value, up to a second.
         backoff: Some("100ms 100ms 100ms".to_owned()),
         ..Config::default()

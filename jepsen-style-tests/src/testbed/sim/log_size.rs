@@ -6,6 +6,7 @@ use holdfast_node::ops::{Availability, Deadline};
 use holdfast_node::raft::LogSizeLimits;
 use holdfast_node::rt::nemesis;
 use holdfast_node::types::MemberRole;
+use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::time::sleep;
 
 use super::changes::wait_for;
@@ -77,16 +78,31 @@ pub async fn log_for_absent_member(trace: Trace) {
     wait_small_logs(&cluster).await;
 }
 
-/// A follower answers, but is always behind the next purge. The leader's log must not grow for ever.
+/// A follower answers, but is always behind the limit of entries. The leader must purge what that follower has, and
+/// send it a snapshot only when it lacks more than the maximum size.
 pub async fn log_for_slow_member(trace: Trace) {
     let (cluster, mut acked) = (SimCluster::start(&options(4), trace.clone()), Acked::new());
-    let slow = (cluster.wait_leader(None).await + 1) % 3;
+    let leader = cluster.wait_leader(None).await;
+    let slow = (leader + 1) % 3;
     write_segments(&cluster, slow, 1, &mut acked).await;
+    let is_cut_off = |since: usize| trace.text()[since..].contains("next entry unavailable");
+    let start = trace.text().len();
     nemesis::set_disk_latency(cluster.machine_id(slow), Duration::from_millis(600));
-    write_segments(&cluster, slow, 9, &mut acked).await;
+    write_segments(&cluster, slow, 7, &mut acked).await;
+    assert!(!is_cut_off(start), "the follower lacked little");
+
+    // Each of these fills a segment.
+    let burst = cluster.client().spawn(async move {
+        let put = PutRequest { key: "large".into(), value: vec![0; 12 * 1024].into(), ..PutRequest::default() };
+        for _ in 0..60 {
+            SimCluster::kv(leader).put(put.clone()).await.expect("a write");
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+    burst.await.expect("the client runs");
     nemesis::set_disk_latency(cluster.machine_id(slow), Duration::from_millis(1));
     check_everything(&cluster, &trace, &acked).await;
-    assert!(trace.text().contains("next entry unavailable"), "the follower blocked no purge");
+    assert!(is_cut_off(start), "the follower blocked no purge");
 }
 
 /// A witness sends no snapshot, so it keeps more than its target for a data member, also across its own restart,
@@ -121,6 +137,23 @@ pub async fn log_of_witness(trace: Trace) {
     let topology = topology.await.expect("a topology");
     assert_eq!(topology.assessment.availability, Availability::NoQuorum);
     assert!(topology.warnings.iter().any(|it| it.text.contains("the witness has purged")), "{topology:?}");
+    cluster.restart(1);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A witness that is short of space gives up the entries for a data member, and logs that.
+pub async fn log_on_short_disk(trace: Trace) {
+    let options = ClusterOptions { roles: [(WITNESS, MemberRole::Witness)].into(), ..options(50) };
+    let (cluster, mut acked) = (start_with(&options, &trace).await, Acked::new());
+    cluster.kill(1);
+    write_segments(&cluster, 1, 2, &mut acked).await;
+    let warnings = || trace.text().matches("raft log not kept for member").count();
+    assert!(segments(&cluster, WITNESS) > TARGET_SEGMENTS && warnings() == 0, "the log was not kept");
+
+    let disk = cluster.disk(WITNESS);
+    disk.set_capacity_bytes(disk.used_bytes() + 200 * 1024 * 1024);
+    wait_for(&cluster, "a small log", |cluster| segments(cluster, WITNESS) <= TARGET_SEGMENTS).await;
+    assert_eq!(warnings(), 1);
     cluster.restart(1);
     check_everything(&cluster, &trace, &acked).await;
 }

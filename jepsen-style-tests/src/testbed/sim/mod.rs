@@ -51,7 +51,7 @@ pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_tar
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
 pub use leaders::{automatic_transfers, deaf_leader, hung_followers, lost_transfer, returning_follower};
-pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness};
+pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
     renewal_beside_slow_apply,

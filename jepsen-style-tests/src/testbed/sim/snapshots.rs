@@ -27,8 +27,22 @@ async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, Node
     (cluster, leader, (leader + 1) % 3)
 }
 
+/// Leaves nothing to purge after a restart. A purge overwrites a file, and halts the node after [`fill_disk`].
+async fn purge_whole_log(cluster: &SimCluster, node: NodeIndex) {
+    let purged = cluster.on_node(node, Duration::from_secs(5), |node| async move {
+        let replica = node.ops().replica();
+        while replica.log().purged() < Some(replica.applied()) {
+            replica.trigger_snapshot().await.expect("it runs");
+            replica.purge_log(replica.applied().index).await.expect("it runs");
+            sleep(Duration::from_millis(50)).await;
+        }
+    });
+    purged.await.expect("a purge in time");
+}
+
 /// Stops the follower, and writes until it needs a snapshot. Returns the last index that it may have.
 async fn leave_behind(cluster: &SimCluster, leader: NodeIndex, follower: NodeIndex, acked: &mut Acked) -> u64 {
+    purge_whole_log(cluster, follower).await;
     cluster.kill(follower);
     let server = cluster.server(leader).expect("it runs");
     let behind = server.ops().status().last_log_index;

@@ -1,16 +1,17 @@
-//! Limits the size of the log, and keeps the entries that other members need.
+//! Purges the log, and keeps the entries that other members need. `purge_plan.rs` has the rules.
 //!
-//! openraft counts entries, which may have a megabyte each, and a restart reads the whole log. It also postpones each
-//! purge for as long as a slow follower reads. So every member checks the size of its log's files (`purge_plan.rs`).
-//!
-//! Followers keep entries too, because any of them may be elected. They do not know which snapshot a member receives.
-//! So for a member that is behind the start of the log, they keep as much as they may.
+//! openraft's own purging is off. It counts entries, which may have a megabyte each, and a restart reads the whole log.
+//! It also purges nothing for as long as a follower reads entries before its newest goal.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::purge_plan::{FREE_BYTES_MIN, LogPositions, LogSizeLimits, PurgePlan};
+use parking_lot::Mutex;
+
+use super::purge_plan::{FREE_BYTES_MIN, LogPositions, PurgePlan};
 use super::{Checkpoints, Inner};
 use crate::env::sometimes;
 use crate::raft::{MemberEntry, MemberList, RaftStatus, Replica};
@@ -19,31 +20,70 @@ use crate::state;
 use crate::types::MemberId;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const SHORT_DISK: &str = "little free space";
 const DOC: &str = "docs/OPERATIONS.md#raft-log-size";
 
+#[derive(Default)]
+pub(super) struct RetentionState {
+    /// The last entry of the last purge. openraft starts no stream before it.
+    requested_upto: AtomicU64,
+    /// See [`Checkpoints::is_due`].
+    is_due: AtomicBool,
+    /// Members that were logged, and still lack purged entries.
+    reported: Mutex<BTreeSet<MemberId>>,
+}
+
 impl Replica {
-    /// Runs as long as the node.
-    pub async fn limit_log_size(self) {
-        let inner = &self.checkpoints.inner;
+    /// Purges after each checkpoint, and when the log is too large. Runs as long as the node.
+    pub async fn run_log_retention(self) {
+        let (inner, mut checkpoint) = (&self.checkpoints.inner, self.raft.watch_snapshot_progress());
+        let mut leader_since = None;
         loop {
-            rt::sleep(CHECK_INTERVAL).await;
-            let (planner, status) = (Arc::clone(inner), self.status());
-            // Without a leader the log does not grow, and the known positions of the members may be old.
-            let plan = if status.leader.is_some() && self.has_old_segments() {
-                rt::spawn_blocking(move || planner.plan_purge(&status)).await.ok().flatten()
-            } else {
-                None
-            };
-            inner.is_due.store(plan.as_ref().is_some_and(|plan| plan.needs_checkpoint), Ordering::SeqCst);
-            let Some(PurgePlan { kept_from, needs_checkpoint }) = plan else { continue };
-            // Both requests fail only if Raft has stopped, which `core_monitor.rs` reports.
-            if kept_from > inner.first_kept(&status) && self.purge_log(kept_from - 1).await.is_ok() {
-                sometimes!(LogPurgedForSize);
-                inner.purge_requested_upto.store(kept_from - 1, Ordering::SeqCst);
+            if let Ok(Err(_stopped)) = rt::timeout(CHECK_INTERVAL, checkpoint.changed()).await {
+                // `core_monitor.rs` reports it.
+                return std::future::pending().await;
             }
-            if needs_checkpoint {
+            // The status follows a moment later.
+            let status = RaftStatus { snapshot_index: checkpoint.get().map_or(0, |last| last.index), ..self.status() };
+            let may_purge = self.has_old_segments() || inner.first_within_count(&status) > inner.first_kept(&status);
+            // The known positions of the members may be old until a heartbeat of the leader has brought them.
+            leader_since = status.leader.map(|_| leader_since.unwrap_or_else(rt::now));
+            let knows_positions = leader_since.is_some_and(|since| rt::elapsed_since(since) >= self.leader_timeout);
+            let plan = if may_purge && knows_positions {
+                let (inner, answering) = (Arc::clone(inner), self.started());
+                // After a panic, the end of this task halts the node. The log would otherwise fill the disk.
+                let Ok(plan) = rt::spawn_blocking(move || inner.plan_purge(&status, &answering)).await else { return };
+                plan
+            } else {
+                PurgePlan::default()
+            };
+            inner.retention.is_due.store(plan.needs_checkpoint, Ordering::SeqCst);
+            self.purge_entries(inner.first_kept(&status)..plan.kept_from).await;
+            if plan.needs_checkpoint {
+                sometimes!(CheckpointForLogSize);
                 let _stopped = self.trigger_snapshot().await;
             }
+        }
+    }
+
+    /// For a short disk, also during a hold: makes a checkpoint, and with the next call purges the log up to it. A
+    /// leader keeps what running followers lack: their disks are probably short too, and have no space for a snapshot.
+    pub async fn trim_log(&self) {
+        let (inner, status) = (&self.checkpoints.inner, self.status());
+        if status.purged_index < status.snapshot_index {
+            let running = self.started();
+            let needed = self.replication().into_iter().filter(|(id, _)| running.contains(id)).map(|(_, index)| index);
+            let purged = inner.first_kept(&status)..needed.fold(status.snapshot_index, u64::min) + 1;
+            inner.warn_cut_off(&purged, || SHORT_DISK);
+            self.purge_entries(purged).await;
+        } else if status.applied_index > status.snapshot_index {
+            let _stopped = self.trigger_snapshot().await;
+        }
+    }
+
+    async fn purge_entries(&self, entries: Range<u64>) {
+        if !entries.is_empty() && self.purge_log(entries.end - 1).await.is_ok() {
+            self.checkpoints.inner.retention.requested_upto.fetch_max(entries.end - 1, Ordering::SeqCst);
         }
     }
 
@@ -56,12 +96,12 @@ impl Replica {
 impl Checkpoints {
     /// Whether the size of the log requires a checkpoint.
     pub fn is_due(&self) -> bool {
-        self.inner.is_due.load(Ordering::SeqCst)
+        self.inner.retention.is_due.load(Ordering::SeqCst)
     }
 
     /// Whether openraft postpones a purge for the stream to a follower that has the entries up to `matched`.
     pub fn is_purge_blocked_by(&self, matched: u64) -> bool {
-        matched < self.inner.purge_requested_upto.load(Ordering::SeqCst)
+        matched < self.inner.retention.requested_upto.load(Ordering::SeqCst)
     }
 
     /// Whether a data voter may lack the entry at `index`, and has all before this member's log.
@@ -70,34 +110,68 @@ impl Checkpoints {
     }
 }
 
+/// The first entry that each other member lacks. `None` if that could be any.
+type NextEntries = Vec<(MemberId, Option<u64>)>;
+
+impl RetentionState {
+    /// The members that may lack one of the `purged` entries, each once.
+    fn newly_cut_off(&self, needs: &NextEntries, purged: &Range<u64>) -> Vec<MemberId> {
+        let mut reported = self.reported.lock();
+        reported.retain(|member| needs.iter().any(|(id, next)| id == member && *next < Some(purged.start)));
+        let is_cut_off = |next: Option<u64>| purged.contains(&next.unwrap_or(purged.start));
+        needs.iter().filter(|(id, next)| is_cut_off(*next) && reported.insert(*id)).map(|(id, _)| *id).collect()
+    }
+}
+
 impl Inner {
-    /// Warns about each member that then needs a snapshot.
-    fn plan_purge(&self, status: &RaftStatus) -> Option<PurgePlan> {
-        let (first, first_uncovered) = (status.purged_index + 1, status.snapshot_index + 1);
-        let others = self.members().members.into_iter().map(|it| it.id).filter(|id| *id != self.peers.member_id());
-        let needs: Vec<_> = others.map(|id| (id, self.next_entry_of(id).unwrap_or(0))).collect();
-        let is_postponed = status.is_leader && self.first_kept(status) > first;
+    /// Warns if the maximum size ends a hold, or if a member needs a snapshot because of it. `answering` has the
+    /// members that answer this leader's heartbeats.
+    fn plan_purge(&self, status: &RaftStatus, answering: &BTreeSet<MemberId>) -> PurgePlan {
+        let needs = self.next_entries();
+        let (first, hold_reason) = (self.first_kept(status), self.hold_reason());
+        let answering = needs.iter().flatten().filter(|(id, _)| answering.contains(id));
         let positions = LogPositions {
             first,
-            first_uncovered,
+            first_within_count: self.first_within_count(status),
+            first_uncovered: status.snapshot_index + 1,
             first_unapplied: status.applied_index + 1,
-            first_needed: needs.iter().map(|(_, next)| *next).min(),
-            is_held: self.hold_reason().is_some(),
-            postponed: is_postponed.then(|| first_uncovered.saturating_sub(self.catch_up_entries)),
+            first_needed: needs.as_ref().map_or(Some(0), |needs| needs.iter().map(|(_, next)| next.unwrap_or(0)).min()),
+            first_replicated: answering.map(|(_, next)| next.unwrap_or(first)).filter(|next| *next >= first).min(),
+            is_held: hold_reason.is_some(),
         };
-        let plan = PurgePlan::new(&self.log, self.log_size_on_disk(), &positions)?;
-        let purged = self.first_kept(status)..plan.kept_from;
-        for (peer_id, _) in needs.into_iter().filter(|(_, next)| purged.contains(next)) {
+        let plan = PurgePlan::new(&self.log, self.log_size, self.space_bytes(), &positions);
+        if plan.is_above_maximum {
+            self.warn_cut_off(&(first..plan.kept_from), || self.limit_reason());
+        }
+        if let Some(kept_because) =
+            hold_reason.filter(|_| plan.needs_checkpoint && !self.retention.is_due.load(Ordering::SeqCst))
+        {
+            let reason = self.limit_reason();
+            tracing::warn!(event = "member", kept_because, reason, doc = DOC, "raft log no longer kept");
+        }
+        plan
+    }
+
+    fn warn_cut_off(&self, purged: &Range<u64>, reason: impl Fn() -> &'static str) {
+        for peer_id in self.retention.newly_cut_off(&self.next_entries().unwrap_or_default(), purged) {
             sometimes!(LogNotKeptForMember);
-            let (peer_name, reason) = (self.peers.name_of(peer_id), self.limit_reason());
+            let (peer_name, reason) = (self.peers.name_of(peer_id), reason());
             tracing::warn!(event = "member", %peer_id, peer_name, reason, doc = DOC, "raft log not kept for member");
         }
-        Some(plan)
+    }
+
+    fn next_entries(&self) -> Option<NextEntries> {
+        let others = self.members()?.members.into_iter().map(|it| it.id).filter(|id| *id != self.peers.member_id());
+        Some(others.map(|id| (id, self.next_entry_of(id))).collect())
+    }
+
+    fn first_within_count(&self, status: &RaftStatus) -> u64 {
+        (status.snapshot_index + 1).saturating_sub(self.catch_up_entries)
     }
 
     /// The first entry after all purges that are done or were requested here.
     fn first_kept(&self, status: &RaftStatus) -> u64 {
-        self.purge_requested_upto.load(Ordering::SeqCst).max(status.purged_index) + 1
+        self.retention.requested_upto.load(Ordering::SeqCst).max(status.purged_index) + 1
     }
 
     /// The first entry that a member lacks. `None` if that could be any.
@@ -107,22 +181,25 @@ impl Inner {
         self.log.log_id_at(last.index).is_none_or(|own| own.term == last.term).then_some(last.index + 1)
     }
 
-    fn members(&self) -> MemberList {
-        let membership = state::membership(self.store.engine().view().as_ref()).ok().flatten();
-        membership.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default()
+    /// `None` if the list is unreadable. Then any member may lack any entry.
+    fn members(&self) -> Option<MemberList> {
+        let (_, members) = state::membership(self.store.engine().view().as_ref()).ok()??;
+        Some(MemberList::from_wire(members))
     }
 
     fn is_data_voter_behind(&self, index: u64) -> bool {
         let Some(first) = self.log.first().map(|first| first.index) else { return false };
         let is_behind =
             |voter: &MemberEntry| self.next_entry_of(voter.id).is_none_or(|next| (first..=index).contains(&next));
-        self.members().with_data().voters().filter(|voter| voter.id != self.peers.member_id()).any(is_behind)
+        let Some(members) = self.members() else { return true };
+        members.with_data().voters().filter(|voter| voter.id != self.peers.member_id()).any(is_behind)
     }
 
     /// Why entries are needed that would be purged after the next checkpoint.
     fn hold_reason(&self) -> Option<&'static str> {
         let by_count = self.log.last()?.index.saturating_sub(self.catch_up_entries);
-        let kept_from = by_count.max(self.log.first_within(self.log_size.target_bytes).unwrap_or(0));
+        let by_target = self.log.first_within(self.log_size.target_bytes).unwrap_or(self.log.first()?.index);
+        let kept_from = by_count.max(by_target);
         let acknowledged = |member| self.peers.acknowledged().of(member).and_then(|record| record.last);
         if Arc::strong_count(&self.log_keepers) > 1 {
             Some("the state is being rebuilt")
@@ -141,21 +218,20 @@ impl Inner {
         self.log.free_bytes().unwrap_or(u64::MAX)
     }
 
-    fn log_size_on_disk(&self) -> LogSizeLimits {
-        self.log_size.within(self.free_bytes().saturating_add(self.log.file_bytes()))
+    fn space_bytes(&self) -> u64 {
+        self.free_bytes().saturating_add(self.log.file_bytes())
     }
 
     fn limit_reason(&self) -> &'static str {
-        let is_lowered = self.log_size_on_disk().bytes_max < self.log_size.bytes_max;
-        if is_lowered || self.free_bytes() < FREE_BYTES_MIN { "little free space" } else { "log too large" }
+        let is_lowered = self.log_size.within(self.space_bytes()).bytes_max < self.log_size.bytes_max;
+        if is_lowered { SHORT_DISK } else { "log too large" }
     }
 
-    /// Whether a checkpoint must wait, because openraft would purge after it. Logs the reason.
+    /// Whether a checkpoint must wait, because the log cannot be purged after it, and a receiver needs the same
+    /// files. Logs the reason.
     pub(super) fn postpones_checkpoint(&self) -> bool {
         let Some(reason) = self.hold_reason() else { return false };
-        if self.free_bytes() < FREE_BYTES_MIN || self.is_due.load(Ordering::SeqCst) {
-            let (kept_because, reason) = (reason, self.limit_reason());
-            tracing::warn!(event = "member", kept_because, reason, doc = DOC, "raft log no longer kept");
+        if self.free_bytes() < FREE_BYTES_MIN || self.retention.is_due.load(Ordering::SeqCst) {
             return false;
         }
         // Entries that a follower cannot get otherwise need a checkpoint.
@@ -165,5 +241,50 @@ impl Inner {
         sometimes!(CheckpointPostponed);
         tracing::info!(reason, "checkpoint postponed");
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::checkpoints;
+    use super::*;
+    use crate::storage::{Batch, Column};
+    use crate::types::LogId;
+    use crate::wal::RawEntry;
+
+    /// With the entries 2 to 4: fewer than are kept behind a checkpoint.
+    fn with_short_log() -> Inner {
+        let inner = checkpoints(|memory| Arc::new(memory));
+        let entry = |index| RawEntry { log_id: LogId { term: 1, index }, kind: 0, payload: "x".into() };
+        inner.log.append(&Vec::from_iter((0..5).map(entry))).unwrap();
+        inner.log.sync().unwrap();
+        inner.log.purge(LogId { term: 1, index: 1 }).unwrap();
+        inner
+    }
+
+    #[test]
+    fn interrupted_transfer_holds_a_log_that_was_purged_for_its_size() {
+        let inner = with_short_log();
+        assert_eq!(inner.hold_reason(), None);
+        inner.receivers.begin(2).answered(100, 100);
+        assert_eq!(inner.hold_reason(), Some("a member receives a snapshot"));
+    }
+
+    #[test]
+    fn unreadable_members_count_as_behind() {
+        let (inner, mut damage) = (with_short_log(), Batch::default());
+        damage.put(Column::Meta, "membership", "junk");
+        inner.store.engine().write(damage).unwrap();
+        assert!(inner.is_data_voter_behind(4));
+    }
+
+    #[test]
+    fn member_that_loses_entries_is_reported_once_also_without_a_position() {
+        let (state, member) = (RetentionState::default(), MemberId(2));
+        let is_reported = |next, first, end| state.newly_cut_off(&vec![(member, next)], &(first..end)) == [member];
+        assert!(!is_reported(None, 10, 10), "nothing is purged");
+        assert!(is_reported(None, 10, 20) && !is_reported(None, 20, 30));
+        assert!(!is_reported(Some(45), 30, 40));
+        assert!(is_reported(Some(45), 40, 50) && !is_reported(Some(45), 50, 60));
     }
 }
