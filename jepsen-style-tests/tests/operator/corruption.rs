@@ -261,12 +261,32 @@ fn append_uncommitted(log: Wal, member: u64, term: u64) {
     log.sync().expect("a disk with space");
 }
 
-/// The state of one member is damaged beyond opening, and its log was purged.
-pub async fn state_without_log() {
+/// Purges follow their checkpoints in the background.
+pub async fn wait_logs_purged(cluster: &ProcessCluster) {
+    until(WAIT_TIMEOUT, "a purge on each member", || async {
+        let purged = |index| {
+            let (_, metrics) = http_get(&cluster.endpoint(index), "/metrics");
+            metrics.lines().find_map(|line| line.strip_prefix("holdfast_raft_purged_index ")?.parse::<u64>().ok())
+        };
+        let all: Vec<_> = (0..cluster.len()).map(purged).collect();
+        if all.iter().all(|index| *index > Some(0)) { Ok(()) } else { Err(format!("{all:?}")) }
+    })
+    .await;
+}
+
+/// Its log is purged, so that only another member can repair a state.
+pub async fn cluster_with_values() -> ProcessCluster {
     let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 10).flag("--snapshot-catchup-entries", 5);
     let mut cluster = ProcessCluster::start(&spec).await;
     write_values(&cluster).await;
     cluster.wait_equal_hashes().await;
+    wait_logs_purged(&cluster).await;
+    cluster
+}
+
+/// The state of one member is damaged beyond opening, and its log was purged.
+pub async fn state_without_log() {
+    let mut cluster = cluster_with_values().await;
     cluster.terminate(1).await;
     let state = cluster.data_dir(1).join("state");
     let generation = std::fs::read_dir(&state).expect("a state").flatten().find(|entry| entry.path().is_dir());

@@ -3,7 +3,7 @@
 use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{ProcessClusterSpec, expect_status};
 
-use crate::corruption::{expect_values, write_values};
+use crate::corruption::{expect_values, wait_logs_purged, write_values};
 use crate::status::endpoints;
 use crate::{ctl, expect_in_order, start_with_all_features};
 
@@ -16,6 +16,7 @@ async fn witness_joins_without_keys_and_brings_a_data_member_up_to_date() {
     for number in 0..100 {
         cluster.client().put(format!("secret/{number}"), "").await.expect("a write");
     }
+    wait_logs_purged(&cluster).await;
     let witness = cluster.add_machine("c");
     cluster.add_member(witness, JoinAs::Voter).await;
     cluster.add_flag(witness, "--role=witness");

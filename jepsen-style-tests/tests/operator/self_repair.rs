@@ -14,19 +14,10 @@ use holdfast_node::mvcc::{Overlay, RevisionBounds};
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 
 use crate::audit::{DIFFERENT, EQUAL, expect_code, open_state, replace_value};
-use crate::corruption::{VOTES, expect_values, flip_vote, write_values};
+use crate::corruption::{VOTES, cluster_with_values, expect_values, flip_vote, write_values};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const FIRST_SEGMENT: &str = "wal/00000000000000000000.seg";
-
-/// Its log is purged, so that only another member can repair a state.
-async fn cluster_with_values() -> ProcessCluster {
-    let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 10).flag("--snapshot-catchup-entries", 5);
-    let mut cluster = ProcessCluster::start(&spec).await;
-    write_values(&cluster).await;
-    cluster.wait_equal_hashes().await;
-    cluster
-}
 
 async fn wait_for_file(path: &Path) {
     let exists = || async { if path.exists() { Ok(()) } else { Err("it is missing".to_owned()) } };

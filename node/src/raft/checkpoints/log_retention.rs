@@ -46,9 +46,11 @@ impl Replica {
             // The status follows a moment later.
             let status = RaftStatus { snapshot_index: checkpoint.get().map_or(0, |last| last.index), ..self.status() };
             let may_purge = self.has_old_segments() || inner.first_within_count(&status) > inner.first_kept(&status);
-            // The known positions of the members may be old until a heartbeat of the leader has brought them.
+            // The known positions of the members may be old until a heartbeat of the leader has brought them. A witness
+            // waits for that, because it cannot replace purged entries by a snapshot.
+            let wait = if self.peers.is_witness() { self.leader_timeout } else { Duration::ZERO };
             leader_since = status.leader.map(|_| leader_since.unwrap_or_else(rt::now));
-            let knows_positions = leader_since.is_some_and(|since| rt::elapsed_since(since) >= self.leader_timeout);
+            let knows_positions = leader_since.is_some_and(|since| rt::elapsed_since(since) >= wait);
             let plan = if may_purge && knows_positions {
                 let (inner, answering) = (Arc::clone(inner), self.started());
                 // After a panic, the end of this task halts the node. The log would otherwise fill the disk.

@@ -147,12 +147,12 @@ mod tests {
 
     #[test]
     fn small_disk_keeps_more_than_the_target_only_for_running_members() {
-        let behind = || LogPositions { first_needed: Some(50), ..from(24, 70) };
+        let behind = |next| LogPositions { first_needed: Some(next), ..from(24, 70) };
         let kept_from = |at| plan_within(FREE_BYTES_MIN, at).0;
-        assert_eq!(kept_from(behind()), 64);
-        assert_eq!(kept_from(LogPositions { first_replicated: Some(50), ..behind() }), 48);
-        assert_eq!(kept_from(LogPositions { first_replicated: Some(30), ..behind() }), 32);
-        assert_eq!(kept_from(LogPositions { is_held: true, ..behind() }), 32);
+        assert_eq!(kept_from(behind(50)), 64);
+        assert_eq!(kept_from(LogPositions { first_replicated: Some(50), ..behind(50) }), 48);
+        assert_eq!(kept_from(LogPositions { first_replicated: Some(30), ..behind(30) }), 32);
+        assert_eq!(kept_from(LogPositions { is_held: true, ..behind(50) }), 32);
     }
 
     #[test]
