@@ -25,8 +25,8 @@ pub struct LogSizeLimits {
 }
 
 impl LogSizeLimits {
-    /// The lowest maximum. It applies on a small disk too, unless the member that is behind is down: that member may
-    /// have no space for a snapshot either.
+    /// The lowest maximum. On a small disk it applies only during a hold, or for a follower that answers this leader,
+    /// because that follower may have no space for a snapshot either.
     pub const LOWEST_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
     pub fn with_max(bytes_max: u64) -> Self {
