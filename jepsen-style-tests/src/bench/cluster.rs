@@ -24,7 +24,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
 const COMPACTION_LIMIT: Duration = Duration::from_secs(120);
-const CALL_LIMIT: Duration = Duration::from_secs(5);
+pub const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Members that were stopped have missed heartbeats, and may elect another leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);

@@ -16,17 +16,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use holdfast_proto::etcdserverpb::{PutResponse, RangeResponse};
 use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED};
+use http::HeaderMap;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::metadata::MetadataMap;
-use tonic::transport::Channel;
-use tonic::{Extensions, Request, Status};
+use tonic::Status;
 
 use crate::bench::args::BenchCase;
-use crate::bench::cluster::endpoint;
+use crate::bench::connection::{self, Caller, Connection};
 use crate::bench::dataset::{BenchRequest, Dataset, Requests};
 use crate::bench::error::BenchError;
 use crate::bench::latency::{Latencies, Percentiles};
@@ -146,14 +147,17 @@ impl ClientMeasurements {
 }
 
 pub async fn run(load: BenchLoad) -> Result<Measured, BenchError> {
-    let channels = connect(&load).await?;
+    let connections = connect(&load).await?;
     let clock = Arc::new(Clock(AtomicU8::new(Phase::WarmUp as u8)));
-    let mut clients = JoinSet::new();
-    for number in 0..load.case.clients {
-        let kv = KvClient::new(channels[number as usize % channels.len()].clone());
-        let requests = load.dataset.requests(&load.case, load.round, number);
-        let session = load.is_keyed.then(|| format!("bench-{}-{number}", load.round));
-        clients.spawn(drive(kv, requests, session, Arc::clone(&clock)));
+    let (mut clients, connection_count) = (JoinSet::new(), connections.len());
+    for (first, (caller, connection)) in (0..).zip(connections) {
+        let client = |number| {
+            let requests = load.dataset.requests(&load.case, load.round, number);
+            let session = load.is_keyed.then(|| format!("bench-{}-{number}", load.round));
+            drive(caller.clone(), requests, session, Arc::clone(&clock))
+        };
+        let numbers = (first..load.case.clients).step_by(connection_count);
+        clients.spawn(drive_connection(connection, numbers.map(client).collect()));
     }
 
     let own = [std::process::id()];
@@ -184,15 +188,31 @@ pub async fn run(load: BenchLoad) -> Result<Measured, BenchError> {
     })
 }
 
-async fn connect(load: &BenchLoad) -> Result<Vec<Channel>, BenchError> {
+async fn connect(load: &BenchLoad) -> Result<Vec<(Caller, Connection)>, BenchError> {
     let count = load.case.clients.min(load.connections_max) as usize;
-    let mut channels = Vec::with_capacity(count);
+    let mut connections = Vec::with_capacity(count);
     for url in load.urls.iter().cycle().take(count) {
-        let channel = endpoint(url)?.connect().await;
-        let why = |error: tonic::transport::Error| format!("{error:?}");
-        channels.push(channel.map_err(|e| BenchError::Call { what: "connect", url: url.clone(), why: why(e) })?);
+        connections.push(connection::connect(url).await?);
     }
-    Ok(channels)
+    Ok(connections)
+}
+
+/// Runs a connection and its clients in one task, so that a call wakes no other thread.
+async fn drive_connection(
+    connection: Connection,
+    clients: FuturesUnordered<impl Future<Output = ClientMeasurements>>,
+) -> ClientMeasurements {
+    let mut tally = std::pin::pin!(clients.fold(ClientMeasurements::default(), async |mut sum, client| {
+        sum.add(client);
+        sum
+    }));
+    tokio::select! {
+        biased;
+        // All further calls fail, and are counted.
+        _closed = connection => {}
+        tally = &mut tally => return tally,
+    }
+    tally.await
 }
 
 async fn gather(mut clients: JoinSet<ClientMeasurements>) -> Result<ClientMeasurements, BenchError> {
@@ -206,7 +226,7 @@ async fn gather(mut clients: JoinSet<ClientMeasurements>) -> Result<ClientMeasur
     match joining.await {
         Ok(joined) => joined?,
         Err(_) => {
-            let example = format!("no answer {} s after the end of the window", STRAGGLER_LIMIT.as_secs());
+            let example = format!("connections with an open call {} s after the window", STRAGGLER_LIMIT.as_secs());
             add_errors(&mut tally.errors, "unanswered", ErrorCount { count: clients.len() as u64, example });
         }
     }
@@ -214,7 +234,7 @@ async fn gather(mut clients: JoinSet<ClientMeasurements>) -> Result<ClientMeasur
 }
 
 async fn drive(
-    mut kv: KvClient<Channel>,
+    mut caller: Caller,
     mut requests: Requests,
     session: Option<String>,
     clock: Arc<Clock>,
@@ -226,7 +246,7 @@ async fn drive(
         let is_put = matches!(request, BenchRequest::Put(_));
         let begun = Instant::now();
         let metadata = session.as_ref().map(|session| key_metadata(session, tally.acknowledged_puts + 1));
-        let answer = send_request(&mut kv, request, metadata.unwrap_or_default(), value_bytes).await;
+        let answer = send_request(&mut caller, request, metadata.unwrap_or_default(), value_bytes).await;
         let took = begun.elapsed();
         if let Err(fault) = answer {
             let (kind, example) = fault.describe();
@@ -250,6 +270,12 @@ pub enum RequestError {
     WrongAnswer(String),
 }
 
+impl From<Status> for RequestError {
+    fn from(status: Status) -> Self {
+        Self::Rejected(status)
+    }
+}
+
 impl RequestError {
     /// Kind and example.
     pub fn describe(&self) -> (String, String) {
@@ -261,31 +287,30 @@ impl RequestError {
 }
 
 /// For a write after which all earlier ones of its session were answered.
-fn key_metadata(session: &str, number: u64) -> MetadataMap {
-    let mut metadata = MetadataMap::new();
+fn key_metadata(session: &str, number: u64) -> HeaderMap {
+    let mut metadata = HeaderMap::new();
     metadata.insert(IDEMPOTENCY_KEY, format!("{session}/{number}").parse().expect("plain text"));
     metadata.insert(IDEMPOTENCY_UNANSWERED, number.into());
     metadata
 }
 
 async fn send_request(
-    kv: &mut KvClient<Channel>,
+    caller: &mut Caller,
     request: BenchRequest,
-    metadata: MetadataMap,
+    metadata: HeaderMap,
     value_bytes: usize,
 ) -> Result<(), RequestError> {
     match request {
         BenchRequest::Put(put) => {
-            let put = Request::from_parts(metadata, Extensions::new(), put);
-            let answer = kv.put(put).await.map_err(RequestError::Rejected)?.into_inner();
+            let answer: PutResponse = caller.call(caller.put.clone(), metadata, &put).await?;
             match answer.header {
                 Some(header) if header.revision > 0 => Ok(()),
                 _ => Err(RequestError::WrongAnswer("a put without a revision".to_owned())),
             }
         }
         BenchRequest::Get(get) => {
-            let key = get.key.clone();
-            let answer = kv.range(get).await.map_err(RequestError::Rejected)?.into_inner();
+            let answer: RangeResponse = caller.call(caller.range.clone(), metadata, &get).await?;
+            let key = get.key;
             match answer.kvs.as_slice() {
                 [kv] if kv.key == key && kv.value.len() == value_bytes => Ok(()),
                 kvs => {
@@ -311,7 +336,7 @@ mod tests {
         let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
         let server = tokio::spawn(null_server::answer(port));
         let url = format!("http://{port}");
-        while endpoint(&url).expect("a url").connect().await.is_err() {
+        while connection::connect(&url).await.is_err() {
             tokio::task::yield_now().await;
         }
         let load = BenchLoad {
@@ -349,11 +374,14 @@ mod tests {
 
     #[tokio::test]
     async fn lost_server_is_an_error_and_ends_run() {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
-        let kv = KvClient::new(endpoint(&format!("http://{port}")).expect("a url").connect_lazy());
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("its address"));
+        let (caller, connection) = connection::connect(&url).await.expect("the kernel accepts it");
+        drop(listener);
         let clock = Arc::new(Clock(AtomicU8::new(Phase::Window as u8)));
         let case = BenchCase { workload: BenchWorkload::Put, value_bytes: 1, clients: 1 };
-        let client = tokio::spawn(drive(kv, Dataset::new(1, 1, 1).requests(&case, 0, 0), None, Arc::clone(&clock)));
+        let client = drive(caller, Dataset::new(1, 1, 1).requests(&case, 0, 0), None, Arc::clone(&clock));
+        let client = tokio::spawn(drive_connection(connection, FuturesUnordered::from_iter([client])));
         sleep(AFTER_AN_ERROR * 3).await;
         clock.set(Phase::Over);
         let tally = client.await.expect("it ends");

@@ -7,6 +7,7 @@
 //!   process    a child process with its log and ports
 //!   campaign   order of the runs: for each case and round, one contender after another
 //!   load       one run: closed-loop clients, warm-up, window, stragglers
+//!   connection its calls, directly on HTTP/2
 //!   dataset    keys, values and requests
 //!   latency    exact percentiles
 //!   proc_stat  CPU time and memory of processes, from /proc
@@ -34,6 +35,7 @@
 mod args;
 mod campaign;
 mod cluster;
+mod connection;
 mod dataset;
 mod disk_usage;
 pub(crate) mod document;

@@ -21,7 +21,7 @@ const QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 pub enum BenchKind {
     Holdfast,
     Etcd,
-    /// Answers everything and stores nothing: measures the cost of gRPC and the generator.
+    /// Answers everything and stores nothing: measures the cost of HTTP/2 and the generator.
     Null,
 }
 
