@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::damage::{Before, read_mutable_files};
 use super::disk_fault;
 use super::scenario::{Scenario, Setup};
-use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, try_http_get, until};
+use crate::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, metric_value, try_http_get, until};
 
 /// Values of [`ClusterShape::state_mib`], and how many a transaction has.
 const BALLAST_BYTES: usize = 16 * 1024;
@@ -383,7 +383,7 @@ impl Testbed {
     /// The member may end at any time.
     fn metric(&self, index: usize, name: &str) -> Result<Option<f64>, Problem> {
         let response = try_http_get(&self.cluster.endpoint(index), "/metrics", Duration::from_secs(10));
-        Ok(metric(&response.map_err(|error| Problem::NotYet(error.to_string()))?.1, name))
+        Ok(metric_value(&response.map_err(|error| Problem::NotYet(error.to_string()))?.1, name))
     }
 
     /// Linearizable reads of a few keys. Errors are fine here: there may be no leader yet.
@@ -425,10 +425,6 @@ fn compare(key: &str, expected: Option<&String>, found: Option<&[u8]>) -> Result
             Err(Problem::Unsafe(Outcome::Wrong { detail }))
         }
     }
-}
-
-fn metric(text: &str, name: &str) -> Option<f64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
 
 /// The last line of a log that reports an error, or links to the documentation of a problem.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, http_get, run, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, http_get, metric_value, run, until};
 use holdfast_node::archive::{PutMode, StoreError};
 
 use crate::fixture::{Store, archived, ctl, expect, objects, started};
@@ -28,7 +28,7 @@ async fn write(cluster: &ProcessCluster, writes: usize, value: &str) -> i64 {
 async fn wait_for_metric(cluster: &ProcessCluster, name: &str, is_expected: fn(f64) -> bool) {
     until(WAIT_TIMEOUT, name, || async {
         let (_, text) = http_get(&cluster.endpoint(0), "/metrics");
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        let value = metric_value(&text, name);
         if value.is_some_and(is_expected) { Ok(()) } else { Err(format!("{value:?}")) }
     })
     .await;

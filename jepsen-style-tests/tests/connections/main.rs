@@ -9,7 +9,7 @@ mod network;
 
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::{server_behind, try_http_get};
+use holdfast_jepsen::testbed::process::{metric_value, server_behind, try_http_get};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_do_not_stop_writes_when_the_soft_limit_is_low() {
@@ -44,6 +44,5 @@ async fn watchers_that_vanished_are_noticed_and_slow_ones_are_kept() {
 /// `series` is the metric's name with labels.
 fn metric(endpoint: &str, series: &str) -> Result<f64, String> {
     let (_, answer) = try_http_get(endpoint, "/metrics", Duration::from_secs(5)).map_err(|error| error.to_string())?;
-    let value = answer.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-    value.and_then(|value| value.parse().ok()).ok_or_else(|| format!("{series} is missing"))
+    metric_value(&answer, series).ok_or_else(|| format!("{series} is missing"))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_jepsen::testbed::process::{
-    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, http_get, run, until,
+    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, http_get, metric_value, run, until,
 };
 use holdfast_node::env::RealDisk;
 use holdfast_node::types::{ClusterId, LogId, MemberId, Vote};
@@ -264,12 +264,10 @@ fn append_uncommitted(log: Wal, member: u64, term: u64) {
 /// Purges follow their checkpoints in the background.
 pub async fn wait_logs_purged(cluster: &ProcessCluster) {
     until(WAIT_TIMEOUT, "a purge on each member", || async {
-        let purged = |index| {
-            let (_, metrics) = http_get(&cluster.endpoint(index), "/metrics");
-            metrics.lines().find_map(|line| line.strip_prefix("holdfast_raft_purged_index ")?.parse::<u64>().ok())
-        };
+        let purged =
+            |index| metric_value(&http_get(&cluster.endpoint(index), "/metrics").1, "holdfast_raft_purged_index");
         let all: Vec<_> = (0..cluster.len()).map(purged).collect();
-        if all.iter().all(|index| *index > Some(0)) { Ok(()) } else { Err(format!("{all:?}")) }
+        if all.iter().all(|index| *index > Some(0.0)) { Ok(()) } else { Err(format!("{all:?}")) }
     })
     .await;
 }
@@ -301,9 +299,9 @@ pub async fn state_without_log() {
 
 pub fn expect_repair_counted(cluster: &ProcessCluster, index: usize) {
     let (_, metrics) = http_get(&cluster.endpoint(index), "/metrics");
-    for name in ["holdfast_repaired_states_total ", "holdfast_repair_received_bytes_total "] {
-        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
-        assert!(value.is_some_and(|value| value != "0"), "{name}{value:?}");
+    for name in ["holdfast_repaired_states_total", "holdfast_repair_received_bytes_total"] {
+        let value = metric_value(&metrics, name);
+        assert!(value > Some(0.0), "{name}: {value:?}");
     }
 }
 

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use holdfast_client::{JoinAs, Put, Txn};
 use holdfast_jepsen::testbed::process::{
-    NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, try_http_get, until,
+    NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, metric_value,
+    try_http_get, until,
 };
 
 /// The node with the broken log.
@@ -48,8 +49,8 @@ fn break_log(cluster: &mut ProcessCluster, fault: OutputFault) -> Option<PipeRea
 fn lines_lost(cluster: &ProcessCluster) -> Result<u64, String> {
     let (_, answer) =
         try_http_get(&cluster.endpoint(BROKEN), "/metrics", WAIT_TIMEOUT).map_err(|error| error.to_string())?;
-    let line = answer.lines().find_map(|line| line.strip_prefix("holdfast_log_lines_lost_total "));
-    line.and_then(|count| count.trim().parse().ok()).ok_or_else(|| "the metric is missing".to_owned())
+    let lost = metric_value(&answer, "holdfast_log_lines_lost_total");
+    lost.map(|count| count as u64).ok_or_else(|| "the metric is missing".to_owned())
 }
 
 /// Each slow phase of a start is logged when it ends, with its duration.

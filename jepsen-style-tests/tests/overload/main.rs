@@ -11,7 +11,7 @@ mod keys;
 mod policy;
 
 use holdfast_client::Error;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get, metric_value};
 use tonic::transport::{Channel, Endpoint};
 
 /// Returns when every member accepts keys, limits and switches.
@@ -35,8 +35,7 @@ fn expect_error<T>(result: Result<T, Error>, text: &str) {
 /// The value of a series of one member.
 fn metric(cluster: &ProcessCluster, node: usize, series: &str) -> f64 {
     let (_, text) = tokio::task::block_in_place(|| http_get(&cluster.endpoint(node), "/metrics"));
-    let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {series} in\n{text}"))
+    metric_value(&text, series).unwrap_or_else(|| panic!("no {series} in\n{text}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]

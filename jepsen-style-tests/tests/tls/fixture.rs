@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_client::{Client, Error, Options, Tls};
-use holdfast_jepsen::testbed::process::{NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use holdfast_jepsen::testbed::process::{
+    NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, metric_value, until,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
@@ -139,7 +141,7 @@ async fn exchange(mut stream: TlsStream<TcpStream>, request: &str) -> std::io::R
 pub async fn metric(cluster: &ProcessCluster, node: NodeIndex, roots: &Path, shown: Option<&Pair>, line: &str) -> u64 {
     let stream = connect(&cluster.endpoint(node), roots, shown, rustls::ALL_VERSIONS).await;
     let text = http_get(stream, "/metrics").await.expect("metrics");
-    let value = text.lines().find_map(|found| found.strip_prefix(line)?.strip_prefix(' ')?.trim().parse().ok());
+    let value = metric_value(&text, line).map(|value| value as u64);
     value.unwrap_or_else(|| panic!("no {line} in\n{text}"))
 }
 

@@ -30,6 +30,11 @@ pub fn try_http_get(endpoint: &str, path: &str, timeout: Duration) -> io::Result
     Ok((status, if is_chunked { unchunked(body) } else { body.to_owned() }))
 }
 
+/// The value of a series in Prometheus' text format. `series` is a metric's name with its labels.
+pub fn metric_value(text: &str, series: &str) -> Option<f64> {
+    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.trim().parse().ok())
+}
+
 fn unchunked(mut body: &str) -> String {
     let mut text = String::new();
     while let Some((length, rest)) = body.split_once("\r\n") {

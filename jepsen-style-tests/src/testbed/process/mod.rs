@@ -45,7 +45,7 @@ pub use cluster_spec::{PeerHosts, ProcessClusterSpec, ProxyMode, Scheme, Server}
 pub use command::command;
 pub use corruption::CorruptLog;
 pub use disk::{DiskError, SmallDisk};
-pub use http::{http_get, try_http_get};
+pub use http::{http_get, metric_value, try_http_get};
 pub use links::{End, LinkMode, Links, Rule};
 pub use load::{Load, Outages, WriteAvailability, WriterEndpoints};
 pub use node_process::{JoinMode, send_signal, server_behind};
