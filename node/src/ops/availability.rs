@@ -33,7 +33,7 @@ pub enum Availability {
     NoLeader,
     /// A quorum is up, but some of its disks are full.
     NoSpace,
-    /// A quorum is up, but one of its logs is far behind.
+    /// A quorum is up, but one of its logs is far behind, or a witness still leads.
     CatchingUp,
     NoQuorum,
 }
@@ -62,6 +62,8 @@ pub struct Assessment {
     pub full_disks: Vec<String>,
     /// Voters that cannot acknowledge until they have caught up, with what they lack.
     catching_up: Vec<String>,
+    /// Voters that run, but cannot catch up from the witness that leads.
+    pub stranded: Vec<String>,
     /// The use of the quota, if it caused the alarm.
     pub quota_excess: Option<String>,
     /// How long writes have failed, at least.
@@ -119,6 +121,11 @@ impl Voter<'_> {
         Some(format!("{} ({}{low})", self.member.entry.member.name, self.catch_up?))
     }
 
+    fn stranded(&self) -> Option<String> {
+        let catch_up = self.member.catch_up.as_ref().filter(|catch_up| **catch_up == CatchUp::NoSource)?;
+        Some(format!("{} ({catch_up})", self.member.entry.member.name))
+    }
+
     fn zone(&self) -> String {
         let member = &self.member.entry.member;
         match (member.zone.as_str(), member.name.as_str()) {
@@ -150,6 +157,8 @@ fn spare_voters(voters: &[Voter<'_>], sets: &[BTreeSet<MemberId>]) -> usize {
 pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Option<&'static str>) -> Assessment {
     let voters: Vec<Voter<'_>> = members.iter().filter(|member| member.entry.is_voter).map(Voter::of).collect();
     let has_leader = voters.iter().any(|voter| voter.member.is_leader && voter.can_lead);
+    let is_led_by_witness =
+        voters.iter().any(|it| it.member.is_leader && it.acknowledges && it.member.entry.is_witness());
     let is_quorum_with = |recovers: fn(&Voter<'_>) -> bool| {
         let later: Vec<_> = voters.iter().map(|voter| voter.healthy_if(recovers(voter))).collect();
         is_quorum(later.iter(), sets)
@@ -158,6 +167,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         (false, _, _) if is_quorum_with(|it| it.catch_up.is_some()) => Availability::CatchingUp,
         (false, _, _) if is_quorum_with(|it| it.catch_up.is_some() || it.needs_space) => Availability::NoSpace,
         (false, _, _) => Availability::NoQuorum,
+        (true, false, _) if is_led_by_witness => Availability::CatchingUp,
         (true, false, _) => Availability::NoLeader,
         (true, true, Some(alarm)) => Availability::ReadOnly(alarm),
         (true, true, None) => Availability::Available,
@@ -182,6 +192,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         zones: zones.collect(),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
         catching_up: voters.iter().filter_map(Voter::catching_up).collect(),
+        stranded: voters.iter().filter_map(Voter::stranded).collect(),
         quota_excess: None,
     }
 }
@@ -220,6 +231,7 @@ impl Assessment {
             Availability::NoLeader => Remedy::NO_LEADER,
             Availability::NoSpace => Remedy::DISK_FULL,
             Availability::CatchingUp => Remedy::CATCHING_UP,
+            Availability::NoQuorum if !self.stranded.is_empty() => Remedy::WITNESS,
             Availability::NoQuorum => Remedy::NO_QUORUM,
         };
         Some(Problem { age: self.outage_age, ..Problem::new(self.summary(), remedy) })
@@ -253,12 +265,18 @@ impl Assessment {
                  until there is space on {}",
                 self.full_disks.join(", ")
             ),
+            Availability::CatchingUp if self.catching_up.is_empty() => {
+                format!(
+                    "CATCHING UP: {up}; writes wait until a data member has applied its log and replaces the witness"
+                )
+            }
             Availability::CatchingUp => format!(
                 "CATCHING UP: {voters_up} of {voters} voters can store writes, {quorum} needed; writes wait for {}",
                 self.catching_up.join(", ")
             ),
             Availability::NoQuorum => {
-                format!("NO QUORUM: {up}, {quorum} needed; writes and linearizable reads fail")
+                let stranded: String = self.stranded.iter().map(|member| format!("; not counted: {member}")).collect();
+                format!("NO QUORUM: {up}, {quorum} needed; writes and linearizable reads fail{stranded}")
             }
         }
     }
@@ -411,5 +429,23 @@ mod tests {
             assess(&members, &[voters], None).outage_age.map(|age| age.as_secs())
         };
         assert_eq!([Some(4), None].map(outage_s), [Some(4), None]);
+    }
+
+    #[test]
+    fn outage_names_a_running_voter_that_the_witness_cannot_update() {
+        let mut members = members("a:? b:ok c:witness*");
+        members[1].catch_up = Some(CatchUp::NoSource);
+        let outage =
+            assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).outage().unwrap();
+        assert!(outage.text.contains("not counted: n2 (the witness has purged"), "{}", outage.text);
+        assert_eq!(outage.remedy, Remedy::WITNESS);
+    }
+
+    #[test]
+    fn leading_witness_is_not_reported_as_an_election() {
+        let mut members = members("a:? b:lagging c:witness*");
+        members[2].entry.member.role = crate::types::MemberRole::Witness;
+        let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
+        assert!(summary.starts_with("CATCHING UP: 2 of 3 voters up; writes wait until a data member"), "{summary}");
     }
 }

@@ -53,7 +53,7 @@ impl fmt::Display for CatchUp {
             }
             Self::NoSpace(ref reason) => out.write_str(reason),
             Self::NoSource => {
-                out.write_str("the witness has purged the entries that it lacks; start another data member")
+                out.write_str("the witness has purged the entries that it lacks; start the data member that is down")
             }
             Self::Entries(entries) => write!(out, "its log lacks {entries} entries"),
         }

@@ -71,8 +71,8 @@ struct TransferCandidate {
 }
 
 impl TransferCandidate {
-    fn can_lead(&self, last_index: u64) -> bool {
-        LEADER_CAPABLE_STATES.contains(&self.state.as_str()) && self.last_index + LAG_ENTRIES_MAX >= last_index
+    fn can_lead(&self, required_index: u64) -> bool {
+        LEADER_CAPABLE_STATES.contains(&self.state.as_str()) && self.last_index >= required_index
     }
 }
 
@@ -85,9 +85,15 @@ fn describe(candidates: &[TransferCandidate]) -> String {
     if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
 }
 
+/// The last entry that a target must have. A witness waits for all of them: its log does not grow, and a failed
+/// transfer would interrupt the catch-up with an election.
+fn required_index(last_index: u64, is_witness: bool) -> u64 {
+    last_index.saturating_sub(if is_witness { 0 } else { LAG_ENTRIES_MAX })
+}
+
 /// The most up-to-date candidate of the best zone that can lead. One with low disk space only if there is no other.
-fn successor(candidates: &[TransferCandidate], last_index: u64) -> Option<MemberId> {
-    let able = candidates.iter().filter(|candidate| candidate.can_lead(last_index));
+fn successor(candidates: &[TransferCandidate], required_index: u64) -> Option<MemberId> {
+    let able = candidates.iter().filter(|candidate| candidate.can_lead(required_index));
     able.max_by_key(|candidate| (std::cmp::Reverse(candidate.space), candidate.priority, candidate.last_index))
         .map(|candidate| candidate.id)
 }
@@ -105,7 +111,7 @@ impl Ops {
         let last_index = self.status().last_log_index;
         // The target would return leadership at once.
         let is_shorter = candidates.iter().any(|candidate| candidate.space > self.space().level);
-        if is_shorter || successor(&candidates, last_index) != Some(to) {
+        if is_shorter || successor(&candidates, self.required_index()) != Some(to) {
             tracing::warn!(
                 target_id = %to,
                 peer_name = self.peers().name_of(to),
@@ -117,6 +123,10 @@ impl Ops {
             return Err(OpsError::Member(MemberChangeError::NotFound));
         }
         self.transfer(to, TransferReason::Request, deadline).await
+    }
+
+    fn required_index(&self) -> u64 {
+        required_index(self.status().last_log_index, self.is_witness())
     }
 
     /// Well below the stall threshold, or leadership would soon come back.
@@ -188,7 +198,7 @@ impl Ops {
             return Ok(());
         }
         let candidates = self.first_candidates(&others).await;
-        match successor(&candidates, self.status().last_log_index) {
+        match successor(&candidates, self.required_index()) {
             Some(successor) => match self.transfer(successor, TransferReason::Shutdown, deadline).await {
                 Ok(_) | Err(OpsError::NotLeader { .. }) => Ok(()),
                 Err(error) => Err(error),
@@ -211,7 +221,7 @@ impl Ops {
         let all = self.candidates(&others, STALLED_STATUS_TIMEOUT_MS).await;
         let candidates: Vec<TransferCandidate> = all.iter().filter(|one| self.has_fast_disk(one)).cloned().collect();
         let last_index = self.status().last_log_index;
-        if let Some(successor) = successor(&candidates, last_index) {
+        if let Some(successor) = successor(&candidates, self.required_index()) {
             self.transfer_automatically(successor, TransferReason::DiskStall).await;
         } else {
             tracing::warn!(
@@ -230,7 +240,7 @@ impl Ops {
         let all = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
         let with_space: Vec<TransferCandidate> =
             all.iter().filter(|one| one.space < self.space().level).cloned().collect();
-        match successor(&with_space, self.status().last_log_index) {
+        match successor(&with_space, self.required_index()) {
             Some(successor) => self.transfer_automatically(successor, TransferReason::DiskSpace).await,
             None if others.is_empty() => {}
             None if self.inner.space.record_no_successor() => {
@@ -248,7 +258,7 @@ impl Ops {
     /// Transfers leadership to any voter that can lead. Returns the target, or `None` if there is none.
     pub async fn transfer_to_healthy_voter(&self, reason: TransferReason) -> Option<MemberId> {
         let candidates = self.first_candidates(&self.other_voters()).await;
-        let successor = successor(&candidates, self.status().last_log_index)?;
+        let successor = successor(&candidates, self.required_index())?;
         self.transfer_automatically(successor, reason).await;
         Some(successor)
     }
@@ -260,7 +270,7 @@ impl Ops {
             let is_sound = one.is_connected && self.has_fast_disk(one);
             is_sound && one.space <= self.space().level && one.priority > self.inner.leader_priority
         });
-        successor(&candidates, self.status().last_log_index)
+        successor(&candidates, self.required_index())
     }
 
     pub(super) fn other_voters(&self) -> Vec<MemberId> {
@@ -270,7 +280,7 @@ impl Ops {
     /// Transfers leadership to the best of these voters, which cannot reach this member's peer port.
     pub(super) async fn transfer_to_one_of(&self, ids: &[MemberId]) {
         let candidates = self.first_candidates(ids).await;
-        if let Some(successor) = successor(&candidates, self.status().last_log_index) {
+        if let Some(successor) = successor(&candidates, self.required_index()) {
             self.transfer_automatically(successor, TransferReason::PeerPortUnreachable).await;
         } else {
             tracing::warn!(
@@ -291,7 +301,7 @@ impl Ops {
     async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
         let is_good = |one: &TransferCandidate| {
             let is_sound = one.space == SpaceLevel::Enough && self.has_fast_disk(one);
-            is_sound && one.can_lead(self.status().last_log_index)
+            is_sound && one.can_lead(self.required_index())
         };
         self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await
     }
@@ -360,12 +370,18 @@ mod tests {
         let closer = candidate(3, "no-space", 4995);
         let lagging = candidate(4, "ok", 3999);
         let all = [corrupt.clone(), close.clone(), closer, lagging.clone()];
-        assert_eq!(successor(&all, 5000), Some(MemberId(3)));
-        assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], 5000), Some(MemberId(2)));
-        assert_eq!(successor(&[corrupt, lagging], 5000), None);
+        assert_eq!(successor(&all, 4000), Some(MemberId(3)));
+        assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], 4000), Some(MemberId(2)));
+        assert_eq!(successor(&[corrupt, lagging], 4000), None);
         let short = TransferCandidate { space: SpaceLevel::Short, ..candidate(5, "low-space", 5000) };
-        assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], 5000), Some(MemberId(2)));
-        assert_eq!(successor(&[short], 5000), Some(MemberId(5)), "better than an election");
-        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], 5000), None);
+        assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], 4000), Some(MemberId(2)));
+        assert_eq!(successor(&[short], 4000), Some(MemberId(5)), "better than an election");
+        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], 4000), None);
+    }
+
+    #[test]
+    fn only_a_witness_waits_for_its_last_entry() {
+        let found = |is_witness| successor(&[candidate(1, "ok", 4000)], required_index(5000, is_witness));
+        assert_eq!([false, true].map(found), [Some(MemberId(1)), None]);
     }
 }

@@ -153,6 +153,8 @@ impl Ops {
         let leader_last = of_leader.as_ref().map_or_else(|| self.status().last_log_index, |hello| hello.last_index);
         let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
         let overload = overload_warning(&members, &answers);
+        let last_index_of = |id: MemberId| Some(self.peers().acknowledged().of(id.0)?.last?.index);
+        let purged = witness_log_warnings(&members, &answers, last_index_of);
         let damage: Vec<_> =
             answers.iter().map(|it| it.as_ref().map(|it| it.damage.clone()).unwrap_or_default()).collect();
         let rows = members.members.iter().zip(answers).map(|(view, answer)| {
@@ -187,13 +189,13 @@ impl Ops {
         let of_members = with_remedy_of(overload.as_ref(), member_warnings(&rows, &damage));
         warnings.extend(faults.into_iter().chain(overload).chain(of_members));
         warnings.extend(self.role_warnings(&members, &rows));
-        warnings.extend(broken_links);
+        warnings.extend(purged.into_iter().chain(broken_links));
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
-        let has_read_quorum = match assessment.availability {
-            Availability::CatchingUp | Availability::NoSpace => {
-                Some(self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok())
-            }
-            _ => None,
+        let may_have_leader = matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace)
+            || !assessment.stranded.is_empty();
+        let has_read_quorum = match may_have_leader {
+            true => Some(self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok()),
+            false => None,
         };
         Topology { members: rows, assessment, warnings, has_read_quorum }
     }
@@ -339,6 +341,26 @@ fn with_remedy_of(overload: Option<&Problem>, mut warnings: Vec<Problem>) -> Vec
     warnings
 }
 
+/// Names data voters that are down, and that could not catch up from a witness. `last_index_of` returns the last entry
+/// that a member is known to have acknowledged.
+fn witness_log_warnings(
+    members: &MemberList,
+    answers: &[Option<peer::HelloResponse>],
+    last_index_of: impl Fn(MemberId) -> Option<u64>,
+) -> Vec<Problem> {
+    let of_members = || members.members.iter().zip(answers);
+    let of_witnesses = of_members().filter(|(view, _)| view.is_witness());
+    let purged_index = of_witnesses.filter_map(|(_, answer)| Some(answer.as_ref()?.witness_purged_index)).min();
+    let is_cut_off = |id| last_index_of(id).is_some_and(|last| last > 0 && Some(last) < purged_index);
+    let down = of_members().filter(|(view, answer)| answer.is_none() && view.is_voter && !view.is_witness());
+    let warning = |view: &MemberEntry| {
+        let name = &view.member.name;
+        let text = format!("witness has purged entries that {name} lacks; only a data member can bring it up to date");
+        Problem::new(text, Remedy::WITNESS)
+    };
+    down.filter(|(view, _)| is_cut_off(view.id)).map(|(view, _)| warning(view)).collect()
+}
+
 /// Names members that run, but that others cannot connect to.
 fn link_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
     let running = || members.members.iter().zip(answers).filter_map(|(view, answer)| Some((view, answer.as_ref()?)));
@@ -420,7 +442,9 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         {
             let lag = row.catch_up.as_ref().map_or_else(|| format!("{} entries", row.lag_entries), CatchUp::to_string);
             let remedy = row.catch_up.as_ref().map_or(Remedy::LAGGING, CatchUp::remedy);
-            let risk = if row.entry.is_voter {
+            let risk = if row.catch_up == Some(CatchUp::NoSource) {
+                "it cannot catch up until then"
+            } else if row.entry.is_voter {
                 "until it catches up, losing another member may stop writes"
             } else {
                 "it has no vote"
@@ -489,5 +513,15 @@ mod tests {
         let warnings = link_warnings(&members, &[answer(&[4]), answer(&[1, 4]), answer(&[1, 4]), None]);
         let is_named = |warning: &str| warning.contains("unreachable: n1 at") && warning.contains("from n2, n3;");
         assert!(warnings.len() == 1 && is_named(&warnings[0].warning()), "{warnings:?}");
+    }
+
+    #[test]
+    fn stopped_member_behind_the_log_of_the_witness_causes_a_warning() {
+        let mut members = MemberList { members: (1..=3).map(|id| voter(id, "a", &[])).collect(), is_joint: false };
+        members.members[2].member.role = crate::types::MemberRole::Witness;
+        let answer = |witness_purged_index| Some(peer::HelloResponse { witness_purged_index, ..Default::default() });
+        let warnings = |last| witness_log_warnings(&members, &[answer(0), None, answer(50)], |_| last);
+        assert!(warnings(Some(49))[0].text.contains("purged entries that n2 lacks"));
+        assert!(warnings(Some(50)).is_empty() && warnings(None).is_empty());
     }
 }

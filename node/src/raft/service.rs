@@ -300,7 +300,11 @@ impl RaftApi for RaftService {
             return Ok(Response::new(peer::SnapshotMissing { vote: Some(higher), ..Default::default() }));
         }
         match (offer.is_for_witness, self.peers.is_witness()) {
-            (true, false) => return Err(Status::failed_precondition("snapshot of a witness: it has no data")),
+            (true, false) => {
+                return Err(Status::failed_precondition(
+                    "snapshot of a witness: it has no data; start the other data member",
+                ));
+            }
             (false, true) => {
                 return Ok(Response::new(peer::SnapshotMissing { is_witness: true, ..Default::default() }));
             }
