@@ -567,4 +567,15 @@ mod tests {
         checkpoints.renew(|applied| applied.index < 20).unwrap();
         assert_eq!(names(), renewed, "the state is ahead of the commit index");
     }
+
+    #[test]
+    fn checkpoint_that_is_being_made_is_not_taken_for_a_backup() {
+        let checkpoints = checkpoints(|memory| Arc::new(memory));
+        let has_others = || checkpoints.pinned_files().unwrap().by_others_bytes.is_some();
+        checkpoints.make().unwrap();
+        checkpoints.store.checkpoint_files("000001-1-20").unwrap();
+        assert!(!has_others());
+        checkpoints.store.checkpoint_files("for-client-1").unwrap();
+        assert!(has_others());
+    }
 }

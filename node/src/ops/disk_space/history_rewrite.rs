@@ -8,6 +8,7 @@ use crate::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
 use crate::{mvcc, rt};
 
 const BACKUP: &str = "backup in progress";
+const TRANSFER: &str = "snapshot transfer in progress";
 /// Shorter waits are not logged, because any read may cause one.
 const SKIPPED_STEPS_MIN: u32 = 5;
 
@@ -38,7 +39,8 @@ async fn run_step(ops: &Ops, Waiting { logged_reason, skipped_steps, gc_hold }: 
         *gc_hold = None;
     } else if gc_hold.is_none() {
         *gc_hold = Some(ops.hold_gc());
-        tracing::info!(reason = BACKUP, doc = RECLAIM_DOC, "gc paused");
+        let reason = if ops.replica().has_snapshot_receivers() { TRANSFER } else { BACKUP };
+        tracing::info!(reason, doc = RECLAIM_DOC, "gc paused");
     }
     let (pause, engine) = (pause_reason(ops).or(gc_hold.as_ref().map(|_| BACKUP)), ops.store().engine());
     let options = ReclaimOptions { quota_bytes: ops.limits().quota_bytes_max, is_paused: pause.is_some() };
@@ -74,7 +76,7 @@ fn pause_reason(ops: &Ops) -> Option<&'static str> {
         return Some("state damaged");
     }
     // The receiver needs the old files.
-    ops.replica().has_snapshot_receivers().then_some("snapshot transfer in progress")
+    ops.replica().has_snapshot_receivers().then_some(TRANSFER)
 }
 
 /// A backup keeps the old files, so a rewrite adds a second copy, which must fit.

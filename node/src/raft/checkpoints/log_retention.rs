@@ -76,7 +76,7 @@ impl Replica {
             let running = self.started();
             let needed = self.replication().into_iter().filter(|(id, _)| running.contains(id)).map(|(_, index)| index);
             let purged = inner.first_kept(&status)..needed.fold(status.snapshot_index, u64::min) + 1;
-            inner.warn_cut_off(&purged, || SHORT_DISK);
+            inner.warn_cut_off(&inner.next_entries(inner.members().as_ref()), &purged, SHORT_DISK);
             self.purge_entries(purged).await;
         } else if status.applied_index > status.snapshot_index {
             let _stopped = self.trigger_snapshot().await;
@@ -108,7 +108,7 @@ impl Checkpoints {
 
     /// Whether a data voter may lack the entry at `index`, and has all before this member's log.
     pub fn is_data_member_behind(&self, index: u64) -> bool {
-        self.inner.is_data_voter_behind(index)
+        self.inner.is_data_voter_behind(self.inner.members().as_ref(), index)
     }
 }
 
@@ -117,7 +117,7 @@ type NextEntries = Vec<(MemberId, Option<u64>)>;
 
 impl RetentionState {
     /// The members that may lack one of the `purged` entries, each once.
-    fn newly_cut_off(&self, needs: &NextEntries, purged: &Range<u64>) -> Vec<MemberId> {
+    fn newly_cut_off(&self, needs: &[(MemberId, Option<u64>)], purged: &Range<u64>) -> Vec<MemberId> {
         let mut reported = self.reported.lock();
         reported.retain(|member| needs.iter().any(|(id, next)| id == member && *next < Some(purged.start)));
         let is_cut_off = |next: Option<u64>| purged.contains(&next.unwrap_or(purged.start));
@@ -129,8 +129,9 @@ impl Inner {
     /// Warns if the maximum size ends a hold, or if a member needs a snapshot because of it. `answering` has the
     /// members that answer this leader's heartbeats.
     fn plan_purge(&self, status: &RaftStatus, answering: &BTreeSet<MemberId>) -> PurgePlan {
-        let needs = self.next_entries();
-        let (first, hold_reason) = (self.first_kept(status), self.hold_reason());
+        let (members, space_bytes) = (self.members(), self.free_bytes().saturating_add(self.log.file_bytes()));
+        let (needs, hold_reason) = (self.next_entries(members.as_ref()), self.hold_reason(members.as_ref()));
+        let first = self.first_kept(status);
         let answering = needs.iter().flatten().filter(|(id, _)| answering.contains(id));
         let positions = LogPositions {
             first,
@@ -141,29 +142,29 @@ impl Inner {
             first_replicated: answering.map(|(_, next)| next.unwrap_or(first)).filter(|next| *next >= first).min(),
             is_held: hold_reason.is_some(),
         };
-        let plan = PurgePlan::new(&self.log, self.log_size, self.space_bytes(), &positions);
+        let plan = PurgePlan::new(&self.log, self.log_size, space_bytes, &positions);
+        let reason = if plan.is_limited_by_disk { SHORT_DISK } else { "log too large" };
         if plan.is_above_maximum {
-            self.warn_cut_off(&(first..plan.kept_from), || self.limit_reason());
+            self.warn_cut_off(&needs, &(first..plan.kept_from), reason);
         }
         if let Some(kept_because) =
             hold_reason.filter(|_| plan.needs_checkpoint && !self.retention.is_due.load(Ordering::SeqCst))
         {
-            let reason = self.limit_reason();
             tracing::warn!(event = "member", kept_because, reason, doc = DOC, "raft log no longer kept");
         }
         plan
     }
 
-    fn warn_cut_off(&self, purged: &Range<u64>, reason: impl Fn() -> &'static str) {
-        for peer_id in self.retention.newly_cut_off(&self.next_entries().unwrap_or_default(), purged) {
+    fn warn_cut_off(&self, needs: &Option<NextEntries>, purged: &Range<u64>, reason: &'static str) {
+        for peer_id in self.retention.newly_cut_off(needs.as_deref().unwrap_or_default(), purged) {
             sometimes!(LogNotKeptForMember);
-            let (peer_name, reason) = (self.peers.name_of(peer_id), reason());
+            let peer_name = self.peers.name_of(peer_id);
             tracing::warn!(event = "member", %peer_id, peer_name, reason, doc = DOC, "raft log not kept for member");
         }
     }
 
-    fn next_entries(&self) -> Option<NextEntries> {
-        let others = self.members()?.members.into_iter().map(|it| it.id).filter(|id| *id != self.peers.member_id());
+    fn next_entries(&self, members: Option<&MemberList>) -> Option<NextEntries> {
+        let others = members?.members.iter().map(|it| it.id).filter(|id| *id != self.peers.member_id());
         Some(others.map(|id| (id, self.next_entry_of(id))).collect())
     }
 
@@ -189,16 +190,16 @@ impl Inner {
         Some(MemberList::from_wire(members))
     }
 
-    fn is_data_voter_behind(&self, index: u64) -> bool {
+    fn is_data_voter_behind(&self, members: Option<&MemberList>, index: u64) -> bool {
         let Some(first) = self.log.first().map(|first| first.index) else { return false };
         let is_behind =
             |voter: &MemberEntry| self.next_entry_of(voter.id).is_none_or(|next| (first..=index).contains(&next));
-        let Some(members) = self.members() else { return true };
-        members.with_data().voters().filter(|voter| voter.id != self.peers.member_id()).any(is_behind)
+        let Some(members) = members else { return true };
+        members.voters().filter(|voter| !voter.is_witness() && voter.id != self.peers.member_id()).any(is_behind)
     }
 
     /// Why entries are needed that would be purged after the next checkpoint.
-    fn hold_reason(&self) -> Option<&'static str> {
+    fn hold_reason(&self, members: Option<&MemberList>) -> Option<&'static str> {
         let by_count = self.log.last()?.index.saturating_sub(self.catch_up_entries);
         let by_target = self.log.first_within(self.log_size.target_bytes).unwrap_or(self.log.first()?.index);
         let kept_from = by_count.max(by_target);
@@ -207,7 +208,7 @@ impl Inner {
             Some("the state is being rebuilt")
         } else if self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
             Some("a member receives a snapshot")
-        } else if self.peers.is_witness() && self.is_data_voter_behind(kept_from) {
+        } else if self.peers.is_witness() && self.is_data_voter_behind(members, kept_from) {
             // A witness cannot send a snapshot. If the leader fails, only its log can bring that member up to date.
             Some("a data member is behind")
         } else {
@@ -220,19 +221,10 @@ impl Inner {
         self.log.free_bytes().unwrap_or(u64::MAX)
     }
 
-    fn space_bytes(&self) -> u64 {
-        self.free_bytes().saturating_add(self.log.file_bytes())
-    }
-
-    fn limit_reason(&self) -> &'static str {
-        let is_lowered = self.log_size.within(self.space_bytes()).bytes_max < self.log_size.bytes_max;
-        if is_lowered { SHORT_DISK } else { "log too large" }
-    }
-
     /// Whether a checkpoint must wait, because the log cannot be purged after it, and a receiver needs the same
     /// files. Logs the reason.
     pub(super) fn postpones_checkpoint(&self) -> bool {
-        let Some(reason) = self.hold_reason() else { return false };
+        let Some(reason) = self.hold_reason(self.members().as_ref()) else { return false };
         if self.free_bytes() < FREE_BYTES_MIN || self.retention.is_due.load(Ordering::SeqCst) {
             return false;
         }
@@ -267,9 +259,9 @@ mod tests {
     #[test]
     fn interrupted_transfer_holds_a_log_that_was_purged_for_its_size() {
         let inner = with_short_log();
-        assert_eq!(inner.hold_reason(), None);
+        assert_eq!(inner.hold_reason(None), None);
         inner.receivers.begin(2).answered(100, 100);
-        assert_eq!(inner.hold_reason(), Some("a member receives a snapshot"));
+        assert_eq!(inner.hold_reason(None), Some("a member receives a snapshot"));
     }
 
     #[test]
@@ -277,13 +269,13 @@ mod tests {
         let (inner, mut damage) = (with_short_log(), Batch::default());
         damage.put(Column::Meta, "membership", "junk");
         inner.store.engine().write(damage).unwrap();
-        assert!(inner.is_data_voter_behind(4));
+        assert!(inner.is_data_voter_behind(inner.members().as_ref(), 4));
     }
 
     #[test]
     fn member_that_loses_entries_is_reported_once_also_without_a_position() {
         let (state, member) = (RetentionState::default(), MemberId(2));
-        let is_reported = |next, first, end| state.newly_cut_off(&vec![(member, next)], &(first..end)) == [member];
+        let is_reported = |next, first, end| state.newly_cut_off(&[(member, next)], &(first..end)) == [member];
         assert!(!is_reported(None, 10, 10), "nothing is purged");
         assert!(is_reported(None, 10, 20) && !is_reported(None, 20, 30));
         assert!(!is_reported(Some(45), 30, 40));

@@ -34,7 +34,7 @@ impl LogSizeLimits {
     }
 
     /// Lowers them for a small disk. `space_bytes` is the size of the log plus the free space.
-    pub(super) fn within(self, space_bytes: u64) -> Self {
+    fn within(self, space_bytes: u64) -> Self {
         let target_bytes = self.target_bytes.min(space_bytes / 8);
         let bytes_max = self.bytes_max.min(space_bytes.saturating_sub(FREE_BYTES_MIN).max(target_bytes));
         Self { target_bytes, bytes_max }
@@ -72,6 +72,8 @@ pub(super) struct PurgePlan {
     pub kept_from: u64,
     pub needs_checkpoint: bool,
     pub is_above_maximum: bool,
+    /// The maximum is lower than configured.
+    pub is_limited_by_disk: bool,
 }
 
 impl PurgePlan {
@@ -96,6 +98,7 @@ impl PurgePlan {
             // Also while a member needs the log. The receiver of an old checkpoint would soon exceed the maximum.
             needs_checkpoint: by_maximum.max(by_target) > at.first_uncovered,
             is_above_maximum: by_maximum > at.first,
+            is_limited_by_disk: limits.bytes_max < configured.bytes_max,
         }
     }
 }

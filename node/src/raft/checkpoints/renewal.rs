@@ -17,8 +17,7 @@ impl Replica {
         let inner = Arc::clone(&self.checkpoints.inner);
         let prune = move || {
             inner.remove_retired();
-            let newest = inner.list.lock().newest.as_ref().map(|newest| newest.snapshot.dir.clone());
-            inner.store.pinned_files(newest.as_deref())
+            inner.pinned_files()
         };
         rt::spawn_blocking(prune).await?
     }
@@ -42,6 +41,19 @@ impl Replica {
 }
 
 impl Inner {
+    /// Without Raft's checkpoints that are being made or removed, which would look like a backup for a moment.
+    pub(super) fn pinned_files(&self) -> io::Result<PinnedFiles> {
+        let list = self.list.lock();
+        let newest = list.newest.as_ref().map(|newest| newest.snapshot.dir.clone());
+        let sent = list.retired.iter().map(|retired| &retired.snapshot).filter(|files| files.is_in_use());
+        let kept: Vec<_> = sent.map(|files| files.dir.clone()).chain(newest.clone()).collect();
+        drop(list);
+        // Only Raft's names begin with a number.
+        let is_of_raft = |name: &str| name.starts_with(|first: char| first.is_ascii_digit());
+        let counts = |name: &str| !is_of_raft(name) || kept.iter().any(|dir| dir.ends_with(name));
+        self.store.pinned_files(newest.as_deref(), counts)
+    }
+
     pub(super) fn renew(&self, is_committed: impl FnOnce(LogId) -> bool) -> io::Result<()> {
         let digests = self.changing.lock();
         let (applied, _) = position(self.store.engine().view().as_ref())?;

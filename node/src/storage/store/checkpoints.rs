@@ -117,9 +117,11 @@ impl Store {
         Ok(names)
     }
 
-    /// Compares the names of files, so it is inexact after an install. Fails if a checkpoint is removed meanwhile.
-    pub fn pinned_files(&self, newest: Option<&Path>) -> io::Result<PinnedFiles> {
-        let names = self.list_checkpoints().map_err(io::Error::other)?;
+    /// Of the checkpoints whose name `counts`, or whose removal has failed. Compares the names of files, so it is
+    /// inexact after an install. Fails if a checkpoint is removed meanwhile.
+    pub fn pinned_files(&self, newest: Option<&Path>, counts: impl Fn(&str) -> bool) -> io::Result<PinnedFiles> {
+        let mut names = self.list_checkpoints().map_err(io::Error::other)?;
+        names.retain(|name| counts(name) || self.failed_removals.lock().contains(name));
         let live = self.disk.list(&self.engine_dir())?;
         let (mut by_newest, mut by_others) = (BTreeMap::new(), None);
         for dir in names.iter().map(|name| self.dir.join(SNAPSHOTS).join(name)) {
