@@ -52,6 +52,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         watchers: watch.watchers as u64,
         slow_watchers: watch.slow_watchers as u64,
         pending_events: watch.pending_events as u64,
+        keys: ops.key_counts().total().unwrap_or(0),
         leases: ops.lease_count() as u64,
         log_lines_lost: crate::env::lines_lost(),
         disk_free_bytes: space.free_bytes,

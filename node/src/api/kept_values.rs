@@ -10,7 +10,7 @@ use crate::admission::Tenants;
 use crate::auth::RequiredAccess;
 use crate::mvcc;
 use crate::state::command;
-use crate::storage::CountedView;
+use crate::storage::{CountedView, View};
 use crate::types::KeyRange;
 
 /// Counts each value for the tenants of its key, as of this member's state, and in both branches of a transaction.
@@ -41,7 +41,8 @@ pub async fn count_kept_values(
     context.ops().read(None, call.class, call.deadline, count).await
 }
 
-fn value_bytes(view: &CountedView<'_>, key: &[u8]) -> Result<usize, Status> {
+/// 0 for a missing key.
+pub fn value_bytes(view: &dyn View, key: &[u8]) -> Result<usize, Status> {
     let Some(meta) = mvcc::key_meta(view, key)? else { return Ok(0) };
     Ok(mvcc::read_value(view, key, &meta)?.value.len())
 }

@@ -65,7 +65,7 @@ impl Peer for PeerService {
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
-        let commands = CommandBatch::from_wire(request.commands, request.count, request.checksum, request.is_keys_only)
+        let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
         let proposed = self
             .ops

@@ -11,8 +11,8 @@ use tonic::Status;
 
 use super::deferred_ranges::complete_txn;
 use super::grpc_status;
+use super::hidden_rows;
 use super::kept_values::count_kept_values;
-use super::large_deletions::require_small_deletions;
 use super::large_ranges::require_small_reads;
 use super::release::is_exempt_release;
 use super::rpc::{CallContext, RequiredRole, RpcContext};
@@ -67,8 +67,8 @@ impl RpcContext {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
-        require_small_deletions(self, &command, call).await?;
-        match self.execute(command, tenants, call).await? {
+        let hidden_bytes = hidden_rows::check(self, &command, call).await?;
+        match self.execute(command, hidden_bytes, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
                     let metrics = &self.ops().state_metrics().admission;
@@ -86,6 +86,7 @@ impl RpcContext {
     async fn execute(
         &self,
         command: Box<Command>,
+        hidden_bytes: u64,
         tenants: Option<Tenants>,
         call: &CallContext,
     ) -> Result<Option<Outcome>, Status> {
@@ -100,10 +101,12 @@ impl RpcContext {
         let deadlines =
             WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
         let outcome =
-            self.ops().propose_in_turn(command, class, deadlines, call.trace.as_ref()).await.map_err(|error| {
-                self.raft_metrics().proposals_failed.inc();
-                Status::from(error)
-            })?;
+            self.ops().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
+                |error| {
+                    self.raft_metrics().proposals_failed.inc();
+                    Status::from(error)
+                },
+            )?;
         if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
             return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, tenants, call)).await?)));
         }

@@ -1,14 +1,15 @@
 //! Applies committed entries: compute the effects, write them once, then publish.
 //!
-//! [`ApplyWorker`] takes the entries from the log. [`Applier::apply`] guarantees this order:
+//! [`ApplyWorker`] takes the entries from the log. [`Applier::apply_first`] guarantees this order:
 //!
-//! 1. [`state::StateMachine::apply`] computes the effects, without side effects.
+//! 1. [`state::StateMachine::apply_first`] computes the effects, without side effects.
 //! 2. One engine write commits them, with the applied index.
 //! 3. Leases and watchers are updated, so watchers never see events that a crash could revert.
 //! 4. [`PendingParts`] gives waiting callers their outcomes.
 
 mod corrupt_entries;
 pub mod entry;
+mod key_counts;
 mod markers;
 mod metrics;
 mod pending_parts;
@@ -30,6 +31,7 @@ use crate::auth::{AuthCache, AuthState};
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::{Halt, mutant_active, sometimes};
 use crate::lease::LeaseTable;
+use crate::metrics::StateMetrics;
 use crate::policy::{self, PolicyCache};
 use crate::rt;
 use crate::rt::watch::WatchSender;
@@ -38,8 +40,8 @@ use crate::storage::{CachedRows, RowCache, Store};
 use crate::types::{LogId, MemberId};
 use crate::watch::WatchHub;
 pub use corrupt_entries::CorruptEntries;
+pub use key_counts::KeyCounts;
 pub use markers::{MarkerPause, Markers};
-pub use metrics::ApplyMetrics;
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
 pub use steps::ApplySteps;
 pub use worker::{ApplyWorker, CommitIndex};
@@ -63,7 +65,8 @@ pub struct Applier {
     /// Locked during every state change, and by tasks that need the state unchanged.
     pub state_lock: Arc<Mutex<()>>,
     pub lease_epoch: rt::Instant,
-    pub metrics: ApplyMetrics,
+    pub key_counts: KeyCounts,
+    pub metrics: StateMetrics,
     pub batch_limit: BatchLimit,
     /// The last applied entry, for readers.
     pub applied: rt::watch::Sender<LogId>,
@@ -119,16 +122,14 @@ impl Applier {
         self.applied.borrow_watched().index + 1
     }
 
-    /// Applies consecutive entries. The caller holds `state_lock`. After an error, none of them is applied.
-    pub fn apply(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
+    /// Applies and removes the first entries, in one engine write. The caller holds `state_lock`. After an error, none
+    /// of them is applied.
+    fn apply_first(&self, waiting: &mut Vec<CommittedEntry>) -> io::Result<()> {
         let started = rt::now();
-        if entries.len() > 1 {
-            sometimes!(EntriesGrouped);
-        }
         let engine = self.store.engine();
         let view = engine.view();
         let is_awaited = |batch: &log::Batch| self.pending_parts.is_awaited(&batch.parts);
-        let applied = self.state_machine.apply_answering(&self.row_cache.view(view.as_ref()), &entries, &is_awaited);
+        let applied = self.state_machine.apply_first(&self.row_cache.view(view.as_ref()), waiting, &is_awaited);
         let mut effects = applied.map_err(|error| {
             if error.is_corruption() {
                 self.store.record_damage(&error.to_string());
@@ -139,6 +140,10 @@ impl Applier {
         let written = CachedRows::from_batch(&effects.batch);
         engine.write(std::mem::take(&mut effects.batch)).map_err(io::Error::other)?;
         self.row_cache.insert(written);
+        let entries: Vec<_> = waiting.drain(..effects.entry_count()).collect();
+        if entries.len() > 1 {
+            sometimes!(EntriesGrouped);
+        }
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.steps.record(first.log_id.index..=last.log_id.index, started..rt::now());
         }
@@ -149,7 +154,8 @@ impl Applier {
 
     /// After the write: updates leases, watchers, readers and callers.
     fn publish(&self, entries: Vec<CommittedEntry>, effects: state::Effects) {
-        self.metrics.record_effects(&effects);
+        metrics::record_effects(&self.metrics, &effects);
+        self.key_counts.record(&effects);
         self.leases.lock().apply_changes(&effects.lease_changes, rt::elapsed_since(self.lease_epoch));
         if let Some(auth) = &effects.auth {
             self.auth_cache.update(auth);
@@ -181,7 +187,7 @@ impl Applier {
         if !mutant_active!(CacheOutlivesSnapshot) {
             self.row_cache.clear();
         }
-        self.metrics.count_keys(&self.store, &self.state_lock);
+        self.count_keys();
         self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.update(&auth);
         self.policy.update(policy);
@@ -199,6 +205,11 @@ impl Applier {
             self.pending_parts.forget_all(applied);
         }
         Ok(())
+    }
+
+    /// In the background.
+    pub fn count_keys(&self) {
+        self.key_counts.recount(&self.store.engine(), &self.state_lock);
     }
 
     fn publish_applied(&self, last: LogId) {

@@ -32,7 +32,7 @@ impl Applier {
             }
             let entries = raw.into_iter().map(entry::decode).collect::<io::Result<Vec<_>>>()?;
             let effects =
-                self.state_machine.apply_answering(view.as_ref(), &entries, &|_| false).map_err(io::Error::other)?;
+                self.state_machine.apply_first(view.as_ref(), &entries, &|_| false).map_err(io::Error::other)?;
             drop(view);
             engine.write(effects.batch).map_err(io::Error::other)?;
         }

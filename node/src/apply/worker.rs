@@ -198,14 +198,16 @@ impl ApplyWorker {
         Ok(marker.map_or(Step::Applied, Step::AtMarker))
     }
 
-    /// In one engine write.
-    fn apply_group(&self, entries: Vec<CommittedEntry>) -> io::Result<()> {
+    /// In one engine write, unless the entries change many rows.
+    fn apply_group(&self, mut entries: Vec<CommittedEntry>) -> io::Result<()> {
         let started = rt::now();
         self.wait.lock().record_start(entries.last().map_or(0, |last| last.log_id.index + 1), rt::now());
-        self.applier.apply(entries)?;
+        while !entries.is_empty() {
+            self.applier.apply_first(&mut entries)?;
+        }
         let seconds = rt::elapsed_since(started).as_secs_f64();
         self.metrics.backend_commit.observe(seconds);
-        let state_metrics = &self.applier.metrics.metrics;
+        let state_metrics = &self.applier.metrics;
         state_metrics.apply.observe(seconds);
         if seconds > SLOW_APPLY_S {
             state_metrics.slow_applies.inc();

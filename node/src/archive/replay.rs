@@ -14,7 +14,7 @@ use crate::storage::Engine;
 use crate::types::Revision;
 use crate::wal::RawEntry;
 
-/// Entries in one engine write.
+/// Entries in one engine write, unless they change many rows.
 const GROUP_ENTRIES_MAX: usize = 256;
 const GC_STEP_ROWS: usize = 10_000;
 
@@ -56,27 +56,33 @@ impl Stop {
 
 /// Returns whether it stopped before the end of the entries.
 pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> Result<bool, ArchiveError> {
-    for group in entries.chunks(GROUP_ENTRIES_MAX) {
-        let prepared = group.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>();
-        let prepared = prepared.map_err(ArchiveError::from).and_then(|mut group| {
-            let excluded = group.iter().position(|entry| stop.excludes(entry));
-            let excluded = excluded.and_then(|position| group.drain(position..).next());
-            Ok((effects_of(engine, &group)?, group, excluded))
-        });
-        let (effects, group, excluded) = match prepared {
-            // The target is reached, so it does not matter that a later entry cannot be applied.
-            Err(_) if stop == Stop::Revision(mvcc::revision(&*engine.view())?) => return Ok(true),
-            prepared => prepared?,
+    // If the target is reached, it does not matter that a later entry cannot be applied.
+    let unless_reached = |error| match stop == Stop::Revision(mvcc::revision(&*engine.view())?) {
+        true => Ok(true),
+        false => Err(error),
+    };
+    for raw in entries.chunks(GROUP_ENTRIES_MAX) {
+        let mut group = match raw.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>() {
+            Ok(group) => group,
+            Err(error) => return unless_reached(error.into()),
         };
-        if stop.is_passed(&effects) {
-            return replay_partly(engine, group, stop).map(|()| true);
+        let excluded = group.iter().position(|entry| stop.excludes(entry));
+        let excluded = excluded.and_then(|position| group.drain(position..).next());
+        while !group.is_empty() {
+            let effects = match effects_of(engine, &group) {
+                Ok(effects) => effects,
+                Err(error) => return unless_reached(error),
+            };
+            if stop.is_passed(&effects) {
+                return replay_partly(engine, group, stop).map(|()| true);
+            }
+            group.drain(..effects.entry_count());
+            write(engine, effects)?;
         }
-        let revision = effects.revision;
-        write(engine, effects)?;
         match (stop, excluded.map(|entry| entry.payload)) {
             (_, None) => {}
             (Stop::UnixMs(_), Some(CommittedPayload::Commands(next))) => {
-                return ArchiveError::check_clock(revision, next.leader_unix_ms).map(|()| true);
+                return ArchiveError::check_clock(mvcc::revision(&*engine.view())?, next.leader_unix_ms).map(|()| true);
             }
             (_, Some(_)) => return Ok(true),
         }
@@ -84,9 +90,9 @@ pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> R
     Ok(false)
 }
 
-/// Apply has no side effects, so a result that goes too far can be discarded.
+/// Of the first entries. Apply has no side effects, so a result that goes too far can be discarded.
 fn effects_of(engine: &dyn Engine, entries: &[CommittedEntry]) -> Result<Effects, ArchiveError> {
-    Ok(StateMachine::default().apply_answering(&*engine.view(), entries, &|_| false)?)
+    Ok(StateMachine::default().apply_first(&*engine.view(), entries, &|_| false)?)
 }
 
 /// Also removes compacted history, so that the state grows no more than a member's.

@@ -17,7 +17,7 @@ use crate::metrics::memory_limit_bytes;
 use crate::node::settings::{ClusterState, Keepalive, Settings};
 use crate::ops::{AutoCompaction, LearnerPromotion};
 use crate::raft::{LogSizeLimits, PEER_MESSAGE_BYTES_MAX, Timing};
-use crate::types::{AuditLimits, FeatureLevel, Limits, MemberRole};
+use crate::types::{AuditLimits, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
 use crate::wal::WalOptions;
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.
@@ -26,8 +26,8 @@ const HEARTBEATS_PER_ELECTION: u64 = 3;
 const ELECTION_MS_MAX: u64 = 50_000;
 /// Larger requests would starve others. A request must also fit into a message between members, with its envelope.
 const REQUEST_BYTES_MAX: u64 = PEER_MESSAGE_BYTES_MAX as u64 * 3 / 4;
-/// Twice what the deletion of a key of 100 bytes takes, to leave half of the memory.
-const MEMORY_BYTES_PER_DELETED_KEY: u64 = 4096;
+/// Leaves half of the memory.
+const MEMORY_BYTES_PER_DELETED_KEY: u64 = 2 * DELETED_KEY_MEMORY_BYTES;
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Whether `--initial-cluster` and `--initial-advertise-peer-urls` must be right. As in etcd, they have no effect on a

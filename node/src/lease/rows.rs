@@ -59,6 +59,20 @@ pub fn attached_keys(view: &dyn View, id: LeaseId) -> Result<Vec<Bytes>, EngineE
     Ok(keys)
 }
 
+/// The number of keys of each lease that has some.
+pub fn key_counts(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
+    let (mut counts, mut failed) = (Vec::new(), None);
+    view.scan(Column::LeaseKey, Scan { from: &[], to: None, backwards: false }, &mut |row_key, _| {
+        match (parse_id(row_key.get(..ID_BYTES).unwrap_or(row_key)), counts.last_mut()) {
+            (Ok(id), Some((last, keys))) if id == *last => *keys += 1,
+            (Ok(id), _) => counts.push((id, 1)),
+            (Err(error), _) => failed = Some(error),
+        }
+        if failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    failed.map_or(Ok(counts), Err)
+}
+
 /// Whether the lease has a key between `from` (inclusive) and `to` (exclusive).
 pub fn has_key_in(view: &dyn View, id: LeaseId, from: &[u8], to: Option<&[u8]>) -> Result<bool, EngineError> {
     let from = attachment(id, from);

@@ -24,6 +24,9 @@ use crate::env::{mutant_active, sometimes};
 use crate::storage::{EngineError, View};
 use crate::types::LeaseId;
 
+/// In one call of [`LeaseTable::take_expired`], because renewals wait for it.
+const EXAMINED_LEASES_MAX: usize = 10_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     Granted {
@@ -156,18 +159,16 @@ impl LeaseTable {
         matches!(state, Some(LeaseState::Revoking(_) | LeaseState::RevokeUnknown(_)))
     }
 
-    /// Takes up to `max` expired leases, oldest first. They are in flight until revoked or returned by
-    /// [`LeaseTable::restore_revoking`].
-    pub fn take_expired(&mut self, now: Duration, max: usize) -> Vec<LeaseId> {
-        let mut handed_out = Vec::new();
-        while handed_out.len() < max {
-            let Some(&(deadline, id)) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now) else { break };
-            self.deadlines.pop_first();
-            let lease = self.leases.get_mut(&id).expect("what is due exists");
-            lease.state = LeaseState::Revoking(deadline);
-            handed_out.push(id);
+    /// Takes up to `max` expired leases, oldest first, and passes over those for which `fits` is false. They are in
+    /// flight until revoked or returned by [`LeaseTable::restore_revoking`].
+    pub fn take_expired(&mut self, now: Duration, max: usize, mut fits: impl FnMut(LeaseId) -> bool) -> Vec<LeaseId> {
+        let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= now).take(EXAMINED_LEASES_MAX);
+        let taken: Vec<_> = due.filter(|(_, id)| fits(*id)).take(max).copied().collect();
+        for &(deadline, id) in &taken {
+            self.deadlines.remove(&(deadline, id));
+            self.leases.get_mut(&id).expect("what is due exists").state = LeaseState::Revoking(deadline);
         }
-        handed_out
+        taken.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Returns leases whose revocation will certainly never be applied. They are due again, but can be renewed.
@@ -272,9 +273,9 @@ mod tests {
         let mut table = leader();
         assert_eq!(table.next_deadline(), Some(at(10)));
         assert_eq!(table.remaining(A, at(4)), Some(at(6)));
-        assert_eq!(table.take_expired(at(9), 9), []);
-        assert_eq!(table.take_expired(at(10), 9), [A]);
-        assert_eq!(table.take_expired(at(10), 9), [], "handed out once");
+        assert_eq!(table.take_expired(at(9), 9, |_| true), []);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [A]);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [], "handed out once");
         assert_eq!(table.remaining(A, at(12)), Some(at(0)));
         table.apply_changes(&[LeaseChange::Revoked { id: A }], at(11));
         assert_eq!((table.remaining(A, at(12)), table.granted_ttl(A)), (None, None));
@@ -285,59 +286,59 @@ mod tests {
     fn renewal_restarts_the_ttl() {
         let mut table = leader();
         assert_eq!(table.renew(A, at(9)), Some(at(10)));
-        assert_eq!(table.take_expired(at(18), 9), []);
+        assert_eq!(table.take_expired(at(18), 9, |_| true), []);
         assert_eq!(table.renew(LeaseId(3), at(9)), None, "no such lease");
-        assert_eq!(table.take_expired(at(30), 9), [A, B], "the longest overdue first");
+        assert_eq!(table.take_expired(at(30), 9, |_| true), [A, B], "the longest overdue first");
     }
 
     #[test]
     fn revoking_lease_is_not_renewed_until_its_proposal_failed() {
         let mut table = leader();
-        assert_eq!(table.take_expired(at(10), 9), [A]);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [A]);
         assert_eq!(table.renew(A, at(10)), None);
         assert!(table.is_expiring(A) && !table.is_expiring(B) && !table.is_expiring(LeaseId(3)));
         table.restore_revoking(&[A, B, LeaseId(3)]);
         assert_eq!(table.next_deadline(), Some(at(10)), "due again at once; B was not in flight");
         assert!(!table.is_expiring(A));
         assert_eq!(table.renew(A, at(11)), Some(at(10)));
-        assert_eq!(table.take_expired(at(20), 9), [B]);
-        assert_eq!(table.take_expired(at(21), 9), [A]);
+        assert_eq!(table.take_expired(at(20), 9, |_| true), [B]);
+        assert_eq!(table.take_expired(at(21), 9, |_| true), [A]);
     }
 
     #[test]
     fn revocation_with_unknown_outcome_is_retried_without_renewal() {
         let mut table = leader();
-        assert_eq!(table.take_expired(at(10), 9), [A]);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [A]);
         table.retry_revoking(&[A, B]);
         assert_eq!(table.renew(A, at(10)), None, "the first proposal may yet be applied");
-        assert_eq!(table.take_expired(at(10), 9), [A]);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [A]);
         table.retry_revoking(&[A]);
         assert!(table.is_expiring(A));
         table.apply_changes(&[LeaseChange::Revoked { id: A }], at(11));
-        assert_eq!(table.take_expired(at(20), 9), [B], "the first one was applied after all");
+        assert_eq!(table.take_expired(at(20), 9, |_| true), [B], "the first one was applied after all");
     }
 
     #[test]
     fn expired_leases_are_taken_in_bounded_batches() {
         let mut table = leader();
-        assert_eq!(table.take_expired(at(60), 1), [A]);
-        assert_eq!(table.take_expired(at(60), 1), [B]);
-        assert_eq!(table.take_expired(at(60), 1), []);
+        assert_eq!(table.take_expired(at(60), 1, |_| true), [A]);
+        assert_eq!(table.take_expired(at(60), 1, |_| true), [B]);
+        assert_eq!(table.take_expired(at(60), 1, |_| true), []);
     }
 
     #[test]
     fn only_the_leader_expires_leases_and_a_new_one_restarts_ttls() {
         let mut table = leader();
-        assert_eq!(table.take_expired(at(10), 9), [A]);
+        assert_eq!(table.take_expired(at(10), 9, |_| true), [A]);
         table.demote();
-        assert_eq!(table.take_expired(at(99), 9), []);
+        assert_eq!(table.take_expired(at(99), 9, |_| true), []);
         assert_eq!((table.renew(B, at(11)), table.remaining(B, at(11)), table.next_deadline()), (None, None, None));
         assert_eq!(table.granted_ttl(B), Some(at(20)), "what was granted is known everywhere");
 
         table.promote(at(100), at(1));
         assert_eq!(table.remaining(A, at(100)), Some(at(11)), "the expiry in flight died with the old term");
-        assert_eq!(table.take_expired(at(110), 9), []);
-        assert_eq!(table.take_expired(at(111), 9), [A]);
+        assert_eq!(table.take_expired(at(110), 9, |_| true), []);
+        assert_eq!(table.take_expired(at(111), 9, |_| true), [A]);
         table.apply_changes(&[LeaseChange::Granted { id: A, ttl_s: 5 }], at(112));
         assert_eq!(table.remaining(A, at(112)), Some(at(5)), "granted again before its old end was reported");
     }

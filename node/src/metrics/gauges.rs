@@ -55,6 +55,7 @@ pub struct GaugeValues {
     pub watchers: u64,
     pub slow_watchers: u64,
     pub pending_events: u64,
+    pub keys: u64,
     pub leases: u64,
     /// Lines that could not be written to this process' log.
     pub log_lines_lost: u64,
@@ -89,7 +90,7 @@ fn number(value: u64) -> i64 {
 /// Name, help text, and how to read the value.
 type Row = (&'static str, &'static str, ReadValue);
 
-const ROWS: [Row; 31] = [
+const ROWS: [Row; 32] = [
     ("etcd_server_has_leader", "Whether this member has a leader.", |f| i64::from(f.has_leader)),
     ("etcd_server_is_leader", "Whether this member is the leader.", |f| i64::from(f.is_leader)),
     ("etcd_server_is_learner", "Whether this member is a learner.", |f| i64::from(f.is_learner)),
@@ -105,6 +106,7 @@ const ROWS: [Row; 31] = [
     ("etcd_debugging_mvcc_watcher_total", "Watchers.", |f| number(f.watchers)),
     ("etcd_debugging_mvcc_slow_watcher_total", "Watchers that read history.", |f| number(f.slow_watchers)),
     ("etcd_debugging_mvcc_pending_events_total", "Events queued for watchers.", |f| number(f.pending_events)),
+    ("etcd_debugging_mvcc_keys_total", "Keys; 0 while those of a new state are counted.", |f| number(f.keys)),
     ("holdfast_leases", "Number of leases.", |f| number(f.leases)),
     ("holdfast_raft_term", "The current term.", |f| number(f.term)),
     ("holdfast_raft_last_log_index", "Index of the last log entry.", |f| number(f.last_log_index)),

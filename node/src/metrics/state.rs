@@ -1,8 +1,5 @@
 //! Applied entries, reads and leases.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, exponential_buckets,
 };
@@ -16,10 +13,6 @@ pub struct StateMetrics {
     pub txns: IntCounter,
     pub ranges: IntCounter,
     pub events: IntCounter,
-    /// Changes with each event; the initial value is counted after startup.
-    pub keys: IntGauge,
-    /// Whether `keys` includes those that the state had when it was opened.
-    pub has_counted_keys: Arc<AtomicBool>,
     pub put_bytes: IntCounter,
     pub leases_granted: IntCounter,
     pub leases_revoked: IntCounter,
@@ -46,11 +39,6 @@ pub struct StateMetrics {
 }
 
 impl StateMetrics {
-    /// `None` while the keys of a new state are counted.
-    pub fn key_count(&self) -> Option<u64> {
-        u64::try_from(self.keys.get()).ok().filter(|_| self.has_counted_keys.load(Ordering::SeqCst))
-    }
-
     pub(super) fn register(registry: &Registry) -> Self {
         let counter = |name: &str, help: &str| register(registry, IntCounter::new(name, help));
         let apply = exponential_buckets(0.0001, 2.0, 20).and_then(|buckets| {
@@ -83,8 +71,6 @@ impl StateMetrics {
             txns: counter("etcd_mvcc_txn_total", "Transactions applied."),
             ranges: counter("etcd_mvcc_range_total", "Ranges read by clients."),
             events: counter("etcd_debugging_mvcc_events_total", "Events published to watchers."),
-            has_counted_keys: Arc::default(),
-            keys: register(registry, IntGauge::new("etcd_debugging_mvcc_keys_total", "Keys.")),
             put_bytes: counter("etcd_debugging_mvcc_total_put_size_in_bytes", "Bytes of keys and values put."),
             leases_granted: counter("etcd_debugging_lease_granted_total", "Leases granted."),
             leases_revoked: counter("etcd_debugging_lease_revoked_total", "Leases revoked or expired."),

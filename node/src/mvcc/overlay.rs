@@ -12,12 +12,16 @@ use bytes::Bytes;
 
 use crate::storage::{Batch, Change, ChangeCursor, Column, EngineError, Scan, ScanStep, View, merged_scan};
 
+/// Approximate memory of a change besides its key and value, until it is written.
+const ROW_BYTES: usize = 256;
+
 pub struct Overlay<'v> {
     base: &'v dyn View,
     /// By column, in the order of [`Column::ALL`].
     changes: [BTreeMap<Bytes, Change>; Column::ALL.len()],
     /// Previous contents since the savepoint, newest last.
     undo: Vec<Undo>,
+    changed_bytes: usize,
 }
 
 struct Undo {
@@ -29,7 +33,7 @@ struct Undo {
 
 impl<'v> Overlay<'v> {
     pub fn new(base: &'v dyn View) -> Self {
-        Self { base, changes: Default::default(), undo: Vec::new() }
+        Self { base, changes: Default::default(), undo: Vec::new(), changed_bytes: 0 }
     }
 
     pub fn base(&self) -> &'v dyn View {
@@ -45,8 +49,14 @@ impl<'v> Overlay<'v> {
     }
 
     fn change(&mut self, column: Column, key: Bytes, change: Change) {
+        self.changed_bytes += key.len() + change.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
         let before = self.changes[column as usize].insert(key.clone(), change);
         self.undo.push(Undo { column, key, before });
+    }
+
+    /// Approximate memory of all changes so far, including replaced and reverted ones.
+    pub fn changed_bytes(&self) -> usize {
+        self.changed_bytes
     }
 
     /// For [`Overlay::rollback`].

@@ -52,7 +52,7 @@ pub use restore::{
 #[cfg(not(madsim))]
 pub use verify::{Finding, Integrity, bytes_to_verify, verify};
 
-use crate::apply::{Applier, ApplyMetrics, ApplyStops, Markers, PendingParts};
+use crate::apply::{Applier, ApplyStops, KeyCounts, Markers, PendingParts};
 use crate::auth::TokenProvider;
 use crate::env::{Disk, DiskLock};
 use crate::metrics::{self, EarlyMetrics, Metrics};
@@ -352,7 +352,8 @@ fn new_applier(
         member,
         corrupt_entries: opened.corrupt_entries.clone(),
         state_lock: Arc::default(),
-        metrics: ApplyMetrics::new(metrics.state.clone()),
+        key_counts: KeyCounts::default(),
+        metrics: metrics.state.clone(),
         batch_limit: Default::default(),
         lease_epoch,
         applied: applied_seen,
@@ -403,6 +404,7 @@ async fn build(
         locks,
         leases: Arc::clone(&applier.leases),
         lease_epoch: applier.lease_epoch,
+        key_counts: applier.key_counts.clone(),
         hub: Arc::clone(&applier.hub),
         auth_cache: opened.auth,
         policy: opened.policy,

@@ -209,10 +209,12 @@ impl Ops {
         pacer.pause(now)
     }
 
-    /// Proposes a client's command when it is its turn, and without a class at once.
+    /// Proposes a client's command when it is its turn, and without a class at once. For `hidden_bytes`, see
+    /// [`super::CommandBatch::hidden_bytes`].
     pub async fn propose_in_turn(
         &self,
         command: Box<Command>,
+        hidden_bytes: u64,
         class: Option<RequestClass>,
         deadlines: WriteDeadlines,
         trace: Option<&rt::Trace>,
@@ -236,7 +238,9 @@ impl Ops {
         let ungated = if matches!(command.request, Some(Request::Compact(_))) { Priority::P1 } else { Priority::P0 };
         let priority = permit.as_ref().map_or(ungated, |permit| permit.priority());
         let lane = if priority == Priority::P0 { Lane::Urgent } else { Lane::Normal };
-        self.propose_in(lane, command, deadlines, trace).await.map_err(|error| self.count_rejection(error, priority))
+        self.propose_in(lane, command, hidden_bytes, deadlines, trace)
+            .await
+            .map_err(|error| self.count_rejection(error, priority))
     }
 }
 

@@ -26,6 +26,10 @@ use crate::types::{LeaseId, MemberId};
 
 /// Maximum leases per expiry command.
 const EXPIRE_BATCH_MAX: usize = 1000;
+/// Keys that an expiry command deletes, because all writes wait for its apply. A larger lease gets its own.
+const EXPIRE_KEYS_MAX: u64 = 4096;
+/// Leases with so few keys join any expiry command, so that a lock does not wait for a backlog of large leases.
+const SMALL_LEASE_KEYS_MAX: u64 = 4;
 /// Polling interval for expired leases.
 const EXPIRY_TICK: Duration = Duration::from_millis(100);
 /// Then an expiry command is proposed again.
@@ -228,7 +232,7 @@ pub async fn run(ops: Ops) {
         }
         let promoted_in = *ops.inner.lease_promotion.promoted_in.lock();
         match promoted_in {
-            Some(term) if term == ops.replica().term() => expire(&ops, term).await,
+            Some(term) if term == ops.replica().term() => while expire(&ops, term).await == Expiry::HasBacklog {},
             _ => {
                 // Nothing expires until leadership is confirmed.
                 if let Err(error) = ops.confirm_leadership(&[], Deadline::after(EXPIRE_DEADLINE)).await {
@@ -243,12 +247,43 @@ fn is_rejection(outcome: &Outcome) -> bool {
     matches!(outcome.result, Some(outcome::Result::Rejection(_)))
 }
 
-async fn expire(ops: &Ops, term: u64) {
-    let now = ops.lease_now();
-    let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX);
-    if expired.is_empty() {
-        return;
+/// The keys of one expiry command.
+#[derive(Debug, Default)]
+struct KeyBudget {
+    /// Without those of small leases.
+    keys: u64,
+    has_passed_over: bool,
+}
+
+impl KeyBudget {
+    /// Adds a lease if it fits. `None` is an unknown number of keys.
+    fn admit(&mut self, keys: Option<u64>) -> bool {
+        let keys = keys.unwrap_or(EXPIRE_KEYS_MAX);
+        if keys <= SMALL_LEASE_KEYS_MAX {
+            return true;
+        }
+        let fits = self.keys == 0 || self.keys + keys <= EXPIRE_KEYS_MAX;
+        self.keys += if fits { keys } else { 0 };
+        self.has_passed_over |= !fits;
+        fits
     }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expiry {
+    /// A command was applied, and leases that did not fit into it are due.
+    HasBacklog,
+    Done,
+}
+
+async fn expire(ops: &Ops, term: u64) -> Expiry {
+    let (now, mut budget) = (ops.lease_now(), KeyBudget::default());
+    let fits = |id| budget.admit(ops.key_counts().of_lease(id));
+    let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX, fits);
+    if expired.is_empty() {
+        return Expiry::Done;
+    }
+    let mut expiry = Expiry::Done;
     let commands = CommandBatch::of(vec![command::lease_expire(&expired, term)]);
     let deadlines = Deadline::after(EXPIRE_DEADLINE).into();
     let result = write_entry(ops, Lane::Urgent, &[&commands], commands.count, term, deadlines).await;
@@ -261,7 +296,10 @@ async fn expire(ops: &Ops, term: u64) {
             );
             ops.inner.leases.lock().restore_revoking(&expired);
         }
-        Ok(_) => tracing::info!(leases = expired.len(), "leases expired"),
+        Ok(_) => {
+            tracing::info!(leases = expired.len(), "leases expired");
+            expiry = if budget.has_passed_over { Expiry::HasBacklog } else { Expiry::Done };
+        }
         Err(OpsError::NotLeader { .. } | OpsError::NoSpace { .. }) => {
             sometimes!(ExpiryReverted);
             ops.inner.leases.lock().restore_revoking(&expired);
@@ -275,6 +313,7 @@ async fn expire(ops: &Ops, term: u64) {
         }
     }
     ops.inner.lease_promotion.expiries_finished.notify_waiters();
+    expiry
 }
 
 #[cfg(test)]
@@ -308,10 +347,26 @@ mod tests {
         };
         let (mut table, now) = (table_of(&[(1, 2), (2, 10), (3, 10)]), Duration::from_secs(5));
         table.promote(Duration::ZERO, Duration::ZERO);
-        assert_eq!(table.take_expired(now, 10), [LeaseId(1)]);
+        assert_eq!(table.take_expired(now, 10, |_| true), [LeaseId(1)]);
         table.replace(table_of(&[(1, 2), (2, 10), (4, 20)]), now);
         assert!(table.is_expiring(LeaseId(1)));
         assert_eq!(renew_in(&mut table, &[2, 3, 4].map(LeaseId), now).unwrap(), Some(vec![10, 0, 20]));
-        assert_eq!(table.take_expired(now * 4, 10), [LeaseId(2)]);
+        assert_eq!(table.take_expired(now * 4, 10, |_| true), [LeaseId(2)]);
+    }
+
+    #[test]
+    fn expiry_takes_few_large_leases_at_once_and_small_ones_overtake_them() {
+        let keys = [Some(50_000), Some(2000), Some(3000), Some(2000), None, Some(1)];
+        let mut table = LeaseTable::default();
+        table.promote(Duration::ZERO, Duration::ZERO);
+        (0..6)
+            .for_each(|id| table.apply_changes(&[LeaseChange::Granted { id: LeaseId(id), ttl_s: 0 }], Duration::ZERO));
+        let mut next = || {
+            let mut budget = KeyBudget::default();
+            let taken = table.take_expired(Duration::ZERO, 10, |id| budget.admit(keys[id.0 as usize]));
+            (Vec::from_iter(taken.iter().map(|id| id.0)), budget.has_passed_over)
+        };
+        let commands = [next(), next(), next(), next()];
+        assert_eq!(commands, [(vec![0, 5], true), (vec![1, 3], true), (vec![2], true), (vec![4], false)]);
     }
 }

@@ -87,7 +87,7 @@ pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};
 use crate::admission::BatchLimit;
-use crate::apply::{ApplySteps, CorruptEntries, Markers, PendingParts};
+use crate::apply::{ApplySteps, CorruptEntries, KeyCounts, Markers, PendingParts};
 use crate::auth::AuthCache;
 use crate::env::{Disk, DiskLock, Halt};
 use crate::lease::LeaseTable;
@@ -149,6 +149,7 @@ pub struct OpsDeps {
     pub leases: Arc<Mutex<LeaseTable>>,
     /// Start of the lease table's clock.
     pub lease_epoch: rt::Instant,
+    pub key_counts: KeyCounts,
     pub hub: Arc<WatchHub>,
     pub auth_cache: Arc<AuthCache>,
     pub policy: Arc<PolicyCache>,
@@ -192,6 +193,7 @@ struct Inner {
     completion_lookups: Arc<Semaphore>,
     leases: Arc<Mutex<LeaseTable>>,
     lease_epoch: rt::Instant,
+    key_counts: KeyCounts,
     hub: Arc<WatchHub>,
     auth_cache: Arc<AuthCache>,
     limits: Limits,
@@ -249,6 +251,7 @@ impl Ops {
             completion_lookups: Arc::new(Semaphore::new(reads::COMPLETION_LOOKUPS_MAX)),
             leases: deps.leases,
             lease_epoch: deps.lease_epoch,
+            key_counts: deps.key_counts,
             hub: deps.hub,
             auth_cache: deps.auth_cache,
             limits: deps.limits,
@@ -363,6 +366,10 @@ impl Ops {
         &self.inner.store
     }
 
+    pub fn key_counts(&self) -> &KeyCounts {
+        &self.inner.key_counts
+    }
+
     pub fn hub(&self) -> &Arc<WatchHub> {
         &self.inner.hub
     }
@@ -431,13 +438,14 @@ impl Ops {
 
     /// Proposes a command, through the leader if necessary.
     pub async fn propose(&self, command: Command, deadline: Deadline) -> Result<Outcome, OpsError> {
-        self.propose_in(Lane::Normal, Box::new(command), deadline.into(), None).await
+        self.propose_in(Lane::Normal, Box::new(command), 0, deadline.into(), None).await
     }
 
     async fn propose_in(
         &self,
         lane: Lane,
         command: Box<Command>,
+        hidden_bytes: u64,
         deadlines: WriteDeadlines,
         trace: Option<&rt::Trace>,
     ) -> Result<Outcome, OpsError> {
@@ -446,7 +454,7 @@ impl Ops {
             return Ok(Outcome { result: Some(outcome::Result::Rejection(rejection)), ..Outcome::default() });
         }
         let traced = trace.map(|trace| (trace, rt::now()));
-        let commands = CommandBatch::of(vec![*command]);
+        let commands = CommandBatch { hidden_bytes, ..CommandBatch::of(vec![*command]) };
         let batch = self.queue(lane).submit(commands, deadlines, ProposalOrigin::Local).await;
         if let Some((trace, proposed_at)) = traced {
             let apply = batch.as_ref().ok().and_then(|batch| self.inner.apply_steps.of_entry(batch.index));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Batch, Command, Outcome};
+use holdfast_proto::peer::ProposeRequest;
 use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -16,6 +17,9 @@ use crate::types::Limits;
 
 /// A lingering batch checks this often whether it is full. A wakeup for each command would cost more.
 pub const LINGER_STEP: Duration = Duration::from_millis(2);
+
+/// [`CommandBatch::hidden_bytes`] of a log entry, because apply writes an entry at once. A larger command gets its own.
+const HIDDEN_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Each lane has its own queue and batcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +54,8 @@ pub struct CommandBatch {
     pub count: usize,
     /// Certainly no command grants or ends a lease.
     pub is_keys_only: bool,
+    /// Estimated memory in apply for rows that the commands change but do not contain, such as those of deleted keys.
+    pub hidden_bytes: u64,
 }
 
 /// Commands with a common response.
@@ -101,15 +107,31 @@ impl CommandBatch {
         let is_keys_only = commands.iter().all(|command| {
             matches!(command.request, Some(Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)))
         });
-        Self { encoded: Bytes::from(Batch { commands, ..Batch::default() }.encode_to_vec()), count, is_keys_only }
+        let encoded = Bytes::from(Batch { commands, ..Batch::default() }.encode_to_vec());
+        Self { encoded, count, is_keys_only, hidden_bytes: 0 }
     }
 
     /// `None` if the checksum does not match.
-    pub fn from_wire(encoded: Bytes, count: u32, checksum: u32, is_keys_only: bool) -> Option<Self> {
-        (crc32fast::hash(&encoded) == checksum).then_some(Self { encoded, count: count as usize, is_keys_only })
+    pub fn from_wire(request: &ProposeRequest) -> Option<Self> {
+        let &ProposeRequest { count, is_keys_only, hidden_bytes, .. } = request;
+        let batch = Self { encoded: request.commands.clone(), count: count as usize, is_keys_only, hidden_bytes };
+        (batch.checksum() == request.checksum).then_some(batch)
     }
 
-    pub fn checksum(&self) -> u32 {
+    /// Sets only the fields that describe the commands.
+    pub fn into_wire(self) -> ProposeRequest {
+        let (checksum, Self { encoded, count, is_keys_only, hidden_bytes }) = (self.checksum(), self);
+        ProposeRequest {
+            commands: encoded,
+            count: count as u32,
+            checksum,
+            is_keys_only,
+            hidden_bytes,
+            ..Default::default()
+        }
+    }
+
+    fn checksum(&self) -> u32 {
         crc32fast::hash(&self.encoded)
     }
 
@@ -119,11 +141,12 @@ impl CommandBatch {
         let mut encoded = BytesMut::with_capacity(bytes);
         header.encode(&mut encoded).expect("a buffer that grows");
         let (mut count, is_keys_only) = (0, all.clone().all(|commands| commands.is_keys_only));
+        let hidden_bytes = all.clone().map(|commands| commands.hidden_bytes).fold(0, u64::saturating_add);
         for commands in all {
             encoded.extend_from_slice(&commands.encoded);
             count += commands.count;
         }
-        Self { encoded: encoded.freeze(), count, is_keys_only }
+        Self { encoded: encoded.freeze(), count, is_keys_only, hidden_bytes }
     }
 }
 
@@ -226,10 +249,12 @@ impl ProposalReceiver {
     /// Takes the waiting units. Returns the first that does not fit.
     fn gather(&mut self, bytes_max: usize, commands_max: usize) -> Option<PendingProposal> {
         let (mut bytes, mut count) = (self.gathered_bytes(), command_count(&self.gathered));
+        let mut hidden_bytes = self.gathered.iter().map(|unit| unit.commands.hidden_bytes).fold(0, u64::saturating_add);
         while let Ok(unit) = self.receiver.try_recv() {
+            hidden_bytes = hidden_bytes.saturating_add(unit.commands.hidden_bytes);
             bytes += unit.commands.encoded.len();
             count += unit.commands.count;
-            if bytes > bytes_max || count > commands_max {
+            if bytes > bytes_max || count > commands_max || hidden_bytes > HIDDEN_BYTES_MAX {
                 return Some(unit);
             }
             self.gathered.push(unit);
@@ -290,10 +315,24 @@ mod tests {
 
     #[test]
     fn corrupt_forwarded_commands_are_rejected() {
-        let sent = CommandBatch::of(vec![put("a")]);
-        assert!(CommandBatch::from_wire(sent.encoded.clone(), 1, sent.checksum(), true).is_some());
-        let mut flipped = sent.encoded.to_vec();
+        let sent = CommandBatch::of(vec![put("a")]).into_wire();
+        assert!(CommandBatch::from_wire(&sent).is_some());
+        let mut flipped = sent.commands.to_vec();
         flipped[3] ^= 1;
-        assert!(CommandBatch::from_wire(Bytes::from(flipped), 1, sent.checksum(), true).is_none());
+        assert!(CommandBatch::from_wire(&ProposeRequest { commands: flipped.into(), ..sent }).is_none());
+    }
+
+    #[tokio::test]
+    async fn commands_that_change_many_rows_do_not_share_an_entry_also_if_forwarded() {
+        let ((queue, mut queued), late) = (ProposalQueue::new(&Limits::default()), Deadline::after_ms(3_600_000));
+        for mib in [20, 20, 0, 30, 500, 1] {
+            let unit = CommandBatch { hidden_bytes: mib << 20, ..CommandBatch::of(vec![put("a")]) };
+            let forwarded = CommandBatch::concat(&Batch::default(), [unit].iter()).into_wire();
+            let answer = queue.submit(CommandBatch::from_wire(&forwarded).unwrap(), late, ProposalOrigin::Local);
+            assert!(futures::FutureExt::now_or_never(answer).is_none());
+        }
+        for units in [3, 1, 1, 1] {
+            assert_eq!(queued.next_batch(1000, || 100, None).await.unwrap().len(), units);
+        }
     }
 }

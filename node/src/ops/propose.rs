@@ -322,13 +322,9 @@ fn forwarded_request(
     let header = Batch { parts: vec![part.header(command_count(units))], ..Batch::default() };
     let commands = CommandBatch::concat(&header, units.iter().map(|unit| &unit.commands));
     peer::ProposeRequest {
-        count: commands.count as u32,
-        checksum: commands.checksum(),
-        is_keys_only: commands.is_keys_only,
-        commands: commands.encoded,
         term,
         propose_by_ms: ops.clocks().to_leader_ms(term, earliest_propose_by(units, deadline)),
-        ..Default::default()
+        ..commands.into_wire()
     }
 }
 

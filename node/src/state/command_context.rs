@@ -25,12 +25,20 @@ pub(super) struct CommandContext<'s, 'v> {
     writer: RevisionWriter,
     reads: &'s ReadBudget,
     gaps: KeyGaps,
+    lease_key_changes: Vec<(LeaseId, i64)>,
 }
 
 impl<'s, 'v> CommandContext<'s, 'v> {
     pub fn new(overlay: &'s mut Overlay<'v>, bounds: RevisionBounds, reads: &'s ReadBudget) -> Self {
         let writer = RevisionWriter::new(bounds.revision);
-        Self { overlay, revision_bounds: bounds, writer, reads, gaps: KeyGaps::default() }
+        Self {
+            overlay,
+            revision_bounds: bounds,
+            writer,
+            reads,
+            gaps: KeyGaps::default(),
+            lease_key_changes: Vec::new(),
+        }
     }
 
     /// Includes this command's writes.
@@ -43,8 +51,9 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         Some(ResponseHeader { revision: self.writer.revision().0, ..Default::default() })
     }
 
-    pub fn finish(self) -> Option<RevisionEvents> {
-        self.writer.finish()
+    /// The revision, if anything was written, and the keys that leases have gained or lost with it.
+    pub fn finish(self) -> Option<(RevisionEvents, Vec<(LeaseId, i64)>)> {
+        Some((self.writer.finish()?, self.lease_key_changes))
     }
 
     /// `checksum` is that of the request's value.
@@ -174,9 +183,18 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         }
         if let Some(id) = from {
             self.overlay.delete(Column::LeaseKey, lease::attachment(id, key));
+            self.count_for_lease(id, -1);
         }
         if let Some(id) = to {
             self.overlay.put(Column::LeaseKey, lease::attachment(id, key), Vec::new());
+            self.count_for_lease(id, 1);
+        }
+    }
+
+    fn count_for_lease(&mut self, id: LeaseId, keys: i64) {
+        match self.lease_key_changes.last_mut() {
+            Some((last, sum)) if *last == id => *sum += keys,
+            _ => self.lease_key_changes.push((id, keys)),
         }
     }
 }

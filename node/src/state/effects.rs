@@ -6,7 +6,7 @@ use crate::auth::AuthState;
 use crate::lease::LeaseChange;
 use crate::mvcc::{ReadError, RevisionEvents};
 use crate::storage::{Batch, EngineError};
-use crate::types::{LogId, Revision, UnsupportedLevel};
+use crate::types::{LeaseId, LogId, Revision, UnsupportedLevel};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct CommittedEntry {
@@ -31,6 +31,8 @@ pub struct Effects {
     /// For each entry, one result per command.
     pub outcomes: Vec<Vec<log::Outcome>>,
     pub lease_changes: Vec<LeaseChange>,
+    /// Keys that leases have gained, or lost if negative.
+    pub lease_key_changes: Vec<(LeaseId, i64)>,
     /// Read them with [`super::alarms`].
     pub alarms_changed: bool,
     /// Set if users, roles or the auth status changed.
@@ -44,6 +46,13 @@ pub struct Effects {
     pub revision: Revision,
     /// Transactions that were executed.
     pub txns: u64,
+}
+
+impl Effects {
+    /// The number of entries that were applied.
+    pub fn entry_count(&self) -> usize {
+        self.outcomes.len()
+    }
 }
 
 /// Not caused by clients. Nothing was written.

@@ -31,6 +31,10 @@ use crate::policy;
 use crate::storage::{Column, EngineError, View};
 use crate::types::{FeatureLevel, LeaseId, LogId, Revision};
 
+/// Rows in memory after which no further entry joins an engine write. The size of an entry does not bound them: a
+/// deletion of 40 bytes may change millions.
+const WRITE_BYTES_MAX: usize = if cfg!(test) { 16 * 1024 } else { 16 * 1024 * 1024 };
+
 /// Larger outcomes of keyed writes stay in memory only for a caller.
 const UNAWAITED_OUTCOME_BYTES_MAX: usize = 1024;
 
@@ -52,19 +56,34 @@ impl Default for StateMachine {
 impl StateMachine {
     /// Computes the effects of consecutive entries. Writes nothing.
     pub fn apply(&self, view: &dyn View, entries: &[CommittedEntry]) -> Result<Effects, ApplyError> {
-        self.apply_answering(view, entries, &|_| true)
+        self.apply_up_to(usize::MAX, view, entries, &|_| true)
     }
 
-    /// The same, but commands read ranges and previous values only if `is_awaited`, and otherwise have no result. What
-    /// they read can be much more than the state.
-    pub fn apply_answering(
+    /// The same for as many of the first entries as suit one engine write, at least one: see [`Effects::entry_count`].
+    ///
+    /// Commands read ranges and previous values only if `is_awaited`, and otherwise have no result. What they read can
+    /// be much more than the state.
+    pub fn apply_first(
         &self,
+        view: &dyn View,
+        entries: &[CommittedEntry],
+        is_awaited: &dyn Fn(&Batch) -> bool,
+    ) -> Result<Effects, ApplyError> {
+        self.apply_up_to(WRITE_BYTES_MAX, view, entries, is_awaited)
+    }
+
+    fn apply_up_to(
+        &self,
+        bytes_max: usize,
         view: &dyn View,
         entries: &[CommittedEntry],
         is_awaited: &dyn Fn(&Batch) -> bool,
     ) -> Result<Effects, ApplyError> {
         let mut run = ApplyRun::begin(view, *self)?;
         for entry in entries {
+            if run.overlay.changed_bytes() > bytes_max {
+                break;
+            }
             run.advance_to(entry.log_id)?;
             let outcomes = match &entry.payload {
                 CommittedPayload::Blank => Vec::new(),
@@ -261,10 +280,11 @@ impl<'v> ApplyRun<'v> {
     ) -> Result<R, CommandError> {
         let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads);
         let response = write(&mut context)?;
-        if let Some(revision_events) = context.finish() {
+        if let Some((revision_events, lease_key_changes)) = context.finish() {
             tenants::count_events(&mut self.overlay, &self.policy, &revision_events.events)?;
             self.revision_bounds.revision = revision_events.revision;
             self.effects.events.push(revision_events);
+            self.effects.lease_key_changes.extend(lease_key_changes);
         }
         Ok(response)
     }

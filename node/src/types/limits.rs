@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// What apply needs to delete a key of 100 bytes.
+pub const DELETED_KEY_MEMORY_BYTES: u64 = 2048;
+
 /// At a limit, requests are rejected: no queue grows without bound.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -9,7 +12,7 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Operations in one transaction: the larger of its compares, its success list and its failure list.
     pub txn_ops_max: usize,
-    /// Keys in the ranges that one request deletes. The default suits 4 GiB of memory.
+    /// Keys in the ranges that one request deletes, and of one lease. The default suits 4 GiB of memory.
     pub delete_keys_max: u64,
     /// State size at which growing writes are rejected. etcd's `--quota-backend-bytes`.
     pub quota_bytes_max: u64,

@@ -32,7 +32,7 @@ const PLAIN: [(&str, usize, &str); 18] = [
     ("raft/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
-    ("apply/metrics.rs", 1, "counts the keys once; without that, each deletion counts its own"),
+    ("apply/key_counts.rs", 1, "counts the keys once; without that, each deletion counts its own"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),
 ];
 

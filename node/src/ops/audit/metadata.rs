@@ -73,7 +73,12 @@ fn answer_at(store: &Store, pause: MarkerPause) -> ChunkAnswer {
 impl Ops {
     /// Returns the log index of the marker.
     pub(super) async fn propose_marker(&self) -> Result<u64, OpsError> {
-        let marker = CommandBatch { encoded: Markers::batch().encode_to_vec().into(), count: 0, is_keys_only: true };
+        let marker = CommandBatch {
+            encoded: Markers::batch().encode_to_vec().into(),
+            count: 0,
+            is_keys_only: true,
+            hidden_bytes: 0,
+        };
         let proposed = self.inner.proposals.submit(marker, Deadline::after(PROPOSE_TIMEOUT), ProposalOrigin::Local);
         Ok(proposed.await?.index)
     }

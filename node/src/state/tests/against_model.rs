@@ -73,7 +73,7 @@ impl Pair {
         let effects = StateMachine::default().apply(&*self.engine.view(), &entry).unwrap();
         let same = StateMachine::default().apply(&*self.engine_without_gc.view(), &entry).unwrap();
         assert_eq!(effects, same, "{shown}\nGC made a difference");
-        let unawaited = StateMachine::default().apply_answering(&*self.engine.view(), &entry, &|_| false).unwrap();
+        let unawaited = StateMachine::default().apply_first(&*self.engine.view(), &entry, &|_| false).unwrap();
         let outcome = &unawaited.outcomes[0][0];
         assert!(outcome.result.is_none() || *outcome == effects.outcomes[0][0], "{shown}\nincomplete: {outcome:?}");
         assert_eq!(Effects { outcomes: effects.outcomes.clone(), ..unawaited }, effects, "{shown}\nnobody waited");

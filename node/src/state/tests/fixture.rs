@@ -264,7 +264,7 @@ impl StateFixture {
                 format!("{} of {}\n", seconds(self.leases.remaining(id(), now)), seconds(granted))
             }
             "expired" => {
-                let expired = self.leases.take_expired(now, words.plain_number(1).unwrap_or(1000) as usize);
+                let expired = self.leases.take_expired(now, words.plain_number(1).unwrap_or(1000) as usize, |_| true);
                 format!("{:?}\n", expired.iter().map(|id| id.0).collect::<Vec<_>>())
             }
             "restore" => {

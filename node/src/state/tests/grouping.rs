@@ -1,12 +1,16 @@
 //! Grouping entries into calls of apply must not change rows or responses.
 
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use holdfast_proto::log;
+use parking_lot::Mutex;
 
 use super::rows;
+use crate::apply::KeyCounts;
+use crate::lease;
 use crate::rt::TestRng;
-use crate::state::{CommittedEntry, CommittedPayload, RevisionEvents, StateMachine};
+use crate::state::{CommittedEntry, CommittedPayload, RevisionEvents, StateMachine, command};
 use crate::storage::Column;
-use crate::types::LogId;
+use crate::types::{LeaseId, LogId};
 
 #[test]
 fn grouped_entries_give_the_same_rows() {
@@ -24,6 +28,51 @@ fn grouped_entries_give_the_same_rows() {
     assert!(revisions > 200 * 15, "an alarm may stop a seed, but not most of them: {revisions} revisions");
 }
 
+#[test]
+fn entry_that_changes_many_rows_ends_its_group() {
+    let of = |index, commands| CommittedEntry {
+        log_id: LogId { term: 1, index },
+        payload: CommittedPayload::Commands(log::Batch { commands, ..log::Batch::default() }),
+    };
+    let put = |number: u32| command::put(PutRequest { key: format!("k{number}").into(), ..PutRequest::default() });
+    let delete = command::delete_range(DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false });
+    let (engine, machine) = (super::engine(), StateMachine::default());
+    let filled = machine.apply(&*engine.view(), &[of(1, (0..100).map(put).collect())]).unwrap();
+    engine.write(filled.batch).unwrap();
+    let entries = [of(2, vec![put(0)]), of(3, vec![delete]), of(4, vec![put(0)])];
+    let effects = machine.apply_first(&*engine.view(), &entries, &|_| false).unwrap();
+    assert_eq!(effects.entry_count(), 2);
+    engine.write(effects.batch).unwrap();
+    assert_eq!(crate::state::applied(&*engine.view()).unwrap(), Some(entries[1].log_id));
+}
+
+/// Counting begins at a random entry, as after a start.
+#[test]
+fn key_counts_follow_the_state() {
+    let mut leased_keys = 0;
+    for seed in 0..200 {
+        let (mut rng, engine) = (TestRng::new(seed), super::engine());
+        let (counts, counted_at) = (KeyCounts::default(), 1 + rng.below(20));
+        for index in 1..=30 {
+            let mut effects = StateMachine::default().apply(&*engine.view(), &[entry(&mut rng, index)]).unwrap();
+            engine.write(std::mem::take(&mut effects.batch)).unwrap();
+            counts.record(&effects);
+            if index == counted_at {
+                assert_eq!((counts.total(), counts.of_lease(LeaseId(1))), (None, None));
+                counts.count(0, &*engine, &Mutex::default()).unwrap();
+            }
+            let view = engine.view();
+            for id in (0..10).map(LeaseId).filter(|_| index >= counted_at) {
+                let keys = lease::attached_keys(&*view, id).unwrap().len() as u64;
+                assert_eq!(counts.of_lease(id), Some(keys), "seed {seed}");
+                assert_eq!(counts.total(), Some(rows(&*view, Column::Current).len() as u64), "seed {seed}");
+                leased_keys += keys;
+            }
+        }
+    }
+    assert!(leased_keys > 200, "{leased_keys}");
+}
+
 #[derive(Default, PartialEq)]
 struct ApplyResult {
     outcomes: Vec<Vec<log::Outcome>>,
@@ -37,12 +86,12 @@ fn outcome_of(entries: &[CommittedEntry], mut group: impl FnMut() -> usize) -> (
     let mut result = ApplyResult::default();
     let mut rest = entries;
     while !rest.is_empty() {
-        let (now, later) = rest.split_at(group().min(rest.len()));
-        let effects = StateMachine::default().apply(&*engine.view(), now).unwrap();
+        let now = &rest[..group().min(rest.len())];
+        let effects = StateMachine::default().apply_first(&*engine.view(), now, &|_| true).unwrap();
+        rest = &rest[effects.entry_count()..];
         result.outcomes.extend(effects.outcomes);
         result.published.extend(effects.events);
         engine.write(effects.batch).unwrap();
-        rest = later;
     }
     let view = engine.view();
     (result, Column::ALL.map(|column| rows(&*view, column)).to_vec())

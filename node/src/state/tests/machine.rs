@@ -147,7 +147,7 @@ fn response_data_is_read_only_for_waiting_callers() {
     for (is_awaited, values_read) in [(true, 5), (false, 0)] {
         let view = engine.view();
         let counting = CountingView::new(&*view);
-        StateMachine::default().apply_answering(&counting, &entries, &|_| is_awaited).unwrap();
+        StateMachine::default().apply_first(&counting, &entries, &|_| is_awaited).unwrap();
         assert_eq!(counting.gets_of(Column::History), values_read, "awaited: {is_awaited}");
     }
 }

@@ -27,7 +27,7 @@ impl Member {
         self.index += 1;
         let payload = CommittedPayload::Commands(Batch { leader_unix_ms: self.unix_ms, commands, parts: Vec::new() });
         let entries = [CommittedEntry { log_id: LogId { term: 1, index: self.index }, payload }];
-        let applied = StateMachine::default().apply_answering(&*self.engine.view(), &entries, &|_| self.is_awaited);
+        let applied = StateMachine::default().apply_first(&*self.engine.view(), &entries, &|_| self.is_awaited);
         let mut effects = applied.unwrap();
         self.engine.write(effects.batch).unwrap();
         effects.outcomes.remove(0)

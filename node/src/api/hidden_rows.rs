@@ -1,0 +1,235 @@
+//! Limits the rows that a command changes but does not contain: deleted keys, and values that a put keeps.
+//!
+//! Apply holds all rows of an entry at once. A member that runs out of memory for that would do so again after its
+//! restart, and so would all others. Apply must not reject a command for a local limit, so the checks come first:
+//!
+//! - A deletion of too many keys is rejected.
+//! - So are more keys than that for one lease, because an expiry cannot be rejected.
+//! - So are puts that would write too many existing values again.
+//! - Each command gets an estimate, so that large ones do not share an entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::request_op::Request as Operation;
+use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use holdfast_proto::log::Command;
+use holdfast_proto::log::command::Request;
+use tonic::Status;
+
+use super::grpc_status;
+use super::kept_values::value_bytes;
+use super::large_ranges::if_authorized;
+use super::rpc::{CallContext, RpcContext};
+use crate::apply::KeyCounts;
+use crate::mvcc::{self, AsOf};
+use crate::state;
+use crate::storage::{CountedView, EngineError, View};
+use crate::types::{ByteSize, DELETED_KEY_MEMORY_BYTES, KeyRange, LeaseId, Limits, Priority, RequestClass};
+
+const OR_RAISE: &str = "or raise --max-delete-keys if every member has 2 kB of free memory for each key";
+
+/// Values that one command may keep with any setting.
+const LOWEST_KEPT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// A value is in memory about this often until it is flushed.
+const VALUE_COPIES: u64 = 4;
+
+/// What a command may do, in both branches of a transaction.
+#[derive(Default)]
+struct HiddenRows {
+    deleted_ranges: Vec<KeyRange>,
+    revoked: Option<LeaseId>,
+    /// The keys of puts with `ignore_value`.
+    kept: Vec<Bytes>,
+    /// The keys of puts with a lease.
+    attached: Vec<(LeaseId, Bytes)>,
+}
+
+impl HiddenRows {
+    fn of(command: &Command) -> Self {
+        let mut rows = Self::default();
+        match &command.request {
+            Some(Request::Put(put)) => rows.add_put(put),
+            Some(Request::DeleteRange(delete)) => rows.add_delete(delete),
+            Some(Request::Txn(txn)) => state::command::for_each_operation(txn, &mut |operation| match operation {
+                Operation::RequestPut(put) => rows.add_put(put),
+                Operation::RequestDeleteRange(delete) => rows.add_delete(delete),
+                Operation::RequestRange(_) | Operation::RequestTxn(_) => {}
+            }),
+            Some(Request::LeaseRevoke(revoke)) => rows.revoked = Some(LeaseId(revoke.id)),
+            _ => {}
+        }
+        rows
+    }
+
+    fn add_put(&mut self, put: &PutRequest) {
+        self.kept.extend(put.ignore_value.then(|| put.key.clone()));
+        self.attached.extend((put.lease != 0).then(|| (LeaseId(put.lease), put.key.clone())));
+    }
+
+    fn add_delete(&mut self, DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest) {
+        self.deleted_ranges
+            .extend((!range_end.is_empty()).then(|| KeyRange::from_wire(key.clone(), range_end.clone())));
+    }
+
+    /// Each value counts as the largest possible, because an earlier write in the queue may replace it.
+    fn kept_bytes_bound(&self, limits: &Limits) -> u64 {
+        (self.kept.len() as u64).saturating_mul(limits.request_bytes_max as u64)
+    }
+
+    /// Without the ranges.
+    fn estimate(&self, counts: &KeyCounts, limits: &Limits) -> u64 {
+        let revoked_keys = self.revoked.map_or(0, |id| counts.of_lease(id).unwrap_or(limits.delete_keys_max));
+        deletion_bytes(revoked_keys).saturating_add(self.kept_bytes_bound(limits))
+    }
+}
+
+fn deletion_bytes(keys: u64) -> u64 {
+    keys.saturating_mul(DELETED_KEY_MEMORY_BYTES)
+}
+
+/// Returns [`crate::ops::CommandBatch::hidden_bytes`]. Reads only what may exceed a limit. So ranges count as empty if
+/// all keys that this member knows could be deleted at once.
+pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) -> Result<u64, Status> {
+    let (counts, limits, rows) = (context.ops().key_counts(), context.ops().limits(), HiddenRows::of(command));
+    let mut bytes = rows.estimate(counts, limits);
+    let kept_bytes_max = (deletion_bytes(limits.delete_keys_max) / VALUE_COPIES).max(LOWEST_KEPT_BYTES_MAX);
+    if rows.kept_bytes_bound(limits) > kept_bytes_max {
+        Box::pin(require_small_values(context, command, call, rows.kept, kept_bytes_max)).await?;
+    }
+    let added = rows.attached.len() as u64;
+    if rows.attached.iter().any(|(id, _)| !has_space(counts, *id, added, limits.delete_keys_max)) {
+        Box::pin(require_small_leases(context, command, call, rows.attached)).await?;
+    }
+    if !rows.deleted_ranges.is_empty() && counts.total().is_none_or(|keys| keys > limits.delete_keys_max) {
+        let keys = Box::pin(require_few_keys(context, command, call, rows.deleted_ranges)).await?;
+        bytes = bytes.saturating_add(deletion_bytes(keys));
+    }
+    Ok(bytes)
+}
+
+/// A lease counts as empty until its keys are counted.
+fn has_space(counts: &KeyCounts, id: LeaseId, added_keys: u64, keys_max: u64) -> bool {
+    counts.of_lease(id).unwrap_or(0) + added_keys <= keys_max
+}
+
+async fn require_small_leases(
+    context: &RpcContext,
+    command: &Command,
+    call: &CallContext,
+    puts: Vec<(LeaseId, Bytes)>,
+) -> Result<(), Status> {
+    let (counts, keys_max) = (context.ops().key_counts().clone(), context.ops().limits().delete_keys_max);
+    let find_full = move |view: &dyn View| {
+        let mut added = BTreeMap::<LeaseId, BTreeSet<&Bytes>>::new();
+        for (id, key) in &puts {
+            if mvcc::key_meta(view, key)?.is_none_or(|meta| meta.lease != Some(*id)) {
+                added.entry(*id).or_default().insert(key);
+            }
+        }
+        Ok(added.iter().find(|(id, keys)| !has_space(&counts, **id, keys.len() as u64, keys_max)).map(|(id, _)| *id))
+    };
+    let Some(id) = read_before(context, command, call, find_full).await? else { return Ok(()) };
+    Err(Status::invalid_argument(format!(
+        "holdfast: lease too large: lease {id} may have {keys_max} keys; use another lease, {OR_RAISE}"
+    )))
+}
+
+async fn require_small_values(
+    context: &RpcContext,
+    command: &Command,
+    call: &CallContext,
+    keys: Vec<Bytes>,
+    bytes_max: u64,
+) -> Result<(), Status> {
+    let is_too_much = move |view: &dyn View| {
+        let mut bytes = 0;
+        for key in &keys {
+            bytes += value_bytes(view, key)? as u64;
+            if bytes > bytes_max {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    if !read_before(context, command, call, is_too_much).await? {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "holdfast: transaction too large: its puts with ignore_value write more than {}; split it",
+        ByteSize(bytes_max)
+    )))
+}
+
+/// Returns the number of keys in the ranges.
+async fn require_few_keys(
+    context: &RpcContext,
+    command: &Command,
+    call: &CallContext,
+    ranges: Vec<KeyRange>,
+) -> Result<u64, Status> {
+    let keys_max = context.ops().limits().delete_keys_max;
+    match read_before(context, command, call, move |view| Ok(count_keys(view, &ranges, keys_max)?)).await? {
+        keys if keys <= keys_max => Ok(keys),
+        _ => Err(Status::invalid_argument(format!(
+            "holdfast: deletion too large: more than {keys_max} keys; delete them in parts, {OR_RAISE}"
+        ))),
+    }
+}
+
+/// A linearizable read. Returns the default if apply will not execute the command.
+async fn read_before<T: Default + Send + 'static>(
+    context: &RpcContext,
+    command: &Command,
+    call: &CallContext,
+    read: impl Fn(&dyn View) -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    let keyed = command.idempotency.is_some().then(|| command.clone());
+    let read = if_authorized(command, call, move |view: &CountedView<'_>| match &keyed {
+        // Apply answers it with its first outcome.
+        Some(command) if matches!(state::is_repetition(view, command), Ok(true)) => Ok(T::default()),
+        _ => read(view),
+    });
+    // Operators clean up with deletions, so the read ignores switches, and waits until the deadline under overload.
+    let class = if call.class.priority() == Priority::P0 { call.class } else { RequestClass::Continuation };
+    let reading = async {
+        context.read_barrier(call).await?;
+        let result = context.ops().read_within(u64::MAX, None, class, call.deadline, read).await?;
+        result.flatten().unwrap_or_else(|| Ok(T::default()))
+    };
+    reading.await.map_err(grpc_status::as_not_proposed)
+}
+
+/// Stops soon after `keys_max`.
+fn count_keys(view: &dyn View, ranges: &[KeyRange], keys_max: u64) -> Result<u64, EngineError> {
+    let mut keys = 0;
+    for range in ranges {
+        mvcc::scan_keys(view, range, AsOf::Newest, &mut |_, _| {
+            keys += 1;
+            Ok::<_, EngineError>(if keys > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+    }
+    Ok(keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::etcdserverpb::LeaseRevokeRequest;
+
+    use super::*;
+    use crate::state::{Effects, command};
+
+    #[test]
+    fn estimate_has_kept_values_and_the_keys_of_a_revoked_lease() {
+        let (counts, limits) = (KeyCounts::default(), Limits::default());
+        let estimate = |command| HiddenRows::of(&command).estimate(&counts, &limits);
+        let put = |ignore_value| command::put(PutRequest { ignore_value, ..PutRequest::default() });
+        assert_eq!([false, true].map(put).map(estimate), [0, limits.request_bytes_max as u64]);
+        let revoke = |id| command::lease_revoke(LeaseRevokeRequest { id });
+        assert_eq!(estimate(revoke(1)), 2 << 30, "not counted yet");
+        counts.count(0, &*mvcc::tests::engine(), &Default::default()).unwrap();
+        counts.record(&Effects { lease_key_changes: vec![(LeaseId(1), 512)], ..Effects::default() });
+        assert_eq!([1, 2].map(revoke).map(estimate), [1 << 20, 0]);
+    }
+}

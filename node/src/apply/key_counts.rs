@@ -1,0 +1,138 @@
+//! The number of keys in the state, and of each lease. They bound what a deletion may need in apply.
+//!
+//! The keys of a new state are counted in the background. Apply adds its changes meanwhile, and from then on.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::mvcc::EventKind;
+use crate::state::Effects;
+use crate::storage::{Column, Engine, EngineError, Scan, View};
+use crate::types::LeaseId;
+use crate::{lease, rt};
+
+/// Leases whose counts are added at once, so that async threads wait only briefly.
+const LOCKED_LEASES_MAX: usize = 1024;
+/// After a failed count.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct KeyCounts {
+    counts: Arc<Mutex<Counts>>,
+}
+
+/// Only the changes since the count began, until its result is added.
+#[derive(Debug, Default)]
+struct Counts {
+    /// Increases with each new state, so that the count of a replaced one is discarded.
+    state_id: u64,
+    total: i64,
+    has_total: bool,
+    /// Without zeros.
+    by_lease: BTreeMap<LeaseId, i64>,
+    has_leases: bool,
+}
+
+impl Counts {
+    fn add_to_leases(&mut self, changes: &[(LeaseId, i64)]) {
+        for &(id, change) in changes {
+            let keys = self.by_lease.entry(id).or_default();
+            *keys += change;
+            if *keys == 0 {
+                self.by_lease.remove(&id);
+            }
+        }
+    }
+}
+
+impl KeyCounts {
+    /// `None` while the keys are counted.
+    pub fn total(&self) -> Option<u64> {
+        let counts = self.counts.lock();
+        u64::try_from(counts.total).ok().filter(|_| counts.has_total)
+    }
+
+    /// `None` while the keys are counted.
+    pub fn of_lease(&self, id: LeaseId) -> Option<u64> {
+        let counts = self.counts.lock();
+        u64::try_from(counts.by_lease.get(&id).copied().unwrap_or(0)).ok().filter(|_| counts.has_leases)
+    }
+
+    /// After the write of `effects`. The caller holds the state's lock.
+    pub(crate) fn record(&self, effects: &Effects) {
+        let events = effects.events.iter().flat_map(|revision| &revision.events);
+        let added = events.map(|event| if event.kind == EventKind::Put { i64::from(event.version == 1) } else { -1 });
+        let added: i64 = added.sum();
+        self.counts.lock().total += added;
+        for some in effects.lease_key_changes.chunks(LOCKED_LEASES_MAX) {
+            self.counts.lock().add_to_leases(some);
+        }
+    }
+
+    /// Starts to count a new state. `state_lock` is locked during every change of it.
+    pub fn recount(&self, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
+        let state_id = self.reset();
+        // Weak, so that the wait for a retry does not keep the state open.
+        let (this, engine, state_lock) = (self.clone(), Arc::downgrade(engine), Arc::clone(state_lock));
+        rt::spawn(async move {
+            while let Some(engine) = engine.upgrade().filter(|_| this.counts.lock().state_id == state_id) {
+                let (this, state_lock) = (this.clone(), Arc::clone(&state_lock));
+                match rt::spawn_blocking(move || this.count(state_id, &*engine, &state_lock)).await {
+                    // The repair of a corrupt state starts a new count.
+                    Ok(Ok(()) | Err(EngineError::Corrupt { .. })) | Err(_) => return,
+                    Ok(Err(error)) => {
+                        tracing::warn!(%error, doc = "docs/OVERLOAD.md#large-deletions", "key count failed, retrying");
+                    }
+                }
+                rt::sleep(RETRY_INTERVAL).await;
+            }
+        });
+    }
+
+    fn reset(&self) -> u64 {
+        let mut counts = self.counts.lock();
+        let state_id = counts.state_id + 1;
+        let replaced = std::mem::replace(&mut *counts, Counts { state_id, ..Counts::default() });
+        // A million leases take a while to free.
+        drop((counts, replaced));
+        state_id
+    }
+
+    pub(crate) fn count(&self, state_id: u64, engine: &dyn Engine, state_lock: &Mutex<()>) -> Result<(), EngineError> {
+        let unchanged = state_lock.lock();
+        let view = engine.view();
+        // The view has the changes so far.
+        self.change(state_id, |counts| *counts = Counts { state_id, ..Counts::default() });
+        drop(unchanged);
+        // First, because they are fewer, and expiry is slow without them.
+        for some in lease::key_counts(&*view)?.chunks(LOCKED_LEASES_MAX) {
+            self.change(state_id, |counts| counts.add_to_leases(some));
+        }
+        self.change(state_id, |counts| counts.has_leases = true);
+        let total = count_all(&*view)?;
+        self.change(state_id, |counts| (counts.total, counts.has_total) = (counts.total + total, true));
+        Ok(())
+    }
+
+    /// Does nothing if the state was replaced.
+    fn change(&self, state_id: u64, change: impl FnOnce(&mut Counts)) {
+        let mut counts = self.counts.lock();
+        if counts.state_id == state_id {
+            change(&mut counts);
+        }
+    }
+}
+
+fn count_all(view: &dyn View) -> Result<i64, EngineError> {
+    let mut keys = 0;
+    view.scan(Column::Current, Scan { from: b"", to: None, backwards: false }, &mut |_, _| {
+        keys += 1;
+        ControlFlow::Continue(())
+    })?;
+    Ok(keys)
+}
