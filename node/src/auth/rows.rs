@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::authpb;
 use prost::Message;
 
-use crate::storage::{Column, EngineError, Scan, View};
+use crate::storage::{Column, EngineError, Scan, View, try_scan};
 
 /// Name of the superuser and of its role.
 pub const ROOT: &str = "root";
@@ -126,19 +126,11 @@ fn load_all<T>(
     decode: impl Fn(&[u8], &[u8]) -> Result<T, EngineError>,
 ) -> Result<Vec<T>, EngineError> {
     let mut found = Vec::new();
-    let mut failed = None;
-    let scan = Scan { from, to: Some(to), backwards: false };
-    view.scan(Column::Auth, scan, &mut |row_key, row| match decode(row_key, row) {
-        Ok(one) => {
-            found.push(one);
-            ControlFlow::Continue(())
-        }
-        Err(error) => {
-            failed = Some(error);
-            ControlFlow::Break(())
-        }
+    try_scan::<EngineError>(view, Column::Auth, Scan { from, to: Some(to), backwards: false }, &mut |row_key, row| {
+        found.push(decode(row_key, row)?);
+        Ok(ControlFlow::Continue(()))
     })?;
-    failed.map_or(Ok(found), Err)
+    Ok(found)
 }
 
 fn corrupt_row(row_key: &[u8]) -> EngineError {

@@ -4,10 +4,11 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::storage::{Column, EngineError, Scan, ScanStep, View};
+use crate::storage::{Column, EngineError, Scan, ScanStep, View, try_scan};
 use crate::types::LeaseId;
 
 const ID_BYTES: usize = 8;
+const ALL_ROWS: Scan<'static> = Scan { from: &[], to: None, backwards: false };
 
 /// A row of [`Column::Lease`].
 pub fn lease_row(id: LeaseId, ttl_s: i64) -> (Vec<u8>, Vec<u8>) {
@@ -31,22 +32,11 @@ pub fn granted(view: &dyn View, id: LeaseId) -> Result<Option<i64>, EngineError>
 /// All leases with their granted TTLs in seconds.
 pub fn leases(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
     let mut found = Vec::new();
-    let mut failed = None;
-    view.scan(
-        Column::Lease,
-        Scan { from: &[], to: None, backwards: false },
-        &mut |row_key, row| match parse_id(row_key).and_then(|id| Ok((id, parse_ttl(row_key, row)?))) {
-            Ok(lease) => {
-                found.push(lease);
-                ControlFlow::Continue(())
-            }
-            Err(error) => {
-                failed = Some(error);
-                ControlFlow::Break(())
-            }
-        },
-    )?;
-    failed.map_or(Ok(found), Err)
+    try_scan::<EngineError>(view, Column::Lease, ALL_ROWS, &mut |row_key, row| {
+        found.push((parse_id(row_key)?, parse_ttl(row_key, row)?));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
 }
 
 /// Sorted.
@@ -61,16 +51,16 @@ pub fn attached_keys(view: &dyn View, id: LeaseId) -> Result<Vec<Bytes>, EngineE
 
 /// The number of keys of each lease that has some.
 pub fn key_counts(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
-    let (mut counts, mut failed) = (Vec::new(), None);
-    view.scan(Column::LeaseKey, Scan { from: &[], to: None, backwards: false }, &mut |row_key, _| {
-        match (parse_id(row_key.get(..ID_BYTES).unwrap_or(row_key)), counts.last_mut()) {
-            (Ok(id), Some((last, keys))) if id == *last => *keys += 1,
-            (Ok(id), _) => counts.push((id, 1)),
-            (Err(error), _) => failed = Some(error),
+    let mut counts = Vec::new();
+    try_scan::<EngineError>(view, Column::LeaseKey, ALL_ROWS, &mut |row_key, _| {
+        let id = parse_id(row_key.get(..ID_BYTES).unwrap_or(row_key))?;
+        match counts.last_mut() {
+            Some((last, keys)) if id == *last => *keys += 1,
+            _ => counts.push((id, 1)),
         }
-        if failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        Ok(ControlFlow::Continue(()))
     })?;
-    failed.map_or(Ok(counts), Err)
+    Ok(counts)
 }
 
 /// Whether the lease has a key between `from` (inclusive) and `to` (exclusive).

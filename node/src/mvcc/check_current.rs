@@ -10,8 +10,7 @@ use bytes::Bytes;
 use super::chunk_hash::Chunk;
 use super::error::ReadError;
 use super::rows::{EventKind, EventRevision, KeyMeta, VersionRow, corrupt_row, decode_key};
-use super::scan::try_scan;
-use crate::storage::{Column, Scan, View};
+use crate::storage::{Column, Scan, View, try_scan};
 
 /// Called with each key that exists.
 pub type VisitLive<'f> = dyn FnMut(&[u8], &KeyMeta) -> Result<(), ReadError> + 'f;

@@ -20,9 +20,8 @@ use super::error::ReadError;
 use super::hash::{is_collected, is_compacted};
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventRevision, VersionRow, corrupt_row, decode_key, encode_key};
-use super::scan::try_scan;
 use super::value::decode_verified;
-use crate::storage::{Column, Scan, View};
+use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::{KeyRange, RangeEnd, Revision, key_after};
 
 /// Changes with the hashed bytes.

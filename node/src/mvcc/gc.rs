@@ -18,9 +18,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, HistoryRow, corrupt_row, version_key};
-use super::scan::try_scan;
 use crate::env::mutant_active;
-use crate::storage::{Batch, Column, Scan, View};
+use crate::storage::{Batch, Column, Scan, View, try_scan};
 use crate::types::Revision;
 
 pub const GC_PROGRESS: &[u8] = b"swept";

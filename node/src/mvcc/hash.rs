@@ -16,8 +16,8 @@ use std::ops::ControlFlow;
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, VersionRow, corrupt_row};
-use super::scan::{AsOf, try_scan};
-use crate::storage::{Column, Scan, View};
+use super::scan::AsOf;
+use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::Revision;
 
 /// Equal on two members exactly if their histories are equal.

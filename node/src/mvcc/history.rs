@@ -8,9 +8,8 @@ use super::error::ReadError;
 use super::event::Event;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, VersionRow, corrupt_row, version_key};
-use super::scan::try_scan;
 use super::value::decode_verified;
-use crate::storage::{Column, Scan, View};
+use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::Revision;
 
 /// Visits all events on disk from `from` on, compacted or not, until `visit` breaks. Verifies checksums.

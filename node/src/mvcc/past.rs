@@ -17,8 +17,8 @@ use bytes::Bytes;
 use super::rows::{
     EventKind, EventRevision, HistoryRow, KeyMeta, VersionRow, corrupt_row, decode_key, encode_key, version_key,
 };
-use super::scan::{VisitKey, scan_current, try_scan, try_seek_scan};
-use crate::storage::{Column, EngineError, Scan, ScanStep, View};
+use super::scan::{VisitKey, scan_current};
+use crate::storage::{Column, EngineError, Scan, ScanStep, View, try_scan, try_seek_scan};
 use crate::types::{KeyRange, RangeEnd};
 
 /// When to switch strategies. The result does not depend on it.

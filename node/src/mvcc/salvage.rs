@@ -14,10 +14,9 @@ use super::gc::gc_goal;
 use super::hash::is_compacted;
 use super::revision_bounds::revision;
 use super::rows::{EventKind, EventRevision, KeyMeta, VersionRow, decode_key};
-use super::scan::try_scan;
 use super::value::decode_verified;
 use crate::env::mutant_active;
-use crate::storage::{Batch, Column, EngineError, Scan, View};
+use crate::storage::{Batch, Column, EngineError, Scan, View, try_scan};
 
 /// Size of the keys at which a page ends.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;

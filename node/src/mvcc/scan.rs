@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::past::scan_keys_at;
 use super::rows::{EventRevision, KeyMeta};
 use crate::rt;
-use crate::storage::{Column, EngineError, Scan, ScanStep, View};
+use crate::storage::{Column, EngineError, Scan, View, try_scan};
 use crate::types::{KeyRange, RangeEnd, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,11 +21,6 @@ pub enum AsOf {
 
 /// Breaks to stop the scan.
 pub type VisitKey<'f, E> = dyn FnMut(&[u8], KeyMeta) -> Result<ControlFlow<()>, E> + 'f;
-
-pub(super) type VisitRow<'f, E> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, E> + 'f;
-
-/// Controls where the scan continues.
-pub(super) type SeekRow<'f, E> = dyn FnMut(&[u8], &[u8]) -> Result<ScanStep, E> + 'f;
 
 pub fn key_meta(view: &dyn View, key: &[u8]) -> Result<Option<KeyMeta>, EngineError> {
     view.get(Column::Current, key)?.map(|row| KeyMeta::decode(key, &row)).transpose()
@@ -69,34 +64,6 @@ pub(super) fn scan_current<E: From<EngineError>>(
         rt::wait_for_injected_scan(visited);
         visit(key, KeyMeta::decode(key, row)?)
     })
-}
-
-/// A scan with a fallible visitor.
-pub(super) fn try_scan<E: From<EngineError>>(
-    view: &dyn View,
-    column: Column,
-    scan: Scan<'_>,
-    visit: &mut VisitRow<'_, E>,
-) -> Result<(), E> {
-    try_seek_scan(view, column, scan, &mut |key, value| {
-        Ok(if visit(key, value)?.is_break() { ScanStep::Stop } else { ScanStep::Next })
-    })
-}
-
-pub(super) fn try_seek_scan<E: From<EngineError>>(
-    view: &dyn View,
-    column: Column,
-    scan: Scan<'_>,
-    visit: &mut SeekRow<'_, E>,
-) -> Result<(), E> {
-    let mut failed = None;
-    view.seek_scan(column, scan, &mut |key, value| {
-        visit(key, value).unwrap_or_else(|error| {
-            failed = Some(error);
-            ScanStep::Stop
-        })
-    })?;
-    failed.map_or(Ok(()), Err)
 }
 
 pub fn list_keys(view: &dyn View, keys: &KeyRange) -> Result<Vec<(Bytes, KeyMeta)>, EngineError> {

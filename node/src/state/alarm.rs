@@ -21,7 +21,7 @@ use super::command;
 use super::command_error::CommandError;
 use super::meta::corrupt_row;
 use crate::mvcc::Overlay;
-use crate::storage::{Column, EngineError, Scan, View};
+use crate::storage::{Column, EngineError, Scan, View, try_scan};
 use crate::types::MemberId;
 
 pub(super) const PREFIX: &[u8] = b"alarm/";
@@ -88,19 +88,13 @@ pub(super) struct Alarms {
 impl Alarms {
     pub fn load(view: &dyn View) -> Result<Self, EngineError> {
         let mut active = BTreeMap::new();
-        let mut failed = None;
         let scan = Scan { from: PREFIX, to: Some(PREFIX_END), backwards: false };
-        view.scan(Column::Meta, scan, &mut |name, row| match parse_alarm_key(name).zip(RaisedBy::parse(row)) {
-            Some((alarm, by)) => {
-                active.insert(alarm, by);
-                ControlFlow::Continue(())
-            }
-            None => {
-                failed = Some(corrupt_row(name));
-                ControlFlow::Break(())
-            }
+        try_scan::<EngineError>(view, Column::Meta, scan, &mut |name, row| {
+            let (alarm, by) = parse_alarm_key(name).zip(RaisedBy::parse(row)).ok_or_else(|| corrupt_row(name))?;
+            active.insert(alarm, by);
+            Ok(ControlFlow::Continue(()))
         })?;
-        failed.map_or(Ok(Self { active }), Err)
+        Ok(Self { active })
     }
 
     /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users and limits changed, to lock

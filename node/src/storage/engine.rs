@@ -135,6 +135,40 @@ pub trait View {
     }
 }
 
+type VisitRow<'f, E> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, E> + 'f;
+
+/// Controls where the scan continues.
+type SeekRow<'f, E> = dyn FnMut(&[u8], &[u8]) -> Result<ScanStep, E> + 'f;
+
+/// [`View::scan`] that ends at the first error of `visit`.
+pub fn try_scan<E: From<EngineError>>(
+    view: &dyn View,
+    column: Column,
+    scan: Scan<'_>,
+    visit: &mut VisitRow<'_, E>,
+) -> Result<(), E> {
+    try_seek_scan(view, column, scan, &mut |key, value| {
+        Ok(if visit(key, value)?.is_break() { ScanStep::Stop } else { ScanStep::Next })
+    })
+}
+
+/// The same for [`View::seek_scan`].
+pub fn try_seek_scan<E: From<EngineError>>(
+    view: &dyn View,
+    column: Column,
+    scan: Scan<'_>,
+    visit: &mut SeekRow<'_, E>,
+) -> Result<(), E> {
+    let mut failed = None;
+    view.seek_scan(column, scan, &mut |key, value| {
+        visit(key, value).unwrap_or_else(|error| {
+            failed = Some(error);
+            ScanStep::Stop
+        })
+    })?;
+    failed.map_or(Ok(()), Err)
+}
+
 /// In bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {

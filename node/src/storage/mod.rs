@@ -48,7 +48,10 @@ pub use batch::{Batch, BatchOp};
 pub use checkpoint::{Checkpoint, CheckpointFile, MetaRows};
 pub use column::Column;
 pub use counted_view::CountedView;
-pub use engine::{Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, ScanStep, Usage, View};
+pub use engine::{
+    Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, ScanStep, Usage, View, try_scan,
+    try_seek_scan,
+};
 pub use format::{ROW as FORMAT_ROW, feature_level, feature_level_row};
 pub use manifest::{CheckpointManifest, FileDigest, MANIFEST, ManifestError, ManifestFile};
 pub use memory::MemoryEngineFactory;
