@@ -25,9 +25,11 @@ mod member_role;
 pub mod metadata;
 mod progress_line;
 mod restore_target;
+mod size;
 
 pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;
+pub use size::parse_size;
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");

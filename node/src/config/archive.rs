@@ -36,7 +36,7 @@ pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Optio
     Ok(Some(ArchiveSettings {
         base_interval: period("archive-base-interval")?.unwrap_or(default.base_interval),
         drill_interval: period("drill-schedule")?,
-        log_bytes_max: reader.number("archive-max-log-bytes", default.log_bytes_max, 1, u64::MAX)?,
+        log_bytes_max: reader.bytes("archive-max-log-bytes", default.log_bytes_max, 1, u64::MAX)?,
         retention: Retention {
             history: period("archive-retention")?.unwrap_or(default.retention.history),
             weeks: reader.number("archive-keep-weekly", default.retention.weeks, 0, POINTS_MAX)?,

@@ -155,6 +155,10 @@ impl FlagReader<'_> {
         self.read(name, &default.to_string(), |text| values::number(text, least, most))
     }
 
+    pub(super) fn bytes(&self, name: &str, default: u64, least: u64, most: u64) -> Result<u64, ConfigError> {
+        self.read(name, &default.to_string(), |text| values::bytes(text, least, most))
+    }
+
     fn size(&self, name: &str, default: usize, least: u64, most: u64) -> Result<usize, ConfigError> {
         let number = self.number(name, default as u64, least, most)?;
         Ok(usize::try_from(number).expect("bounded far below the machine's word"))
@@ -265,7 +269,7 @@ fn timing(reader: &FlagReader<'_>) -> Result<Timing, ConfigError> {
         )));
     }
     let log_bytes_max =
-        reader.number("max-raft-log-bytes", default.log_size.bytes_max, LogSizeLimits::LOWEST_BYTES_MAX, u64::MAX)?;
+        reader.bytes("max-raft-log-bytes", default.log_size.bytes_max, LogSizeLimits::LOWEST_BYTES_MAX, u64::MAX)?;
     Ok(Timing {
         heartbeat_ms,
         election_ms,
@@ -277,7 +281,9 @@ fn timing(reader: &FlagReader<'_>) -> Result<Timing, ConfigError> {
 
 fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
     let default = Limits::default();
-    let quota = reader.number("quota-backend-bytes", 0, 0, i64::MAX as u64)?;
+    let request_bytes_max =
+        reader.bytes("max-request-bytes", default.request_bytes_max as u64, 1, REQUEST_BYTES_MAX)?;
+    let quota = reader.bytes("quota-backend-bytes", 0, 0, i64::MAX as u64)?;
     let streams_max = match reader.sources.get("max-concurrent-streams") {
         Some(given) => Some(reader.parse("max-concurrent-streams", given, streams)?),
         None => default.streams_max,
@@ -288,7 +294,7 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
     };
     let deadline = reader.duration("request-timeout", Duration::from_millis(default.request_deadline_ms))?;
     Ok(Limits {
-        request_bytes_max: reader.size("max-request-bytes", default.request_bytes_max, 1, REQUEST_BYTES_MAX)?,
+        request_bytes_max: request_bytes_max as usize,
         txn_ops_max: reader.size("max-txn-ops", default.txn_ops_max, 1, 1_000_000)?,
         delete_keys_max: match reader.number("max-delete-keys", 0, 0, u64::MAX)? {
             0 => memory_limit_bytes().map_or(default.delete_keys_max, |bytes| bytes / MEMORY_BYTES_PER_DELETED_KEY),
@@ -343,7 +349,7 @@ fn auth_settings(reader: &FlagReader<'_>) -> Result<AuthSettings, ConfigError> {
 
 fn audit_settings(reader: &FlagReader<'_>) -> Result<AuditSettings, ConfigError> {
     // Smaller files would be rotated constantly.
-    let bytes_max = reader.number("audit-log-max-bytes", AUDIT_BYTES_MAX_DEFAULT, 64 * 1024, i64::MAX as u64)?;
+    let bytes_max = reader.bytes("audit-log-max-bytes", AUDIT_BYTES_MAX_DEFAULT, 64 * 1024, i64::MAX as u64)?;
     reader.read("audit-log-path", "", |text| auth::audit(text, bytes_max))
 }
 

@@ -18,6 +18,12 @@ pub fn number(text: &str, least: u64, most: u64) -> Result<u64, InvalidValue> {
     }
 }
 
+/// A number of bytes in a range, with an optional unit.
+pub fn bytes(text: &str, least: u64, most: u64) -> Result<u64, InvalidValue> {
+    let in_bytes = holdfast_proto::parse_size(text.trim()).map_or_else(|_| text.to_owned(), |bytes| bytes.to_string());
+    number(&in_bytes, least, most).or_else(|range| expected(format!("{} in bytes, or a size like 16MiB", range.0)))
+}
+
 pub fn switch(text: &str) -> Result<Switch, InvalidValue> {
     match text.trim() {
         // All spellings that Go accepts.
@@ -86,5 +92,15 @@ mod tests {
         assert_eq!(number("5", 1, 9), Ok(5));
         assert_eq!(number("10", 1, 9), expected("a whole number from 1 to 9"));
         assert_eq!(number("-1", 0, u64::MAX), expected("a whole number, 0 or more"));
+    }
+
+    #[test]
+    fn range_of_bytes_applies_after_the_unit() {
+        assert_eq!(bytes(" 2KiB", 2000, 3000), Ok(2048));
+        assert_eq!(bytes("2000", 2000, 3000), Ok(2000));
+        for text in ["3KiB", "2000kB", "2K", "2.5kB", ""] {
+            let error = expected("a whole number from 2000 to 3000 in bytes, or a size like 16MiB");
+            assert_eq!(bytes(text, 2000, 3000), error, "{text:?}");
+        }
     }
 }
