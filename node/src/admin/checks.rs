@@ -12,6 +12,9 @@ const CHECK_MS_MAX: u64 = 5_000;
 /// How often a read that waits checks whether there is still a leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+const NO_FIRST_COMMIT: &str = "read timed out: no commit of the new leader has arrived; run `holdfastctl status`";
+const NOT_CONFIRMED: &str = "read timed out: this member or its leader is behind; run `holdfastctl status`";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// This member's state is readable.
@@ -56,7 +59,11 @@ impl Check {
     pub async fn run(self, ops: &Ops) -> Result<(), String> {
         match self {
             Check::SerializableRead => ops.revision().map(|_revision| ()).map_err(|error| error.to_string()),
-            Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| error.to_string()),
+            Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| match error {
+                OpsError::DeadlineExceeded if ops.replica().awaits_first_commit() => NO_FIRST_COMMIT.to_owned(),
+                OpsError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),
+                error => error.to_string(),
+            }),
             Check::DataCorruption => match ops.damage() {
                 Some(damage) => Err(format!("{damage}; the member repairs itself")),
                 None if is_alarm_active(ops, AlarmType::Corrupt)? => Err("alarm activated: CORRUPT".to_owned()),

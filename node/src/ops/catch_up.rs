@@ -38,7 +38,8 @@ impl CatchUp {
 
     pub(super) fn remedy(&self) -> Remedy {
         match self {
-            Self::Snapshot { .. } | Self::Entries(_) => Remedy::LAGGING,
+            Self::Snapshot { .. } => Remedy::CATCHING_UP,
+            Self::Entries(_) => Remedy::LAGGING,
             Self::NoSpace(_) => Remedy::SNAPSHOT_SPACE,
             Self::NoSource => Remedy::WITNESS,
         }
