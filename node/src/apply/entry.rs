@@ -2,6 +2,7 @@
 
 use std::io;
 
+use holdfast_proto::log::command::Request;
 use holdfast_proto::{log, peer};
 
 use crate::codec::message::decode_all_fields;
@@ -44,5 +45,18 @@ fn invalid(detail: String) -> io::Error {
 }
 
 pub(super) fn command_count(entry: &CommittedEntry) -> usize {
-    if let CommittedPayload::Commands(batch) = &entry.payload { batch.commands.len() } else { 0 }
+    commands(entry).len()
+}
+
+/// The key that each put or transaction looks up first.
+pub(super) fn first_keys(entry: &CommittedEntry) -> impl Iterator<Item = &[u8]> {
+    commands(entry).iter().filter_map(|command| match command.request.as_ref()? {
+        Request::Put(put) => Some(&*put.key),
+        Request::Txn(txn) => Some(&*txn.compare.first()?.key),
+        _ => None,
+    })
+}
+
+fn commands(entry: &CommittedEntry) -> &[log::Command] {
+    if let CommittedPayload::Commands(batch) = &entry.payload { &batch.commands } else { &[] }
 }

@@ -68,6 +68,10 @@ impl RevisionWriter {
 
     fn record(&mut self, overlay: &mut Overlay<'_>, row: &HistoryRow<'_>) {
         let encoded = store_event(overlay, row);
+        if self.events.is_empty() {
+            // Most revisions have one event, and `push` would allocate four.
+            self.events.reserve_exact(1);
+        }
         self.events.push(Event::of_row(row, &encoded));
     }
 }

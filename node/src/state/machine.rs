@@ -99,12 +99,9 @@ impl StateMachine {
                         sometimes!(EntryShared);
                     }
                     if mutant_active!(ApplyOrderSwapped) && entries.len() > 1 {
-                        let backwards = batch.commands.iter().rev().map(|command| run.command(entry.log_id, command));
-                        let outcomes = backwards.collect::<Result<Vec<_>, _>>()?;
-                        outcomes.into_iter().rev().collect()
+                        run.commands(entry.log_id, batch.commands.iter().rev())?.into_iter().rev().collect()
                     } else {
-                        let outcomes = batch.commands.iter().map(|command| run.command(entry.log_id, command));
-                        outcomes.collect::<Result<_, _>>()?
+                        run.commands(entry.log_id, batch.commands.iter())?
                     }
                 }
             };
@@ -186,6 +183,19 @@ impl<'v> ApplyRun<'v> {
         self.effects.revision = self.revision_bounds.revision;
         self.effects.batch = self.overlay.into_batch();
         self.effects
+    }
+
+    fn commands<'c>(
+        &mut self,
+        log_id: LogId,
+        commands: impl ExactSizeIterator<Item = &'c Command>,
+    ) -> Result<Vec<Outcome>, ApplyError> {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        self.effects.events.reserve(commands.len());
+        for command in commands {
+            outcomes.push(self.command(log_id, command)?);
+        }
+        Ok(outcomes)
     }
 
     fn command(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, ApplyError> {

@@ -36,6 +36,7 @@ mod manifest;
 mod memory;
 mod merged_scan;
 mod non_blocking_view;
+mod prefetch;
 #[cfg(not(madsim))]
 mod rocks;
 mod row_cache;

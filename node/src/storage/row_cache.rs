@@ -14,6 +14,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 
+use super::prefetch::prefetch;
 use super::{Batch, BatchOp, Change, Column, EngineError, Scan, ScanStep, View};
 
 /// The column that the applier caches.
@@ -74,6 +75,16 @@ impl RowCache {
     /// Caches rows of up to about `bytes_max`.
     pub fn new(bytes_max: usize) -> Self {
         Self { generations: Mutex::default(), hasher: RandomState::new(), bytes_max: bytes_max / 2 }
+    }
+
+    /// Makes the next reads of these keys from [`RowCache::view`] faster.
+    pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) {
+        let hashes: Vec<_> = keys.into_iter().map(|key| self.hasher.hash_one(key)).collect();
+        let generations = self.generations.lock();
+        for Generation { data, columns, .. } in [&generations.current, &generations.previous] {
+            let whole = |row: &Row| &data[row.key_start as usize..row.value_end.unwrap_or(row.key_end) as usize];
+            prefetch(&columns[COLUMN as usize], &hashes, whole);
+        }
     }
 
     /// Call it after the batch was written.

@@ -17,6 +17,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::storage::prefetch::prefetch;
 use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, RowCache, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
@@ -70,6 +71,8 @@ struct ColumnRows {
     by_key: BTreeMap<Bytes, u32>,
     sorted_rows: usize,
     deletions: u64,
+    /// Whether a key was not above the one before. New events are in order, so the flush need not read their keys.
+    is_unsorted: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -132,6 +135,12 @@ impl Row {
 }
 
 impl ColumnRows {
+    fn push(&mut self, row: Row) {
+        self.is_unsorted = self.is_unsorted || self.rows.last().is_some_and(|last| last.key() >= row.key());
+        self.deletions += u64::from(row.is_deletion);
+        self.rows.push(row);
+    }
+
     /// The version as of `batch`, from the position of a newer one. `None` if the row was first written later.
     fn as_of(&self, position: u32, batch: u64) -> Option<&Row> {
         let row = |position: u32| &self.rows[position as usize];
@@ -152,10 +161,15 @@ impl ColumnRows {
             Index::ByKey => &mut self.sorted_rows,
         };
         let end = self.rows.len().min(*indexed_rows + LOCKED_ROWS_MAX);
-        for position in std::mem::replace(indexed_rows, end)..end {
+        let positions = std::mem::replace(indexed_rows, end)..end;
+        let hashes = match index {
+            Index::ByHash => self.prefetch(&self.rows[positions.clone()]),
+            Index::ByKey => Vec::new(),
+        };
+        for (offset, position) in positions.enumerate() {
             let newest = u32::try_from(position).expect("a memtable has far fewer rows");
             let older = match index {
-                Index::ByHash => self.insert_by_hash(newest),
+                Index::ByHash => self.insert_by_hash(newest, hashes[offset]),
                 Index::ByKey => {
                     let row = &self.rows[position];
                     self.by_key.insert(row.data.slice_ref(row.key()), newest)
@@ -168,11 +182,18 @@ impl ColumnRows {
         }
     }
 
+    /// Loads the older versions of these rows into the processor's cache. Returns the hashes of their keys.
+    fn prefetch(&self, rows: &[Row]) -> Vec<u64> {
+        let hashes: Vec<_> = rows.iter().map(|row| self.hasher.hash_one(row.key())).collect();
+        prefetch(&self.by_hash, &hashes, |&position| self.rows[position as usize].key());
+        hashes
+    }
+
     /// Returns the position that the key had.
-    fn insert_by_hash(&mut self, position: u32) -> Option<u32> {
+    fn insert_by_hash(&mut self, position: u32, hash: u64) -> Option<u32> {
         let key_at = |position: &u32| self.rows[*position as usize].key();
         let (key, hash_at) = (key_at(&position), |position: &u32| self.hasher.hash_one(key_at(position)));
-        match self.by_hash.entry(hash_at(&position), |other| key_at(other) == key, hash_at) {
+        match self.by_hash.entry(hash, |other| key_at(other) == key, hash_at) {
             Entry::Occupied(mut known) => Some(std::mem::replace(known.get_mut(), position)),
             Entry::Vacant(vacant) => {
                 vacant.insert(position);
@@ -211,7 +232,8 @@ impl Memtable {
     pub fn insert_flushed(&self, column: Column, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
         let chunk = &mut self.chunks.lock()[column as usize];
         let rows = rows.into_iter().map(|(key, value)| Row::copy_into(chunk, &key, Some(&value)));
-        self.rows.write().columns[column as usize].rows.extend(rows);
+        let column = &mut self.rows.write().columns[column as usize];
+        rows.for_each(|row| column.push(row));
     }
 
     /// Views get all rows of the batch at once, with its number. Until then, readers only wait for a piece of it.
@@ -230,8 +252,7 @@ impl Memtable {
             let mut table = self.rows.write();
             for (column, row) in copied {
                 table.bytes += row.data.len() + ROW_BYTES;
-                table.columns[column].deletions += u64::from(row.is_deletion);
-                table.columns[column].rows.push(row);
+                table.columns[column].push(row);
             }
             for column in Column::ALL.into_iter().filter(|column| !column.is_rarely_looked_up()) {
                 table.columns[column as usize].index_some(Index::ByHash);
@@ -300,12 +321,14 @@ impl Memtable {
                 // The engine below has the rows from before the first batch.
                 changes.extend(some.filter(|row| row.batch > 0 && !row.is_replaced).map(Row::key_and_change));
             }
-            // Stable, so the newest version of a key is its last.
-            changes.sort_by(|(a, _), (b, _)| a.cmp(b));
-            let mut changes = changes.into_iter().peekable();
-            while let Some((key, change)) = changes.next() {
+            if self.rows.read().columns[column as usize].is_unsorted {
+                // The sort is stable, so the newest version of a key is then its first.
+                changes.reverse();
+                changes.sort_by(|(a, _), (b, _)| a.cmp(b));
+                changes.dedup_by(|(a, _), (b, _)| a == b);
+            }
+            for (key, change) in changes {
                 match change {
-                    _ if changes.peek().is_some_and(|(next, _)| *next == key) => {}
                     Some(value) => batch.put(column, key, value),
                     None => batch.delete(column, key),
                 }

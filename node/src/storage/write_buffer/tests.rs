@@ -241,3 +241,18 @@ fn state_with_corrupt_users_opens_and_reports_them() {
     let read = factory.open(dir.path()).unwrap().view().get(Column::Auth, b"user/ann");
     assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
 }
+
+#[test]
+fn flush_has_the_newest_versions_in_order() {
+    let rows = |text: &'static str| {
+        let mut batch = Batch::default();
+        // No hash index marks the replaced rows of this column.
+        text.split(' ').for_each(|row| batch.put(Column::Versions, &row[..1], &row[1..]));
+        batch
+    };
+    for (written, flushed) in [("a1 b1 c1", "a1 b1 c1"), ("a1 b1 b2", "a1 b2"), ("c1 a1 c2 a2 b1 c3", "a2 b1 c3")] {
+        let memtable = super::Memtable::default();
+        written.split(' ').for_each(|row| memtable.write(&rows(row)));
+        assert_eq!(memtable.to_batch(), rows(flushed));
+    }
+}
