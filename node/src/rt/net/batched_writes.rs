@@ -1,9 +1,8 @@
 //! Sends many responses with one system call.
 //!
 //! The task of an HTTP/2 connection runs as soon as one response is ready, and flushes it. Under load, requests arrive
-//! many at a time, so this would cost a system call for each response. Here, a flush first lets all other ready tasks
-//! run, whose responses then leave in the same write. A client with a single request waits only if there are such
-//! tasks.
+//! many at a time, so this would cost a system call for each response. Here, a flush first yields once, so that the
+//! responses of other ready calls leave in the same write. On a server those are the calls of `connection_task.rs`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -112,7 +111,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BatchedWrites<S> {
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.buffer.is_empty() && !self.has_yielded {
             self.has_yielded = true;
-            // Runs this task again after all that are ready now.
+            // Runs the connection again after the calls that are ready now.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -118,6 +118,8 @@ mod batched_writes;
 #[cfg(not(madsim))]
 mod calls;
 #[cfg(not(madsim))]
+mod connection_task;
+#[cfg(not(madsim))]
 mod connections;
 #[cfg(not(madsim))]
 mod dial;

@@ -8,12 +8,13 @@ use std::net::SocketAddr;
 use std::pin::pin;
 
 use futures::StreamExt as _;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 
 use super::calls::ConnectionService;
+use super::connection_task::{CallExecutor, ConnectionTask};
 use super::partial::PartialMessages;
 use super::{Handler, ServerOptions, ServerTls, accept};
 use crate::rt;
@@ -58,17 +59,19 @@ pub async fn serve(
     options: ServerOptions,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let (builder, partial) = (builder(&options), PartialMessages::new(options.partial_bytes_max));
+    let partial = PartialMessages::new(options.partial_bytes_max);
     // Both channels only signal that their senders are dropped.
     let (accepting, stopped) = rt::watch::channel(());
     let (open, mut closed) = mpsc::channel::<()>(1);
-    let mut incoming = Box::pin(accept::incoming(bound.listener, bound.tls, options.connections).take_until(stop));
+    let mut incoming =
+        Box::pin(accept::incoming(bound.listener, bound.tls, options.connections.clone()).take_until(stop));
     while let Some(stream) = incoming.next().await {
         let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone(), options.unsent_bytes_max);
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
-        let connection = builder.serve_connection(TokioIo::new(stream), service).into_owned();
+        let (task, executor) = ConnectionTask::new();
+        let connection = builder(&options, executor).serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
-        rt::spawn(async move {
+        rt::spawn(task.run(Box::pin(async move {
             let mut connection = pin!(connection);
             let result = tokio::select! {
                 biased;
@@ -82,7 +85,7 @@ pub async fn serve(
                 tracing::debug!(%error, "connection failed");
             }
             drop(open);
-        });
+        })));
     }
     // Closes the port first, so that clients go to another member.
     drop((incoming, accepting, open));
@@ -90,8 +93,8 @@ pub async fn serve(
     Ok(())
 }
 
-fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn builder(options: &ServerOptions, executor: CallExecutor) -> Builder<CallExecutor> {
+    let mut builder = Builder::new(executor);
     // With a timer, the head of a request must arrive within 30 s.
     builder.http1().timer(TokioTimer::new());
     builder
