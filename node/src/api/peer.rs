@@ -60,11 +60,16 @@ impl PeerService {
     }
 }
 
+fn sender(envelope: Option<peer::Envelope>) -> MemberId {
+    MemberId(envelope.map_or(0, |envelope| envelope.from_member))
+}
+
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
+        self.ops.peers().serving_followers().record_request(sender(request.envelope));
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
         let proposed = self
@@ -90,7 +95,8 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
-        let member = MemberId(request.envelope.map_or(0, |envelope| envelope.from_member));
+        let member = sender(request.envelope);
+        self.ops.peers().serving_followers().record_request(member);
         let position = self.ops.read_index_for(member, request.raft_term, deadline).await?;
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
         // would wait in vain.

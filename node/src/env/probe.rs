@@ -45,6 +45,7 @@ probes! {
     CoveredCorruptEntryPurged "a start purged corrupt entries that its state covers"
     UnreadableEntrySkipped "a follower lacked an entry that is corrupt on the leader"
     // ---- agreement ----
+    CommitPiggybacked "a commit index waited for the next append"
     VoteRejected "a vote was rejected"
     PreVoteRejected "a pre-vote was rejected"
     TransferAccepted "leadership was transferred"

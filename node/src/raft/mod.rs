@@ -17,6 +17,7 @@ mod append_stream;
 mod bootstrap_record;
 mod candidacy;
 mod checkpoints;
+mod commit_piggyback;
 #[cfg(test)]
 mod conformance;
 mod convert;

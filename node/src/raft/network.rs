@@ -29,6 +29,7 @@ use tonic::{Response, Status};
 use super::acknowledged::AckPosition;
 use super::append_stream::{before_unreadable, read_ahead, while_log_is_kept, with_answer_timeouts};
 use super::checkpoints::Checkpoints;
+use super::commit_piggyback::{HOLD_MAX, piggyback_commits};
 use super::convert::{self, unreachable};
 use super::election_backoff::ElectionBackoff;
 use super::entry_admission;
@@ -246,6 +247,15 @@ impl PeerConnection {
         sent
     }
 
+    fn requests_to_send<S>(&self, input: S, is_stuck: Arc<AtomicBool>) -> impl Stream<Item = S::Item> + use<S>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let (peers, target) = (self.peers.clone(), MemberId(self.target));
+        let readable = before_unreadable(read_ahead(input), self.snapshot_fallback.clone(), is_stuck);
+        piggyback_commits(readable, HOLD_MAX, move || peers.serving_followers().contains(target))
+    }
+
     async fn open_append_stream<S>(
         &mut self,
         input: S,
@@ -262,18 +272,16 @@ impl PeerConnection {
         // The same in all requests of a stream.
         let term = Arc::new(AtomicU64::new(0));
         let sent_term = Arc::clone(&term);
-        let input = read_ahead(input);
-        let requests =
-            before_unreadable(input, self.snapshot_fallback.clone(), Arc::clone(&is_stuck)).then(move |request| {
-                sent_term.store(convert::vote(&request.vote).term, Ordering::Relaxed);
-                let message = convert::append_to_wire(envelope, request);
-                let (flow, sent_bytes) = (sending.clone(), sent_bytes.clone());
-                async move {
-                    flow.send(message.encoded_len()).await;
-                    sent_bytes.inc_by(message.encoded_len() as u64);
-                    message
-                }
-            });
+        let requests = self.requests_to_send(input, Arc::clone(&is_stuck)).then(move |request| {
+            sent_term.store(convert::vote(&request.vote).term, Ordering::Relaxed);
+            let message = convert::append_to_wire(envelope, request);
+            let (flow, sent_bytes) = (sending.clone(), sent_bytes.clone());
+            async move {
+                flow.send(message.encoded_len()).await;
+                sent_bytes.inc_by(message.encoded_len() as u64);
+                message
+            }
+        });
         let requests = flow.clone().close_after(requests);
         let mut client = self.client(Purpose::Append)?;
         // Members of other clusters open the stream too, and only reject the requests.

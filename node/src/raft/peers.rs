@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::acknowledged::Acknowledged;
+use super::commit_piggyback::ServingFollowers;
 use super::follower_backlog::FollowerBacklog;
 use super::peer_urls::PeerUrls;
 use crate::rt;
@@ -70,6 +71,7 @@ struct Inner {
     last_leader_messages: Mutex<BTreeMap<u64, (rt::Instant, u64)>>,
     acknowledged: Arc<Acknowledged>,
     follower_backlog: FollowerBacklog,
+    serving_followers: ServingFollowers,
 }
 
 impl PeerPool {
@@ -91,6 +93,7 @@ impl PeerPool {
             last_leader_messages: Mutex::default(),
             acknowledged,
             follower_backlog: FollowerBacklog::default(),
+            serving_followers: ServingFollowers::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -128,6 +131,10 @@ impl PeerPool {
 
     pub fn acknowledged(&self) -> &Arc<Acknowledged> {
         &self.inner.acknowledged
+    }
+
+    pub fn serving_followers(&self) -> &ServingFollowers {
+        &self.inner.serving_followers
     }
 
     pub(super) fn follower_backlog(&self) -> &FollowerBacklog {
