@@ -126,15 +126,15 @@ pub const SETTINGS: &[FlagSpec] = &[
         "N",
         "Log entries kept before a checkpoint for slow members [default: 5000]",
     ),
-    value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 2147483648]"),
+    value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 2GiB]"),
     value(
         LIMITS,
         "max-raft-log-bytes",
         "BYTES",
         "Maximum size of the Raft log while a member is behind or under repair; otherwise an eighth of it, unless \
-         the archive is behind. At least 536870912 [default: 4294967296]",
+         the archive is behind. At least 512MiB [default: 4GiB]",
     ),
-    value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1572864]"),
+    value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1536KiB]"),
     value(LIMITS, "max-txn-ops", "N", "Maximum number of operations in a transaction [default: 128]"),
     value(
         LIMITS,
@@ -195,7 +195,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         ARCHIVE,
         "archive-max-log-bytes",
         "BYTES",
-        "Size up to which the Raft log waits for a store that is away [default: 4294967296]",
+        "Size up to which the Raft log waits for a store that is away [default: 4GiB]",
     ),
     value(
         ARCHIVE,
@@ -246,12 +246,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         "FILE",
         "Log of administrative actions and denied requests: a file, or stderr [default: none]",
     ),
-    value(
-        AUTH,
-        "audit-log-max-bytes",
-        "BYTES",
-        "Bytes at which the audit log is renamed to FILE.1 [default: 67108864]",
-    ),
+    value(AUTH, "audit-log-max-bytes", "BYTES", "Bytes at which the audit log is renamed to FILE.1 [default: 64MiB]"),
     value(LOGGING, "log-level", "LEVEL", "error, warn, info, debug, trace, or module=level,... [default: info]"),
     value(LOGGING, "log-format", "json|console", "json (with etcd's keys) or console [default: json]"),
     value(

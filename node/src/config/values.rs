@@ -20,8 +20,21 @@ pub fn number(text: &str, least: u64, most: u64) -> Result<u64, InvalidValue> {
 
 /// A number of bytes in a range, with an optional unit.
 pub fn bytes(text: &str, least: u64, most: u64) -> Result<u64, InvalidValue> {
-    let in_bytes = holdfast_proto::parse_size(text.trim()).map_or_else(|_| text.to_owned(), |bytes| bytes.to_string());
-    number(&in_bytes, least, most).or_else(|range| expected(format!("{} in bytes, or a size like 16MiB", range.0)))
+    match holdfast_proto::parse_size(text.trim()) {
+        Ok(bytes) if bytes < least => expected(format!("at least {}", exact_size(least))),
+        Ok(bytes) if bytes > most => expected(format!("at most {}", exact_size(most))),
+        Ok(bytes) => Ok(bytes),
+        Err(_) => expected("a whole number of bytes, or of kB, MB, GB, TB, KiB, MiB, GiB or TiB"),
+    }
+}
+
+/// In a form that [`bytes()`] accepts.
+fn exact_size(bytes: u64) -> String {
+    match bytes.trailing_zeros() {
+        20.. => format!("{}MiB", bytes >> 20),
+        10.. => format!("{}KiB", bytes >> 10),
+        _ => bytes.to_string(),
+    }
 }
 
 pub fn switch(text: &str) -> Result<Switch, InvalidValue> {
@@ -98,9 +111,10 @@ mod tests {
     fn range_of_bytes_applies_after_the_unit() {
         assert_eq!(bytes(" 2KiB", 2000, 3000), Ok(2048));
         assert_eq!(bytes("2000", 2000, 3000), Ok(2000));
-        for text in ["3KiB", "2000kB", "2K", "2.5kB", ""] {
-            let error = expected("a whole number from 2000 to 3000 in bytes, or a size like 16MiB");
-            assert_eq!(bytes(text, 2000, 3000), error, "{text:?}");
+        assert_eq!(bytes("3KiB", 2000, 3000), expected("at most 3000"));
+        assert_eq!(bytes("512MB", 512 << 20, u64::MAX), expected("at least 512MiB"));
+        for text in ["2K", "2.5kB", ""] {
+            assert!(bytes(text, 0, 3000).unwrap_err().0.contains("KiB, MiB"), "{text:?}");
         }
     }
 }

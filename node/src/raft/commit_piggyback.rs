@@ -5,7 +5,7 @@
 //!
 //! So such an append waits up to [`HOLD_MAX`], and the next one replaces it. It waits only if the last commits were
 //! followed that soon, and not while the follower forwards writes or linearizable reads: those wait for its apply.
-//! Watchers and serializable reads on other followers may see a write that much later.
+//! Watchers and serializable reads on other followers may see a write that much later, if the leader stays up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
