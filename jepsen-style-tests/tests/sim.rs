@@ -119,6 +119,11 @@ fn automatic_transfers_under_many_seeds() {
 }
 
 #[test]
+fn commit_piggyback_under_many_seeds() {
+    under_many_seeds(sim::commit_piggyback);
+}
+
+#[test]
 fn follower_reads_under_many_seeds() {
     under_many_seeds(sim::follower_reads_of_three);
     under_many_seeds(sim::follower_reads_of_five);
