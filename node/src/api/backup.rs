@@ -25,7 +25,7 @@ use crate::archive::{ArchiveError, Progress};
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::ops::{Archiver, Ops};
 use crate::storage::View;
-use crate::types::{FeatureLevel, MemberId};
+use crate::types::FeatureLevel;
 use crate::{mvcc, rt, state};
 
 const SERVICE: &str = "holdfast.v1.Backup";
@@ -282,9 +282,9 @@ pub struct ArchiverService {
 impl ArchiverApi for ArchiverService {
     async fn exchange(&self, request: Request<ExchangeRequest>) -> Result<Response<MemberState>, Status> {
         let ExchangeRequest { envelope, state } = request.into_inner();
-        self.ops.peers().check(envelope.as_ref())?;
+        let sender = self.ops.peers().check(envelope.as_ref())?;
         let Some(archiver) = &self.archiver else { return Ok(Response::new(MemberState::default())) };
-        archiver.receive(MemberId(envelope.unwrap_or_default().from_member), state.unwrap_or_default());
+        archiver.receive(sender, state.unwrap_or_default());
         Ok(Response::new(archiver.own_state()))
     }
 }

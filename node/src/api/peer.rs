@@ -29,12 +29,11 @@ impl PeerService {
         Self { ops }
     }
 
-    /// Rejects messages for another member or cluster. Returns the sender's deadline.
-    fn check_envelope(&self, metadata: &MetadataMap, envelope: Option<&peer::Envelope>) -> Result<Deadline, Status> {
-        self.ops.peers().check(envelope)?;
+    /// The sender's deadline.
+    fn deadline(&self, metadata: &MetadataMap) -> Deadline {
         let timeout = rt::timeout_of(metadata.as_ref());
         let usual = Duration::from_millis(self.ops.limits().request_deadline_ms);
-        Ok(Deadline::after(timeout.unwrap_or(usual).min(DEADLINE_MAX)))
+        Deadline::after(timeout.unwrap_or(usual).min(DEADLINE_MAX))
     }
 
     fn members(&self) -> Result<Vec<WireMember>, Status> {
@@ -60,16 +59,13 @@ impl PeerService {
     }
 }
 
-fn sender(envelope: Option<peer::Envelope>) -> MemberId {
-    MemberId(envelope.map_or(0, |envelope| envelope.from_member))
-}
-
 #[tonic::async_trait]
 impl Peer for PeerService {
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
-        self.ops.peers().serving_followers().record_request(sender(request.envelope));
+        let member = self.ops.peers().check(request.envelope.as_ref())?;
+        let deadline = self.deadline(&metadata);
+        self.ops.peers().serving_followers().record_request(member);
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
         let proposed = self
@@ -94,8 +90,8 @@ impl Peer for PeerService {
         request: Request<peer::ReadIndexRequest>,
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
-        let member = sender(request.envelope);
+        let member = self.ops.peers().check(request.envelope.as_ref())?;
+        let deadline = self.deadline(&metadata);
         self.ops.peers().serving_followers().record_request(member);
         let position = self.ops.read_index_for(member, request.raft_term, deadline).await?;
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
@@ -114,7 +110,8 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRenewRequest>,
     ) -> Result<Response<peer::LeaseRenewResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
+        self.ops.peers().check(request.envelope.as_ref())?;
+        let deadline = self.deadline(&metadata);
         let ids: Vec<LeaseId> = request.lease_ids.into_iter().map(LeaseId).collect();
         let ttls = self.ops.renew_leases_as_leader(&ids, deadline).await?;
         Ok(Response::new(peer::LeaseRenewResponse { ttls }))
@@ -125,7 +122,8 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRemainingRequest>,
     ) -> Result<Response<peer::LeaseRemainingResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let deadline = self.check_envelope(&metadata, request.envelope.as_ref())?;
+        self.ops.peers().check(request.envelope.as_ref())?;
+        let deadline = self.deadline(&metadata);
         let term = self.ops.lease_remaining_as_leader(LeaseId(request.lease_id), deadline).await?;
         let (remaining, granted) = term.map_or((-1, 0), |term| (term.remaining_s, term.granted_s));
         Ok(Response::new(peer::LeaseRemainingResponse { remaining, granted }))
@@ -135,8 +133,8 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.check_envelope(&metadata, request.envelope.as_ref())?;
+        let request = request.into_inner();
+        self.ops.peers().check(request.envelope.as_ref())?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("holdfast: empty membership change"))?;
         let replaced = match &change {
             Change::Replace(replacement) => Some(replacement.old_id),

@@ -160,13 +160,13 @@ pub async fn answer(
     raft: &Raft,
     log: &Arc<Wal>,
     applied: LogId,
+    sender: MemberId,
     request: peer::FindEntryRequest,
 ) -> Result<peer::FindEntryResponse, Status> {
     let entry = request.entry.unwrap_or_default();
     let entry = LogId { term: entry.term, index: entry.index };
-    let node = request.envelope.map_or(0, |envelope| envelope.from_member);
     let is_promised = match request.term {
-        Some(term) => promise(raft, Vote { term, node, committed: false }).await?,
+        Some(term) => promise(raft, Vote { term, node: sender.0, committed: false }).await?,
         None => true,
     };
     let copy = if is_promised {

@@ -164,8 +164,8 @@ impl PeerPool {
     }
 
     /// Rejects messages for another member or cluster, and all messages if a peer has a record of votes or entries that
-    /// this member's disk has lost.
-    pub fn check(&self, envelope: Option<&peer::Envelope>) -> Result<(), Status> {
+    /// this member's disk has lost. Returns the sender.
+    pub fn check(&self, envelope: Option<&peer::Envelope>) -> Result<MemberId, Status> {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("peer message without envelope"))?;
         if envelope.cluster_id != self.inner.cluster.0 {
             return Err(Status::failed_precondition(format!(
@@ -187,7 +187,7 @@ impl PeerPool {
             let checked = self.inner.acknowledged.check_or_halt(record);
             checked.map_err(|went_back| Status::failed_precondition(format!("holdfast: {went_back}")))?;
         }
-        Ok(())
+        Ok(MemberId(envelope.from_member))
     }
 
     /// Replaces all addresses. Connections to other ones close after their last call.

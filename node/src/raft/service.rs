@@ -78,7 +78,8 @@ impl RaftService {
     }
 
     /// Rejects messages for other members, and all messages during shutdown: openraft would log an error for each.
-    fn admit(&self, envelope: Option<&peer::Envelope>) -> Result<(), Status> {
+    /// Returns the sender.
+    fn admit(&self, envelope: Option<&peer::Envelope>) -> Result<MemberId, Status> {
         self.admission.check_open()?;
         self.peers.check(envelope)
     }
@@ -163,12 +164,9 @@ impl RaftApi for RaftService {
         // An invalid message ends the stream with an error, after the responses to earlier ones.
         let messages = request.into_inner().take_until(self.admission.clone().closed()).map(move |message| {
             let message = message?;
-            peers.check(message.envelope.as_ref())?;
-            let bytes = message.encoded_len();
-            if let Some(envelope) = &message.envelope {
-                peers.record_leader_message(envelope.from_member, message.vote.map_or(0, |vote| vote.term));
-                metrics.received(&MemberId(envelope.from_member).to_string(), bytes as u64);
-            }
+            let (sender, bytes) = (peers.check(message.envelope.as_ref())?, message.encoded_len());
+            peers.record_leader_message(sender.0, message.vote.map_or(0, |vote| vote.term));
+            metrics.received(&sender.to_string(), bytes as u64);
             convert::append_from_wire(message).map(|request| (request, bytes)).map_err(invalid_message)
         });
         let admission = self.admission.clone();
@@ -210,9 +208,8 @@ impl RaftApi for RaftService {
 
     async fn append(&self, request: Request<peer::AppendRequest>) -> Result<Response<peer::AppendResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.envelope.as_ref())?;
-        let sender = message.envelope.as_ref().map_or(0, |envelope| envelope.from_member);
-        self.peers.record_leader_message(sender, message.vote.map_or(0, |vote| vote.term));
+        let sender = self.admit(message.envelope.as_ref())?;
+        self.peers.record_leader_message(sender.0, message.vote.map_or(0, |vote| vote.term));
         let bytes = message.encoded_len();
         self.peers.acknowledged().merge(self.peers.member_id(), &message.acknowledged);
         let request = convert::append_from_wire(message).map_err(invalid_message)?;
@@ -408,9 +405,9 @@ impl RaftApi for RaftService {
         request: Request<peer::FindEntryRequest>,
     ) -> Result<Response<peer::FindEntryResponse>, Status> {
         let message = request.into_inner();
-        self.admit(message.envelope.as_ref())?;
+        let sender = self.admit(message.envelope.as_ref())?;
         let applied = *self.applied.borrow_watched();
-        Ok(Response::new(entry_inquiry::answer(&self.raft, &self.log, applied, message).await?))
+        Ok(Response::new(entry_inquiry::answer(&self.raft, &self.log, applied, sender, message).await?))
     }
 
     async fn fetch_rows(
@@ -434,9 +431,8 @@ impl RaftApi for RaftService {
         let Some(peer::SnapshotRequest { step: Some(Step::Wanted(wanted)) }) = requests.message().await? else {
             return Err(Status::invalid_argument("snapshot request without the wanted entry"));
         };
-        self.admit(wanted.envelope.as_ref())?;
-        let receiver = wanted.envelope.map_or(0, |envelope| envelope.from_member);
-        let (peer_id, peer_name) = (MemberId(receiver), self.peers.name_of(MemberId(receiver)));
+        let peer_id = self.admit(wanted.envelope.as_ref())?;
+        let (receiver, peer_name) = (peer_id.0, self.peers.name_of(peer_id));
         tracing::info!(%peer_id, peer_name, reason = "its state or log is corrupt", "snapshot requested");
         let checkpoints = self.checkpoints.clone();
         let prepared = async move {
