@@ -134,6 +134,10 @@ impl Row {
     }
 }
 
+fn to_position(row: usize) -> u32 {
+    u32::try_from(row).expect("a memtable has far fewer rows")
+}
+
 impl ColumnRows {
     fn push(&mut self, row: Row) {
         self.is_unsorted = self.is_unsorted || self.rows.last().is_some_and(|last| last.key() >= row.key());
@@ -156,29 +160,35 @@ impl ColumnRows {
     }
 
     fn index_some(&mut self, index: Index) {
-        let indexed_rows = match index {
-            Index::ByHash => &mut self.hashed_rows,
-            Index::ByKey => &mut self.sorted_rows,
-        };
-        let end = self.rows.len().min(*indexed_rows + LOCKED_ROWS_MAX);
-        let positions = std::mem::replace(indexed_rows, end)..end;
-        let hashes = match index {
-            Index::ByHash => self.prefetch(&self.rows[positions.clone()]),
-            Index::ByKey => Vec::new(),
-        };
-        for (offset, position) in positions.enumerate() {
-            let newest = u32::try_from(position).expect("a memtable has far fewer rows");
-            let older = match index {
-                Index::ByHash => self.insert_by_hash(newest, hashes[offset]),
-                Index::ByKey => {
-                    let row = &self.rows[position];
-                    self.by_key.insert(row.data.slice_ref(row.key()), newest)
-                }
-            };
-            if let Some(older) = older {
-                self.rows[position].older = Some(older);
-                self.rows[older as usize].is_replaced = true;
-            }
+        match index {
+            Index::ByHash => self.hash_some(),
+            Index::ByKey => self.sort_some(),
+        }
+    }
+
+    fn hash_some(&mut self) {
+        let end = self.rows.len().min(self.hashed_rows + LOCKED_ROWS_MAX);
+        for hash in self.prefetch(&self.rows[self.hashed_rows..end]) {
+            let older = self.insert_by_hash(to_position(self.hashed_rows), hash);
+            self.link(self.hashed_rows, older);
+            self.hashed_rows += 1;
+        }
+    }
+
+    fn sort_some(&mut self) {
+        let end = self.rows.len().min(self.sorted_rows + LOCKED_ROWS_MAX);
+        for newer in std::mem::replace(&mut self.sorted_rows, end)..end {
+            let row = &self.rows[newer];
+            let older = self.by_key.insert(row.data.slice_ref(row.key()), to_position(newer));
+            self.link(newer, older);
+        }
+    }
+
+    /// Links a row to the version that it replaces.
+    fn link(&mut self, newer: usize, older: Option<u32>) {
+        if let Some(older) = older {
+            self.rows[newer].older = Some(older);
+            self.rows[older as usize].is_replaced = true;
         }
     }
 
