@@ -94,10 +94,9 @@ async fn attempt(state: &Arc<OutboxState>, client: &Client, record: Record) -> R
     if !client.supports_idempotency_keys().await? {
         return Err(AttemptError::NoIdempotencyKeys);
     }
-    // Before sending: after a crash, the mark is the only sign that the write may have been executed.
-    if sent_before.is_none() {
-        set_sent_mark(state, id, Some(now_unix_ms())).await?;
-    }
+    // Before sending: after a crash, the mark is the only sign that the write may have been executed. A known mark
+    // is written again, because after a failed sync the disk may not have it.
+    set_sent_mark(state, id, Some(sent_before.unwrap_or_else(now_unix_ms))).await?;
     let error = match send(client, &record).await {
         Err(error) if error.execution_status() != ExecutionStatus::Executed => error,
         _ => return Ok(state.remove(id).await?),

@@ -1,6 +1,7 @@
 //! The outbox delivers each write once and in order, through lost responses, kills and rejections.
 
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -38,6 +39,11 @@ impl Connector for LostResponses {
     }
 }
 
+fn lossy_client(cluster: &Cluster) -> Client {
+    let connector = Arc::new(LostResponses(TcpConnector::new(Options::default())));
+    Client::with_connector(cluster.endpoints(), Options::default(), connector).expect("options")
+}
+
 async fn open(dir: &Path, client: &Client) -> Outbox {
     Outbox::open(dir, client, OutboxOptions::default()).await.expect("opens")
 }
@@ -59,10 +65,7 @@ async fn wait_until(what: &str, is_reached: impl AsyncFn() -> bool) {
 async fn write_with_lost_response_is_executed_once_across_restarts() {
     let Some(cluster) = Cluster::start_holdfast(1).await else { return };
     let (dir, client) = (tempfile::tempdir().expect("a folder"), cluster.client(Options::default()));
-    let connector = Arc::new(LostResponses(TcpConnector::new(Options::default())));
-    let lossy = Client::with_connector(cluster.endpoints(), Options::default(), connector).expect("options");
-
-    let outbox = open(dir.path(), &lossy).await;
+    let outbox = open(dir.path(), &lossy_client(&cluster)).await;
     outbox.enqueue(Put::new("k", "first")).await.expect("enqueued");
     outbox.enqueue(Txn::new().then(Put::new("k", "second"))).await.expect("enqueued");
     wait_until("an attempt has failed", async || outbox.list()[0].last_error.is_some()).await;
@@ -74,6 +77,22 @@ async fn write_with_lost_response_is_executed_once_across_restarts() {
     assert_eq!(open(dir.path(), &client).await.flush(TIMEOUT).await, OutboxStats::default());
     let kv = client.get("k").await.expect("read").kvs.remove(0);
     assert_eq!((kv.version, kv.value.as_ref()), (2, b"second".as_slice()));
+}
+
+#[tokio::test]
+async fn sent_mark_that_the_disk_has_lost_is_written_again() {
+    const MARK_OFFSET: u64 = 4;
+    let Some(cluster) = Cluster::start_holdfast(1).await else { return };
+    let dir = tempfile::tempdir().expect("a folder");
+    let outbox = open(dir.path(), &lossy_client(&cluster)).await;
+    let id = outbox.enqueue(Put::new("k", "")).await.expect("enqueued");
+    wait_until("an attempt has failed", async || outbox.list()[0].last_error.is_some()).await;
+
+    let path = dir.path().join(format!("{id:016}.write"));
+    let marked = std::fs::read(&path).expect("read");
+    let file = std::fs::File::options().write(true).open(&path).expect("opens");
+    file.write_all_at(&[0; 8], MARK_OFFSET).expect("written");
+    wait_until("the first mark is back", async || std::fs::read(&path).expect("read") == marked).await;
 }
 
 #[tokio::test]

@@ -391,6 +391,16 @@ mod tests {
     }
 
     #[test]
+    fn checkpoint_whose_name_was_not_synced_can_be_made_again() {
+        let (store, disk, dir) = open();
+        let unnamed = store.copy_state().unwrap();
+        disk.fail_next_sync();
+        unnamed.publish("new").unwrap_err();
+        assert!(disk.list(&dir.join(SNAPSHOTS)).unwrap().is_empty());
+        store.checkpoint_files("new").unwrap();
+    }
+
+    #[test]
     fn flush_is_rejected_on_an_almost_full_disk() {
         let (store, disk, dir) = open();
         store.check_space_to_flush().unwrap();

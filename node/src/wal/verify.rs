@@ -63,15 +63,21 @@ impl Wal {
         Ok(())
     }
 
-    /// A save through the old handle of a removed file would be lost.
+    /// A save through the old handle of a removed file would be lost. So after an error the files stay missing, and
+    /// [`Wal::has_files`] has the caller try again.
     fn reopen_meta(&self) -> io::Result<MetaFiles> {
-        for path in META_NAMES.map(|name| self.dir.join(name)) {
-            if !self.disk.exists(&path)? {
-                self.disk.open(&path, OpenMode::CreateNew)?;
-                self.disk.sync_dir(&self.dir)?;
+        let mut created = Vec::new();
+        let mut reopen = || {
+            for path in META_NAMES.map(|name| self.dir.join(name)) {
+                if !self.disk.exists(&path)? {
+                    self.disk.open(&path, OpenMode::CreateNew)?;
+                    created.push(path);
+                }
             }
-        }
-        MetaFiles::open(self.disk.as_ref(), &self.dir)
+            self.disk.sync_dir(&self.dir)?;
+            MetaFiles::open(self.disk.as_ref(), &self.dir)
+        };
+        reopen().inspect_err(|_| created.iter().for_each(|path| drop(self.disk.remove_file(path))))
     }
 
     /// The caller holds the writer.

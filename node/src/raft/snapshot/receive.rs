@@ -8,8 +8,8 @@
 //!
 //! The transfer id is the digest of the offer, so transfers resume after a restart of either side. A newer checkpoint
 //! mostly has the same files: they are moved from the old transfer, or copied from this member's own checkpoint, so
-//! each file is sent only once. Each file is verified and synced when it is complete, and sent again if its digest is
-//! wrong.
+//! each file is sent only once. Each file is verified when it is complete. It is sent again if its digest is wrong, or
+//! if a sync has failed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -40,6 +40,8 @@ const INSTALLING_PREFIX: &str = "installing-";
 const REBUILT: &str = "rebuilt";
 /// The stored offer, beside the received files.
 const OFFER: &str = "OFFER";
+/// A file is synced after this many bytes, because a large sync would delay those of a log on the same disk.
+const BYTES_PER_SYNC: u64 = 4 * 1024 * 1024;
 /// Without an offer or a chunk for this long, the leader's transfer counts as ended.
 const LEADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -217,13 +219,13 @@ impl SnapshotReceiver {
     }
 
     fn copy(&self, from: &Path, to: &Path, length: u64) -> io::Result<()> {
-        let (from, to) = (self.disk.open(from, OpenMode::Read)?, self.create(to)?);
+        let (from, copy) = (self.disk.open(from, OpenMode::Read)?, self.create(to)?);
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut offset = 0;
         while offset < length {
             let chunk = chunk_buffer(&mut buffer, length - offset);
             from.read_exact_at(chunk, offset)?;
-            to.write_all_at(chunk, offset)?;
+            self.write_at(to, copy.as_ref(), chunk, offset)?;
             offset += chunk.len() as u64;
         }
         Ok(())
@@ -312,9 +314,24 @@ impl SnapshotReceiver {
         } else if chunk.offset > open.len()? {
             return Err(invalid(format!("snapshot chunk missing: {}, before offset {}", chunk.name, chunk.offset)));
         }
-        open.write_all_at(&chunk.data, chunk.offset)?;
+        self.write_at(&path, open.as_ref(), &chunk.data, chunk.offset)?;
         let is_complete = chunk.offset + chunk.data.len() as u64 == file.length;
         if is_complete { self.verify(&path, file) } else { Ok(()) }
+    }
+
+    fn write_at(&self, path: &Path, file: &dyn DiskFile, data: &[u8], offset: u64) -> io::Result<()> {
+        file.write_all_at(data, offset)?;
+        let is_sync_due = offset % BYTES_PER_SYNC + data.len() as u64 >= BYTES_PER_SYNC;
+        if is_sync_due { self.sync_or_discard(path, file) } else { Ok(()) }
+    }
+
+    /// After a failed sync, only the page cache may have the data. Its digest would match and the next sync would
+    /// succeed, so the file must be sent again.
+    fn sync_or_discard(&self, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
+        file.sync().inspect_err(|_| {
+            // First through the handle, because a newer offer may have moved the file.
+            let _disk_is_broken = file.set_len(0).or_else(|_| self.disk.remove_file(path));
+        })
     }
 
     /// Verifies and syncs a complete file, once. Removes a corrupt one, so that it is sent again.
@@ -326,7 +343,7 @@ impl SnapshotReceiver {
             self.disk.remove_file(path)?;
             return Err(invalid(format!("{DIGEST_MISMATCH}: {}; it is fetched again", file.name)));
         }
-        self.disk.open(path, OpenMode::ReadWrite)?.sync()?;
+        self.sync_or_discard(path, self.disk.open(path, OpenMode::ReadWrite)?.as_ref())?;
         self.verified.lock().insert(path.to_owned());
         Ok(())
     }
@@ -420,7 +437,7 @@ fn transfer_id(meta: &SnapshotMeta, files: &[OfferedFile]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::FaultyDisk;
+    use crate::env::{CrashPolicy, FaultyDisk};
 
     fn offer(index: u64, data: &[u8]) -> peer::SnapshotOffer {
         peer::SnapshotOffer {
@@ -523,12 +540,12 @@ mod tests {
         peer::SnapshotOffer { files: files.collect(), ..offer(index, b"") }
     }
 
-    fn chunk_of(transfer: &IncomingSnapshot, name: &str, data: &'static [u8]) -> peer::SnapshotChunk {
+    fn chunk_of(transfer: &IncomingSnapshot, name: &str, data: &[u8]) -> peer::SnapshotChunk {
         peer::SnapshotChunk {
             transfer_id: transfer.id.clone(),
             name: name.to_owned(),
             crc32: crc32fast::hash(data),
-            data: Bytes::from_static(data),
+            data: Bytes::copy_from_slice(data),
             ..Default::default()
         }
     }
@@ -609,5 +626,29 @@ mod tests {
         let offer = offer_of(10, &[("1.sst", b"same"), ("gone.sst", b"gone")]);
         let transfer = snapshot_receiver.accept_offer(offer, Some(&own_checkpoint)).unwrap();
         assert_eq!(snapshot_receiver.missing_parts(&transfer).unwrap().parts.len(), 2);
+    }
+
+    #[test]
+    fn snapshot_is_durable_although_any_one_sync_of_its_file_fails() {
+        let data: Bytes = vec![7; BYTES_PER_SYNC as usize * 5 / 2].into();
+        for failed_sync in 0..3 {
+            let disk = FaultyDisk::new(1);
+            let snapshot_receiver = SnapshotReceiver::open(Arc::new(disk.clone()), "/incoming".into()).unwrap();
+            let transfer = snapshot_receiver.accept_offer(offer(10, &data), None).unwrap();
+            let send_missing = || {
+                let Some(part) = snapshot_receiver.missing_parts(&transfer)?.parts.pop() else { return Ok(()) };
+                let offsets = (part.offset..).step_by(CHUNK_BYTES);
+                data[part.offset as usize..].chunks(CHUNK_BYTES).zip(offsets).try_for_each(|(piece, offset)| {
+                    let chunk = peer::SnapshotChunk { offset, ..chunk_of(&transfer, "state", piece) };
+                    snapshot_receiver.write(&transfer, &chunk)
+                })
+            };
+            disk.fail_sync_after(failed_sync);
+            send_missing().unwrap_err();
+            send_missing().unwrap();
+            let path = snapshot_receiver.finish(&transfer).unwrap().dir.join("state");
+            disk.crash(CrashPolicy::LoseUnsynced);
+            assert!(disk.contents(&path).unwrap() == data, "data of sync {failed_sync} lost");
+        }
     }
 }

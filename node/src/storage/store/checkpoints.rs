@@ -205,7 +205,10 @@ impl UnnamedCheckpoint<'_> {
     pub fn publish(self, name: &str) -> Result<Vec<CheckpointFile>, CheckpointError> {
         let (store, unfinished) = (self.store, self.store.unfinished_checkpoint());
         let dir = store.check_unused(name)?;
-        let renamed = store.disk.rename(&unfinished, &dir).and_then(|()| store.disk.sync_dir(parent(&dir)?));
+        let renamed = store.disk.rename(&unfinished, &dir).and_then(|()| {
+            // The next attempt needs the name.
+            store.disk.sync_dir(parent(&dir)?).inspect_err(|_| drop(store.disk.rename(&dir, &unfinished)))
+        });
         store.map_io_error(renamed).inspect_err(|_| store.discard(&unfinished))?;
         Ok(self.copy.files)
     }

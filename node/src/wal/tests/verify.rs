@@ -85,6 +85,16 @@ fn removed_files_are_written_again() {
 }
 
 #[test]
+fn removed_vote_counts_as_missing_until_its_name_is_durable() {
+    let (fixture, entries) = written();
+    fixture.disk.delete(&Path::new(DIR).join(META_NAMES[0]));
+    fixture.disk.fail_next_sync();
+    fixture.log().verify_files().unwrap_err();
+    assert!(!fixture.log().has_files());
+    expect_whole_after_verification(fixture, entries, "failed sync");
+}
+
+#[test]
 fn whole_log_is_not_written() {
     let (fixture, _) = written();
     fixture.disk.fail_writes(5);
