@@ -112,3 +112,18 @@ async fn small_transaction_cannot_write_too_many_values_again() {
     }
     touch(50).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_cannot_return_too_many_values() {
+    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--max-delete-keys", 100)).await;
+    let client = cluster.client();
+    for number in 0..60 {
+        client.put(format!("key/{number:02}"), vec![0; 1_400_000]).await.unwrap();
+    }
+    let too_large = "deletion too large: prev_kv";
+    expect_error(client.delete("key/").prefix().prev_kv().await, too_large);
+    let parts = (0..6).map(|part| Delete::new(format!("key/{part}")).prefix().prev_kv());
+    expect_error(parts.fold(client.txn(), |txn, delete| txn.then(delete)).await, too_large);
+    assert_eq!(client.delete("key/00").prefix().prev_kv().await.unwrap().prev_kvs.len(), 1);
+    assert_eq!(client.delete("key/").prefix().await.unwrap().deleted, 59);
+}

@@ -5,7 +5,7 @@
 //!
 //! - A deletion of too many keys is rejected.
 //! - So are more keys than that for one lease, because an expiry cannot be rejected.
-//! - So are puts that would write too many existing values again.
+//! - So are puts that would write too many existing values again, and deletions of ranges that would return as many.
 //! - Each command gets an estimate, so that large ones do not share an entry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,15 +23,15 @@ use super::kept_values::value_bytes;
 use super::large_ranges::if_authorized;
 use super::rpc::{CallContext, RpcContext};
 use crate::apply::KeyCounts;
-use crate::mvcc::{self, AsOf};
+use crate::mvcc::{self, AsOf, KeyMeta, ReadError};
 use crate::state;
-use crate::storage::{CountedView, EngineError, View};
+use crate::storage::{CountedView, View};
 use crate::types::{ByteSize, DELETED_KEY_MEMORY_BYTES, KeyRange, LeaseId, Limits, Priority, RequestClass};
 
 const OR_RAISE: &str = "or raise --max-delete-keys if every member has 2 kB of free memory for each key";
 
-/// Values that one command may keep with any setting.
-const LOWEST_KEPT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Values that one command may keep or return with any setting.
+const LOWEST_VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// A value is in memory about this often until it is flushed.
 const VALUE_COPIES: u64 = 4;
 
@@ -39,6 +39,8 @@ const VALUE_COPIES: u64 = 4;
 #[derive(Default)]
 struct HiddenRows {
     deleted_ranges: Vec<KeyRange>,
+    /// Those of them with `prev_kv`.
+    returned_ranges: Vec<KeyRange>,
     revoked: Option<LeaseId>,
     /// The keys of puts with `ignore_value`.
     kept: Vec<Bytes>,
@@ -68,9 +70,12 @@ impl HiddenRows {
         self.attached.extend((put.lease != 0).then(|| (LeaseId(put.lease), put.key.clone())));
     }
 
-    fn add_delete(&mut self, DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest) {
-        self.deleted_ranges
-            .extend((!range_end.is_empty()).then(|| KeyRange::from_wire(key.clone(), range_end.clone())));
+    fn add_delete(&mut self, DeleteRangeRequest { key, range_end, prev_kv }: &DeleteRangeRequest) {
+        if !range_end.is_empty() {
+            let range = KeyRange::from_wire(key.clone(), range_end.clone());
+            self.returned_ranges.extend(prev_kv.then(|| range.clone()));
+            self.deleted_ranges.push(range);
+        }
     }
 
     /// Each value counts as the largest possible, because an earlier write in the queue may replace it.
@@ -94,9 +99,9 @@ fn deletion_bytes(keys: u64) -> u64 {
 pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) -> Result<u64, Status> {
     let (counts, limits, rows) = (context.ops().key_counts(), context.ops().limits(), HiddenRows::of(command));
     let mut bytes = rows.estimate(counts, limits);
-    let kept_bytes_max = (deletion_bytes(limits.delete_keys_max) / VALUE_COPIES).max(LOWEST_KEPT_BYTES_MAX);
-    if rows.kept_bytes_bound(limits) > kept_bytes_max {
-        Box::pin(require_small_values(context, command, call, rows.kept, kept_bytes_max)).await?;
+    let value_bytes_max = (deletion_bytes(limits.delete_keys_max) / VALUE_COPIES).max(LOWEST_VALUE_BYTES_MAX);
+    if rows.kept_bytes_bound(limits) > value_bytes_max {
+        Box::pin(require_small_values(context, command, call, rows.kept, value_bytes_max)).await?;
     }
     let added = rows.attached.len() as u64;
     if rows.attached.iter().any(|(id, _)| !has_space(counts, *id, added, limits.delete_keys_max)) {
@@ -105,6 +110,11 @@ pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) 
     if !rows.deleted_ranges.is_empty() && counts.total().is_none_or(|keys| keys > limits.delete_keys_max) {
         let keys = Box::pin(require_few_keys(context, command, call, rows.deleted_ranges)).await?;
         bytes = bytes.saturating_add(deletion_bytes(keys));
+    }
+    let may_be_too_much = |keys: u64| keys.saturating_mul(limits.request_bytes_max as u64) > value_bytes_max;
+    if !rows.returned_ranges.is_empty() && counts.total().is_none_or(may_be_too_much) {
+        let returned = require_small_response(context, command, call, rows.returned_ranges, value_bytes_max);
+        bytes = bytes.saturating_add(Box::pin(returned).await?);
     }
     Ok(bytes)
 }
@@ -170,10 +180,31 @@ async fn require_few_keys(
     ranges: Vec<KeyRange>,
 ) -> Result<u64, Status> {
     let keys_max = context.ops().limits().delete_keys_max;
-    match read_before(context, command, call, move |view| Ok(count_keys(view, &ranges, keys_max)?)).await? {
+    match read_before(context, command, call, move |view| sum_over(view, &ranges, keys_max, |_, _| Ok(1))).await? {
         keys if keys <= keys_max => Ok(keys),
         _ => Err(Status::invalid_argument(format!(
             "holdfast: deletion too large: more than {keys_max} keys; delete them in parts, {OR_RAISE}"
+        ))),
+    }
+}
+
+/// Returns the bytes of the keys and values in the ranges.
+async fn require_small_response(
+    context: &RpcContext,
+    command: &Command,
+    call: &CallContext,
+    ranges: Vec<KeyRange>,
+    bytes_max: u64,
+) -> Result<u64, Status> {
+    let measure = move |view: &dyn View| {
+        sum_over(view, &ranges, bytes_max, |key, meta| Ok(key.len() + mvcc::read_value(view, key, meta)?.value.len()))
+    };
+    match read_before(context, command, call, measure).await? {
+        bytes if bytes <= bytes_max => Ok(bytes),
+        _ => Err(Status::invalid_argument(format!(
+            "holdfast: deletion too large: prev_kv would return more than {}; delete in parts or without prev_kv, or \
+             raise --max-delete-keys",
+            ByteSize(bytes_max)
         ))),
     }
 }
@@ -201,16 +232,21 @@ async fn read_before<T: Default + Send + 'static>(
     reading.await.map_err(grpc_status::as_not_proposed)
 }
 
-/// Stops soon after `keys_max`.
-fn count_keys(view: &dyn View, ranges: &[KeyRange], keys_max: u64) -> Result<u64, EngineError> {
-    let mut keys = 0;
+/// Adds up the `size` of each key in the ranges. Stops soon after `sum_max`.
+fn sum_over(
+    view: &dyn View,
+    ranges: &[KeyRange],
+    sum_max: u64,
+    size: impl Fn(&[u8], &KeyMeta) -> Result<usize, ReadError>,
+) -> Result<u64, Status> {
+    let mut sum = 0;
     for range in ranges {
-        mvcc::scan_keys(view, range, AsOf::Newest, &mut |_, _| {
-            keys += 1;
-            Ok::<_, EngineError>(if keys > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        mvcc::scan_keys(view, range, AsOf::Newest, &mut |key, meta| {
+            sum += size(key, &meta)? as u64;
+            Ok::<_, ReadError>(if sum > sum_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
     }
-    Ok(keys)
+    Ok(sum)
 }
 
 #[cfg(test)]
