@@ -4,6 +4,9 @@
 //! flush every second, so it keeps its pages. mimalloc's own timer ignores the load, and it does not
 //! run in a process that allocates nothing. So a thread decides, like the background thread of jemalloc.
 //!
+//! Each thread also keeps pages for each size, which only it can release. When the load has ended, the threads
+//! that [`rt::broadcast()`] reaches do that. Those of RocksDB and of the pools keep theirs.
+//!
 //! `.cargo/config.toml` has a build option of mimalloc.
 
 use std::ffi::{c_int, c_long};
@@ -27,6 +30,10 @@ const BUSY_CORES_MIN: f64 = 0.25;
 const BUSY_CHECKS_PER_PURGE: u32 = 40;
 /// It purges earlier after this growth, because large buffers may not fit into the pages that it keeps.
 const GROWTH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Threads release their pages after half a second without load, so not during a short stall of the disk.
+const IDLE_CHECKS_BEFORE_RELEASE: u64 = 2;
+/// They then do so every minute.
+const IDLE_CHECKS_PER_RELEASE: u64 = 240;
 
 #[expect(unsafe_code, reason = "the crate has no safe calls for them")]
 unsafe extern "C" {
@@ -52,6 +59,10 @@ pub fn start_purging() {
             rt::sleep_blocking(CHECK_INTERVAL).await;
             if ProcessUsage::read().is_none_or(|usage| schedule.is_due(usage)) {
                 mi_collect(true);
+                // After the purge, which would otherwise delay the first of these threads.
+                if schedule.is_release_due() {
+                    rt::broadcast(|| mi_collect(true));
+                }
                 schedule.record_purge(ProcessUsage::read().map_or(0, |usage| usage.resident_bytes));
             }
         }
@@ -63,6 +74,8 @@ struct PurgeSchedule {
     /// At the last check.
     cpu_seconds: f64,
     checks_since_purge: u32,
+    /// Since the process was last busy.
+    idle_checks: u64,
     resident_bytes_after_purge: u64,
 }
 
@@ -72,9 +85,15 @@ impl PurgeSchedule {
         let cores = (cpu_seconds - self.cpu_seconds) / CHECK_INTERVAL.as_secs_f64();
         self.cpu_seconds = cpu_seconds;
         self.checks_since_purge += 1;
-        cores < BUSY_CORES_MIN
+        self.idle_checks = if cores < BUSY_CORES_MIN { self.idle_checks + 1 } else { 0 };
+        self.idle_checks > 0
             || self.checks_since_purge >= BUSY_CHECKS_PER_PURGE
             || resident_bytes >= self.resident_bytes_after_purge + GROWTH_BYTES_MAX
+    }
+
+    /// Whether the other threads should release their pages at this check.
+    fn is_release_due(&self) -> bool {
+        self.idle_checks % IDLE_CHECKS_PER_RELEASE == IDLE_CHECKS_BEFORE_RELEASE
     }
 
     fn record_purge(&mut self, resident_bytes: u64) {
@@ -112,6 +131,16 @@ mod tests {
     #[test]
     fn busy_process_purges_after_it_has_grown() {
         assert_eq!(purges(&[1000, 1000, 100, 300, 310, 300].map(|mib| (1.0, mib))), [0, 1, 4]);
+    }
+
+    #[test]
+    fn threads_release_their_pages_when_the_load_ends_and_then_rarely() {
+        let (mut schedule, mut cpu_seconds) = (PurgeSchedule::default(), 0.0);
+        let is_due = |check: &u32| {
+            cpu_seconds += if (100..400).contains(check) || *check == 405 || *check > 410 { 0.0 } else { 1.0 };
+            schedule.is_due(ProcessUsage { cpu_seconds, resident_bytes: 0 }) && schedule.is_release_due()
+        };
+        assert_eq!((0..500).filter(is_due).collect::<Vec<_>>(), [101, 341, 412]);
     }
 
     /// No other option has this default, so the test fails if a new version of mimalloc renumbers them.

@@ -55,7 +55,8 @@ pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -
     for warning in &config.warnings {
         tracing::warn!(detail = warning, "configuration warning");
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("holdfast").build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = match builder.enable_all().thread_name("holdfast").on_thread_park(rt::run_broadcast).build() {
         Ok(runtime) => runtime,
         Err(error) => {
             print::error(&format!("holdfast: runtime start failed: {error}"));

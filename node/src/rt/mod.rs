@@ -25,6 +25,8 @@ mod test_rng;
 mod trace;
 
 #[cfg(not(madsim))]
+mod broadcast;
+#[cfg(not(madsim))]
 mod isolated;
 #[cfg(not(madsim))]
 mod real;
@@ -51,6 +53,8 @@ pub use backend::{
     Elapsed, HAS_THREADS, Instant, JoinHandle, Rt, Sleep, Timeout, block_in_place, lower_thread_priority, sleep,
     sleep_blocking, spawn, spawn_blocking, spawn_thread, timeout, wall_unix_ms, yield_now,
 };
+#[cfg(not(madsim))]
+pub use broadcast::{broadcast, run_broadcast};
 pub use client_pool::{
     HeldBytes, LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions,
     essential_reads, lookups, passwords, reads, response_memory,

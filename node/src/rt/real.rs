@@ -61,7 +61,7 @@ where
 {
     std::thread::Builder::new()
         .name(name.to_owned())
-        .spawn(move || futures::executor::block_on(work))
+        .spawn(move || futures::executor::block_on(super::broadcast::with_broadcasts(work)))
         .map(|_detached| ())
 }
 

@@ -21,6 +21,7 @@ mod memtable;
 mod tests;
 mod view;
 
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +38,7 @@ use super::{
 };
 use crate::env::mutant_active;
 use crate::rt;
+use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 
 /// Default size of a memtable.
 pub const MEMTABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -276,9 +278,9 @@ impl Engine for BufferedEngine {
 }
 
 /// The thread that flushes frozen memtables.
-#[derive(Debug)]
 struct MemtableFlusher {
-    frozen: Option<mpsc::SyncSender<()>>,
+    /// The thread awaits it and does not block, so that it gets broadcasts meanwhile.
+    frozen: Option<rt::watch::Sender<()>>,
     /// Disconnected when the thread has released the buffer.
     ended: Mutex<mpsc::Receiver<()>>,
 }
@@ -289,12 +291,12 @@ impl MemtableFlusher {
         if !rt::HAS_THREADS {
             return None;
         }
-        let (wake, woken) = mpsc::sync_channel::<()>(1);
+        let (wake, mut woken) = rt::watch::channel(());
         let (running, ended) = mpsc::channel();
         let buffer = Arc::clone(buffer);
         let run = async move {
             rt::lower_thread_priority(rt::ThreadPriority::Low);
-            while woken.recv().is_ok() {
+            while woken.changed().await.is_ok() {
                 // The next write reports the error.
                 let _failed = buffer.flush_frozen();
             }
@@ -307,9 +309,15 @@ impl MemtableFlusher {
 
     fn wake(&self) {
         if let Some(frozen) = &self.frozen {
-            // A full channel means that it will check again.
-            let _is_awake = frozen.try_send(());
+            // Without the thread, the write that fills the next memtable flushes this one.
+            let _has_ended = frozen.send(());
         }
+    }
+}
+
+impl fmt::Debug for MemtableFlusher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemtableFlusher").finish_non_exhaustive()
     }
 }
 
