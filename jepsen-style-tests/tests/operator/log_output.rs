@@ -2,7 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{PipeReader, Read as _, Write as _, pipe};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use holdfast_jepsen::testbed::process::{
 
 /// The node with the broken log.
 const BROKEN: NodeIndex = 0;
+const STILL_OPEN: &str = "client connections still open at shutdown";
 /// Writing all queued lines to a blocked pipe would take much longer.
 const STOP_MAX: Duration = Duration::from_secs(30);
 /// In a shell, after SIGPIPE.
@@ -194,5 +195,16 @@ pub async fn stop_loses_no_leader() {
     assert!(cluster.terminate(0).await.success());
     let log = cluster.log_text(0);
     let (_, stop) = log.split_once("shutting down").expect("the signal is logged");
-    assert!(!stop.contains("leader lost"), "{stop}");
+    assert!(!stop.contains("leader lost") && !stop.contains(STILL_OPEN), "{stop}");
+}
+
+pub async fn stop_waits_for_frozen_client() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let mut frozen = TcpStream::connect(cluster.endpoint(0).trim_start_matches("http://")).expect("a connection");
+    frozen.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
+    // The preface of HTTP/2 and empty settings. The client then answers no ping.
+    frozen.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").expect("a preface");
+    frozen.read_exact(&mut [0; 9]).expect("the settings of the server");
+    assert!(cluster.terminate(0).await.success());
+    assert!(cluster.log_text(0).contains(STILL_OPEN));
 }

@@ -292,6 +292,11 @@ async fn member_that_stops_reports_no_lost_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shutdown_reports_a_frozen_client() {
+    log_output::stop_waits_for_frozen_client().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn compacted_history_is_freed_without_defragmentation() {
     quota::history_is_freed().await;
 }

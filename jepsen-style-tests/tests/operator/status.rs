@@ -123,7 +123,7 @@ async fn catch_up_slowly(spec: ProcessClusterSpec, progress: &str) {
     expect_status(&all, 10, &["Writes:    yes", "one more failure stops writes", progress]).await;
 
     cluster.kill9(other);
-    expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", progress]).await;
+    expect_status(&all, 11, &["Writes:    NO", "Reads:     yes", "1. CATCHING UP", progress, "to bring back"]).await;
     expect_first_alert(&cluster.endpoints(), "HoldfastNoQuorum", "docs/OPERATIONS.md#quorum-loss").await;
 
     cluster.links().set_both(End::Node(leader), End::Node(receiver), Rule::default());

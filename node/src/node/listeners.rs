@@ -115,11 +115,11 @@ impl RunningServers {
         }
     }
 
-    /// Stops accepting requests, and waits up to `drain` for those in progress.
-    pub async fn stop(&self, drain: Duration) {
+    /// Stops accepting requests, and waits up to `drain` for those in progress. Returns whether all connections have
+    /// closed. Others end with the process.
+    pub async fn stop(&self, drain: Duration) -> bool {
         self.stop_accepting();
-        // Requests that are still in progress end with the process.
-        let _some_left = rt::timeout(drain, self.done.clone()).await;
+        rt::timeout(drain, self.done.clone()).await.is_ok()
     }
 }
 

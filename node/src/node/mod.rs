@@ -248,7 +248,10 @@ impl Node {
         // Ends open streams first, because the servers would wait for them.
         let _no_receiver = self.stopping.send(true);
         let proxied = rt::timeout(DRAIN_TIMEOUT, self.inbound_calls.drain());
-        let ((), _some_left) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
+        let (is_drained, proxied) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
+        if !is_drained || proxied.is_err() {
+            tracing::info!(waited_ms = DRAIN_TIMEOUT.as_millis() as u64, "client connections still open at shutdown");
+        }
         if let Some(archiver) = &self.archiver
             && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive_last_writes(archiver))).await.unwrap_or(false)
         {
@@ -256,7 +259,7 @@ impl Node {
         }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
-        self.peers.stop(PEER_DRAIN_TIMEOUT).await;
+        let _is_drained = self.peers.stop(PEER_DRAIN_TIMEOUT).await;
         let store = Arc::clone(&self.store);
         let flushing = rt::spawn_blocking(move || store.engine().flush());
         match in_time("state flush", FLUSH_TIMEOUT, flushing).await {

@@ -62,6 +62,8 @@ pub struct Assessment {
     pub full_disks: Vec<String>,
     /// Voters that cannot acknowledge until they have caught up, with what they lack.
     catching_up: Vec<String>,
+    /// Voters that do not answer.
+    unreachable: Vec<String>,
     /// Voters that run, but cannot catch up from the witness that leads.
     pub stranded: Vec<String>,
     /// The use of the quota, if it caused the alarm.
@@ -119,6 +121,12 @@ impl Voter<'_> {
         let low = self.member.space.as_ref().filter(|space| space.level != SpaceLevel::Enough);
         let low = low.map(|space| format!("; if it needs a snapshot, that may not fit: {space}")).unwrap_or_default();
         Some(format!("{} ({}{low})", self.member.entry.member.name, self.catch_up?))
+    }
+
+    fn unreachable(&self) -> Option<String> {
+        let name = &self.member.entry.member.name;
+        let label = if name.is_empty() { self.id.to_string() } else { name.clone() };
+        (self.member.health == MemberHealth::Unreachable).then_some(label)
     }
 
     fn stranded(&self) -> Option<String> {
@@ -192,6 +200,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         zones: zones.collect(),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
         catching_up: voters.iter().filter_map(Voter::catching_up).collect(),
+        unreachable: voters.iter().filter_map(Voter::unreachable).collect(),
         stranded: voters.iter().filter_map(Voter::stranded).collect(),
         quota_excess: None,
     }
@@ -270,10 +279,15 @@ impl Assessment {
                     "CATCHING UP: {up}; writes wait until a data member has applied its log and replaces the witness"
                 )
             }
-            Availability::CatchingUp => format!(
-                "CATCHING UP: {voters_up} of {voters} voters can store writes, {quorum} needed; writes wait for {}",
-                self.catching_up.join(", ")
-            ),
+            Availability::CatchingUp => {
+                let down = (!self.unreachable.is_empty()).then(|| self.unreachable.join(", "));
+                let hint = down.map(|names| format!("; it may be faster to bring back {names}")).unwrap_or_default();
+                format!(
+                    "CATCHING UP: {voters_up} of {voters} voters can store writes, {quorum} needed; writes wait for \
+                     {}{hint}",
+                    self.catching_up.join(", ")
+                )
+            }
             Availability::NoQuorum => {
                 let stranded: String = self.stranded.iter().map(|member| format!("; not counted: {member}")).collect();
                 format!("NO QUORUM: {up}, {quorum} needed; writes and linearizable reads fail{stranded}")
@@ -447,5 +461,13 @@ mod tests {
         members[2].entry.member.role = crate::types::MemberRole::Witness;
         let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
         assert!(summary.starts_with("CATCHING UP: 2 of 3 voters up; writes wait until a data member"), "{summary}");
+    }
+
+    #[test]
+    fn outage_during_a_snapshot_names_the_voter_that_is_down() {
+        let mut members = members("a:ok* b:ok c:?");
+        members[1].catch_up = Some(CatchUp::Snapshot { sent_bytes: 1, total_bytes: 2 });
+        let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
+        assert!(summary.contains("wait for n2") && summary.ends_with("faster to bring back n3"), "{summary}");
     }
 }

@@ -445,7 +445,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             let risk = if row.catch_up == Some(CatchUp::NoSource) {
                 "it cannot catch up until then"
             } else if row.entry.is_voter {
-                "until it catches up, losing another member may stop writes"
+                "until it catches up, writes may depend on the other voters"
             } else {
                 "it has no vote"
             };
