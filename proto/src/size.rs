@@ -2,7 +2,7 @@
 
 /// Parses `4096`, `10MB`, `64MiB` as bytes. The error is a message for people.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '+').unwrap_or(text.len()));
     let unit_bytes = match unit.trim_start().to_ascii_lowercase().as_str() {
         "" | "b" => Some(1),
         "kb" => Some(1_000),
@@ -25,10 +25,10 @@ mod tests {
 
     #[test]
     fn sizes_have_decimal_and_binary_units() {
-        for (text, bytes) in [("0", 0), ("4096", 4096), ("10MB", 10_000_000), ("64MiB", 64 << 20), ("2 kb", 2000)] {
+        for (text, bytes) in [("0", 0), ("+4096", 4096), ("10MB", 10_000_000), ("64MiB", 64 << 20), ("2 kb", 2000)] {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
-        for text in ["", "MB", "1.5GB", "-1", "5M", "99999999TiB"] {
+        for text in ["", "MB", "1.5GB", "-1", "1+1", "5M", "99999999TiB"] {
             assert!(parse_size(text).is_err(), "{text}");
         }
     }
