@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use futures::{Stream, StreamExt as _, stream};
 use holdfast_client::{Client, JoinAs, Priority, Put, Txn};
 use holdfast_jepsen::testbed::process::{Hash, Load, ProcessCluster, ProcessClusterSpec, until};
 use rand::Rng;
@@ -16,6 +17,9 @@ const PUTS_IN_A_TXN: usize = 128;
 const FILLERS: usize = 4;
 /// The store is filled in parts, each with its own rate.
 const PARTS: usize = 10;
+const URGENT_KEYS: u32 = 100;
+/// In flight.
+const URGENT_WRITES_MAX: usize = 32;
 /// For operations that copy or read the whole store.
 const LIMIT: Duration = Duration::from_secs(900);
 
@@ -51,16 +55,30 @@ async fn fill(client: Client, numbers: std::ops::Range<usize>, value_bytes: usiz
     }
 }
 
-/// Adds log entries until dropped. The leader does not combine writes of P0 with the others.
+/// Yields `rate` times a second, and never for 0. A thread keeps the time, because tokio's timers count in whole
+/// milliseconds.
+fn ticks(rate: usize) -> impl Stream<Item = u32> {
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    if let Some(interval) = Duration::from_secs(1).checked_div(rate as u32) {
+        let begun = Instant::now();
+        std::thread::spawn(move || {
+            for tick in (0..).take_while(|_| !sender.is_closed()) {
+                std::thread::sleep((interval * tick).saturating_sub(begun.elapsed()));
+                let _skipped_if_late = sender.try_send(tick);
+            }
+        });
+    }
+    stream::poll_fn(move |context| receiver.poll_recv(context)).chain(stream::pending())
+}
+
+/// Adds log entries until dropped. The writes have P0 and are evenly spaced, so that the leader combines few of them.
+/// Clients that wait for their answers would all send at once, and share an entry.
 async fn write_urgently(cluster: &ProcessCluster, member: usize) {
-    let write = async |number| {
-        let client = cluster.client_of(member, LIMIT).with_priority(Priority::P0);
-        loop {
-            client.put(format!("urgent/{number}"), noise(VALUE_BYTES)).await.expect("an urgent write");
-        }
+    let client = &cluster.client_of(member, LIMIT).with_priority(Priority::P0);
+    let write = |tick| async move {
+        client.put(format!("urgent/{}", tick % URGENT_KEYS), noise(VALUE_BYTES)).await.expect("an urgent write");
     };
-    join_all((0..setting("HOLDFAST_BIG_URGENT_WRITERS", 0)).map(write)).await;
-    std::future::pending::<()>().await;
+    ticks(setting("HOLDFAST_BIG_URGENT_RATE", 0)).for_each_concurrent(URGENT_WRITES_MAX, write).await;
 }
 
 /// Waits until they are equal, so no client may write.
