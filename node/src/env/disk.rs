@@ -115,6 +115,10 @@ pub trait DiskFile: Debug + Send + Sync {
     /// and changes nothing. File systems that cannot allocate only extend it.
     fn allocate(&self, length: u64) -> io::Result<()>;
 
+    /// Passes earlier writes to the device without waiting for them, as RocksDB's `bytes_per_sync` does. Otherwise the
+    /// sync of a large file would delay those of the log. Makes nothing durable; the next sync reports errors.
+    fn start_writeback(&self) {}
+
     /// Makes earlier writes and the length durable (`fdatasync`).
     fn sync(&self) -> io::Result<()>;
 }

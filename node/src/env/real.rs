@@ -209,6 +209,15 @@ impl DiskFile for RealFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "the standard library has no call for it")]
+    fn start_writeback(&self) {
+        use std::os::fd::AsRawFd as _;
+        // SAFETY: the call takes numbers only, and the file is open. A length of 0 means all of it. The flags that wait
+        // are left out, because they would take an error away from the next sync.
+        let _only_a_hint = unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+    }
+
     fn sync(&self) -> io::Result<()> {
         crate::rt::wait_for_injected_disk();
         self.file.sync_data()

@@ -40,8 +40,6 @@ const INSTALLING_PREFIX: &str = "installing-";
 const REBUILT: &str = "rebuilt";
 /// The stored offer, beside the received files.
 const OFFER: &str = "OFFER";
-/// A file is synced after this many bytes, because a large sync would delay those of a log on the same disk.
-const BYTES_PER_SYNC: u64 = 4 * 1024 * 1024;
 /// Without an offer or a chunk for this long, the leader's transfer counts as ended.
 const LEADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -219,13 +217,14 @@ impl SnapshotReceiver {
     }
 
     fn copy(&self, from: &Path, to: &Path, length: u64) -> io::Result<()> {
-        let (from, copy) = (self.disk.open(from, OpenMode::Read)?, self.create(to)?);
+        let (from, to) = (self.disk.open(from, OpenMode::Read)?, self.create(to)?);
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut offset = 0;
         while offset < length {
             let chunk = chunk_buffer(&mut buffer, length - offset);
             from.read_exact_at(chunk, offset)?;
-            self.write_at(to, copy.as_ref(), chunk, offset)?;
+            to.write_all_at(chunk, offset)?;
+            to.start_writeback();
             offset += chunk.len() as u64;
         }
         Ok(())
@@ -314,20 +313,16 @@ impl SnapshotReceiver {
         } else if chunk.offset > open.len()? {
             return Err(invalid(format!("snapshot chunk missing: {}, before offset {}", chunk.name, chunk.offset)));
         }
-        self.write_at(&path, open.as_ref(), &chunk.data, chunk.offset)?;
+        open.write_all_at(&chunk.data, chunk.offset)?;
+        open.start_writeback();
         let is_complete = chunk.offset + chunk.data.len() as u64 == file.length;
         if is_complete { self.verify(&path, file) } else { Ok(()) }
     }
 
-    fn write_at(&self, path: &Path, file: &dyn DiskFile, data: &[u8], offset: u64) -> io::Result<()> {
-        file.write_all_at(data, offset)?;
-        let is_sync_due = offset % BYTES_PER_SYNC + data.len() as u64 >= BYTES_PER_SYNC;
-        if is_sync_due { self.sync_or_discard(path, file) } else { Ok(()) }
-    }
-
     /// After a failed sync, only the page cache may have the data. Its digest would match and the next sync would
     /// succeed, so the file must be sent again.
-    fn sync_or_discard(&self, path: &Path, file: &dyn DiskFile) -> io::Result<()> {
+    fn sync_or_discard(&self, path: &Path) -> io::Result<()> {
+        let file = self.disk.open(path, OpenMode::ReadWrite)?;
         file.sync().inspect_err(|_| {
             // First through the handle, because a newer offer may have moved the file.
             let _disk_is_broken = file.set_len(0).or_else(|_| self.disk.remove_file(path));
@@ -343,7 +338,7 @@ impl SnapshotReceiver {
             self.disk.remove_file(path)?;
             return Err(invalid(format!("{DIGEST_MISMATCH}: {}; it is fetched again", file.name)));
         }
-        self.sync_or_discard(path, self.disk.open(path, OpenMode::ReadWrite)?.as_ref())?;
+        self.sync_or_discard(path)?;
         self.verified.lock().insert(path.to_owned());
         Ok(())
     }
@@ -629,26 +624,19 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_is_durable_although_any_one_sync_of_its_file_fails() {
-        let data: Bytes = vec![7; BYTES_PER_SYNC as usize * 5 / 2].into();
-        for failed_sync in 0..3 {
-            let disk = FaultyDisk::new(1);
-            let snapshot_receiver = SnapshotReceiver::open(Arc::new(disk.clone()), "/incoming".into()).unwrap();
-            let transfer = snapshot_receiver.accept_offer(offer(10, &data), None).unwrap();
-            let send_missing = || {
-                let Some(part) = snapshot_receiver.missing_parts(&transfer)?.parts.pop() else { return Ok(()) };
-                let offsets = (part.offset..).step_by(CHUNK_BYTES);
-                data[part.offset as usize..].chunks(CHUNK_BYTES).zip(offsets).try_for_each(|(piece, offset)| {
-                    let chunk = peer::SnapshotChunk { offset, ..chunk_of(&transfer, "state", piece) };
-                    snapshot_receiver.write(&transfer, &chunk)
-                })
-            };
-            disk.fail_sync_after(failed_sync);
-            send_missing().unwrap_err();
-            send_missing().unwrap();
-            let path = snapshot_receiver.finish(&transfer).unwrap().dir.join("state");
-            disk.crash(CrashPolicy::LoseUnsynced);
-            assert!(disk.contents(&path).unwrap() == data, "data of sync {failed_sync} lost");
+    fn file_whose_sync_has_failed_is_sent_again() {
+        let disk = FaultyDisk::new(1);
+        let snapshot_receiver = SnapshotReceiver::open(Arc::new(disk.clone()), "/incoming".into()).unwrap();
+        let transfer = snapshot_receiver.accept_offer(offer(10, b"data"), None).unwrap();
+        let chunk = chunk_of(&transfer, "state", b"data");
+        disk.fail_next_sync();
+        snapshot_receiver.write(&transfer, &chunk).unwrap_err();
+        for part in snapshot_receiver.missing_parts(&transfer).unwrap().parts {
+            assert_eq!(part.offset, 0);
+            snapshot_receiver.write(&transfer, &chunk).unwrap();
         }
+        let path = snapshot_receiver.finish(&transfer).unwrap().dir.join("state");
+        disk.crash(CrashPolicy::LoseUnsynced);
+        assert_eq!(disk.contents(&path).unwrap(), b"data");
     }
 }
