@@ -107,7 +107,7 @@ impl Scan<'_> {
 pub trait View {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Like [`View::get`], but fails with [`EngineError::NotCached`] instead of reading a file.
+    /// Like [`View::get`], but fails with [`EngineError::NotCached`] instead of reading a file or waiting for a scan.
     fn get_cached(&self, _column: Column, _key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Err(EngineError::NotCached)
     }

@@ -4,6 +4,9 @@
 //! needs their order. Columns that are rarely looked up get their hashes on demand too.
 //!
 //! Batches are numbered. A view reads the rows as of its batch, and follows their links to older versions.
+//!
+//! Each column has its own lock, and counters have none. A long read has a low priority, so it may lose its core for
+//! hundreds of milliseconds while it holds a lock. The async threads, which send the heartbeats, must not wait for it.
 
 // Only for lookups, as in HashMap: no result depends on the seed.
 #![allow(clippy::disallowed_types)]
@@ -11,6 +14,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use hashbrown::HashTable;
@@ -18,7 +23,7 @@ use hashbrown::hash_table::Entry;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::storage::prefetch::prefetch;
-use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, RowCache, Scan};
+use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, EngineError, RowCache, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
 const ROW_BYTES: usize = 128;
@@ -28,6 +33,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const SHARED_ROW_BYTES_MAX: usize = CHUNK_BYTES / 8;
 /// Rows that are copied or indexed at once, so that readers and writers wait only briefly.
 const LOCKED_ROWS_MAX: usize = 1024;
+/// See [`Memtable::try_get`]. Enough for a writer that keeps its core.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(1);
 /// A new memtable reserves no more for a column. The last one may have had a batch of millions.
 const RESERVED_ROWS_MAX: usize = 128 * 1024;
 /// Size of the cache of rows that were read from the engine below.
@@ -37,7 +44,12 @@ const CURSOR_ROWS: std::ops::RangeInclusive<usize> = 8..=256;
 
 #[derive(Debug)]
 pub(super) struct Memtable {
-    rows: RwLock<Rows>,
+    /// In the order of [`Column::ALL`], like all arrays here.
+    columns: [RwLock<ColumnRows>; Column::ALL.len()],
+    /// Set when all columns have the rows of that batch.
+    last_batch: AtomicU64,
+    bytes: AtomicUsize,
+    deletions: [AtomicU64; Column::ALL.len()],
     /// The free part of each column's chunk. Only writers lock it, so readers do not wait for a copy.
     chunks: Mutex<[BytesMut; Column::ALL.len()]>,
     /// Rows as they were before the first batch of this memtable. So no write makes them stale.
@@ -46,17 +58,9 @@ pub(super) struct Memtable {
 
 impl Default for Memtable {
     fn default() -> Self {
-        Self { rows: RwLock::default(), chunks: Mutex::default(), earlier_rows: RowCache::new(EARLIER_ROWS_BYTES_MAX) }
+        let (columns, last_batch, bytes, deletions, chunks) = Default::default();
+        Self { columns, last_batch, bytes, deletions, chunks, earlier_rows: RowCache::new(EARLIER_ROWS_BYTES_MAX) }
     }
-}
-
-#[derive(Debug, Default)]
-struct Rows {
-    /// Number of the last batch.
-    batch: u64,
-    bytes: usize,
-    /// In the order of [`Column::ALL`].
-    columns: [ColumnRows; Column::ALL.len()],
 }
 
 #[derive(Debug, Default)]
@@ -70,7 +74,6 @@ struct ColumnRows {
     /// The same among the first `sorted_rows`.
     by_key: BTreeMap<Bytes, u32>,
     sorted_rows: usize,
-    deletions: u64,
     /// Whether a key was not above the one before. New events are in order, so the flush need not read their keys.
     is_unsorted: bool,
 }
@@ -141,7 +144,6 @@ fn to_position(row: usize) -> u32 {
 impl ColumnRows {
     fn push(&mut self, row: Row) {
         self.is_unsorted = self.is_unsorted || self.rows.last().is_some_and(|last| last.key() >= row.key());
-        self.deletions += u64::from(row.is_deletion);
         self.rows.push(row);
     }
 
@@ -149,6 +151,15 @@ impl ColumnRows {
     fn as_of(&self, position: u32, batch: u64) -> Option<&Row> {
         let row = |position: u32| &self.rows[position as usize];
         std::iter::successors(Some(row(position)), |newer| newer.older.map(row)).find(|row| row.batch <= batch)
+    }
+
+    /// The hash index must have the rows of `batch`.
+    fn get(&self, key: &[u8], batch: u64) -> Option<Change> {
+        if self.rows.is_empty() {
+            return None;
+        }
+        let newest = self.by_hash.find(self.hasher.hash_one(key), |&at| self.rows[at as usize].key() == key)?;
+        self.as_of(*newest, batch).map(Row::to_change)
     }
 
     fn is_indexed(&self, index: Index, batch: u64) -> bool {
@@ -227,12 +238,12 @@ impl Memtable {
     /// A memtable that replaces this one. It already has the rows of `resident`. No batch may be written meanwhile.
     pub fn next(&self, resident: &[Column]) -> Self {
         let next = Self::default();
-        for (column, last) in next.rows.write().columns.iter_mut().zip(&self.rows.read().columns) {
-            column.reserve_like(last);
+        for (column, last) in next.columns.iter().zip(&self.columns) {
+            column.write().reserve_like(&last.read());
         }
         for &column in resident {
             let last = self.indexed(column, Index::ByHash, u64::MAX);
-            let newest = last.columns[column as usize].rows.iter().filter(|row| !row.is_replaced);
+            let newest = last.rows.iter().filter(|row| !row.is_replaced);
             next.insert_flushed(column, newest.map(Row::key_and_change).filter_map(|(key, value)| Some((key, value?))));
         }
         next
@@ -242,48 +253,56 @@ impl Memtable {
     pub fn insert_flushed(&self, column: Column, rows: impl IntoIterator<Item = (Bytes, Bytes)>) {
         let chunk = &mut self.chunks.lock()[column as usize];
         let rows = rows.into_iter().map(|(key, value)| Row::copy_into(chunk, &key, Some(&value)));
-        let column = &mut self.rows.write().columns[column as usize];
+        let mut column = self.columns[column as usize].write();
         rows.for_each(|row| column.push(row));
+        // Otherwise the first lookup would take the write lock.
+        while !column.is_indexed(Index::ByHash, 0) {
+            column.hash_some();
+        }
     }
 
     /// Views get all rows of the batch at once, with its number. Until then, readers only wait for a piece of it.
     pub fn write(&self, batch: &Batch) {
         let (mut chunks, number) = (self.chunks.lock(), self.last_batch() + 1);
-        self.reserve_for(batch);
-        for ops in batch.ops().chunks(LOCKED_ROWS_MAX) {
-            let copy = |op: &BatchOp| {
-                let (column, key, value) = match op {
-                    BatchOp::Put { column, key, value } => (*column as usize, key, Some(&**value)),
-                    BatchOp::Delete { column, key } => (*column as usize, key, None),
-                };
-                (column, Row { batch: number, ..Row::copy_into(&mut chunks[column], key, value) })
+        let mut row_counts = [0; Column::ALL.len()];
+        for BatchOp::Put { column, .. } | BatchOp::Delete { column, .. } in batch.ops() {
+            row_counts[*column as usize] += 1;
+        }
+        let mut pieces = row_counts.map(|count: usize| Vec::with_capacity(count.min(LOCKED_ROWS_MAX)));
+        for op in batch.ops() {
+            let (column, key, value) = match op {
+                BatchOp::Put { column, key, value } => (*column, key, Some(&**value)),
+                BatchOp::Delete { column, key } => (*column, key, None),
             };
-            let copied: Vec<(usize, Row)> = ops.iter().map(copy).collect();
-            let mut table = self.rows.write();
-            for (column, row) in copied {
-                table.bytes += row.data.len() + ROW_BYTES;
-                table.columns[column].push(row);
-            }
-            for column in Column::ALL.into_iter().filter(|column| !column.is_rarely_looked_up()) {
-                table.columns[column as usize].index_some(Index::ByHash);
+            let (piece, later_rows) = (&mut pieces[column as usize], &mut row_counts[column as usize]);
+            piece.push(Row { batch: number, ..Row::copy_into(&mut chunks[column as usize], key, value) });
+            *later_rows -= 1;
+            if piece.len() == LOCKED_ROWS_MAX || *later_rows == 0 {
+                self.append(column, piece, *later_rows);
             }
         }
-        self.rows.write().batch = number;
+        self.last_batch.store(number, Ordering::Release);
     }
 
-    /// Grows each column once. Growing in steps would move the rows of a large batch while readers wait.
-    fn reserve_for(&self, batch: &Batch) {
-        let mut added = [0; Column::ALL.len()];
-        for BatchOp::Put { column, .. } | BatchOp::Delete { column, .. } in batch.ops() {
-            added[*column as usize] += 1;
+    /// Empties `piece` into its column. Reserves space for the later rows of the batch too, because growing in steps
+    /// would move the rows of a large batch while readers wait.
+    fn append(&self, column: Column, piece: &mut Vec<Row>, later_rows: usize) {
+        let deletions = piece.iter().filter(|row| row.is_deletion).count();
+        self.deletions[column as usize].fetch_add(deletions as u64, Ordering::Relaxed);
+        self.bytes.fetch_add(piece.iter().map(|row| row.data.len() + ROW_BYTES).sum(), Ordering::Relaxed);
+        let (added, mut locked) = (piece.len() + later_rows, self.columns[column as usize].write());
+        locked.rows.reserve(added);
+        piece.drain(..).for_each(|row| locked.push(row));
+        if !column.is_rarely_looked_up() {
+            locked.reserve_hashes(added);
+            locked.hash_some();
         }
-        let mut table = self.rows.write();
-        for ((column, rows), added) in Column::ALL.into_iter().zip(&mut table.columns).zip(added) {
-            rows.rows.reserve(added);
-            if !column.is_rarely_looked_up() {
-                rows.reserve_hashes(added);
-            }
-        }
+    }
+
+    /// Like a scan that has lost its core while it sorts, until the result is dropped.
+    #[cfg(test)]
+    pub fn stall_column(&self, column: Column) -> impl Sized {
+        self.columns[column as usize].write()
     }
 
     /// Writes wait until the result is dropped.
@@ -294,44 +313,45 @@ impl Memtable {
 
     /// The number of the last batch. 0 before the first.
     pub fn last_batch(&self) -> u64 {
-        self.rows.read().batch
+        self.last_batch.load(Ordering::Acquire)
     }
 
     /// `None` if the row had not been written here before the end of `batch`.
     pub fn get(&self, column: Column, key: &[u8], batch: u64) -> Option<Change> {
-        let table = self.indexed(column, Index::ByHash, batch);
-        let column = &table.columns[column as usize];
-        if column.rows.is_empty() {
-            return None;
-        }
-        let newest = column.by_hash.find(column.hasher.hash_one(key), |&at| column.rows[at as usize].key() == key)?;
-        column.as_of(*newest, batch).map(Row::to_change)
+        self.indexed(column, Index::ByHash, batch).get(key, batch)
+    }
+
+    /// Like [`Self::get`], but fails instead of waiting long for the column, or indexing it.
+    pub fn try_get(&self, column: Column, key: &[u8], batch: u64) -> Result<Option<Change>, EngineError> {
+        // A recursive read overtakes a writer that waits for a scan.
+        let locked = self.columns[column as usize].try_read_recursive_for(LOCK_WAIT_MAX);
+        let indexed = locked.filter(|rows| rows.is_indexed(Index::ByHash, batch));
+        indexed.map(|rows| rows.get(key, batch)).ok_or(EngineError::NotCached)
     }
 
     pub fn bytes(&self) -> usize {
-        self.rows.read().bytes
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Deletions in the column with the most.
     pub fn deletions(&self) -> u64 {
-        let rows = self.rows.read();
         let columns = Column::ALL.into_iter().filter(|column| column.is_slowed_by_deletions());
-        columns.map(|column| rows.columns[column as usize].deletions).max().unwrap_or(0)
+        columns.map(|column| self.deletions[column as usize].load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 
     /// The newest changes, sorted by column and key. No batch may be written meanwhile.
     pub fn to_batch(&self) -> Batch {
-        let mut batch = Batch::with_capacity(self.rows.read().columns.iter().map(|column| column.rows.len()).sum());
+        let mut batch = Batch::with_capacity(self.columns.iter().map(|column| column.read().rows.len()).sum());
         for column in Column::ALL {
-            let row_count = self.rows.read().columns[column as usize].rows.len();
+            let row_count = self.columns[column as usize].read().rows.len();
             let mut changes: Vec<(Bytes, Change)> = Vec::with_capacity(row_count);
             for first in (0..row_count).step_by(LOCKED_ROWS_MAX) {
-                let table = self.rows.read();
-                let some = table.columns[column as usize].rows[first..].iter().take(LOCKED_ROWS_MAX);
+                let locked = self.columns[column as usize].read();
+                let some = locked.rows[first..].iter().take(LOCKED_ROWS_MAX);
                 // The engine below has the rows from before the first batch.
                 changes.extend(some.filter(|row| row.batch > 0 && !row.is_replaced).map(Row::key_and_change));
             }
-            if self.rows.read().columns[column as usize].is_unsorted {
+            if self.columns[column as usize].read().is_unsorted {
                 // The sort is stable, so the newest version of a key is then its first.
                 changes.reverse();
                 changes.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -349,7 +369,7 @@ impl Memtable {
 
     /// The changes of a scan as of `batch`.
     pub fn cursor(&self, column: Column, scan: Scan<'_>, batch: u64) -> MemtableCursor<'_> {
-        let is_untouched = self.rows.read().columns[column as usize].rows.is_empty();
+        let is_untouched = self.columns[column as usize].read().rows.is_empty();
         let to = scan.to.map_or(Bound::Unbounded, |to| Bound::Excluded(Bytes::copy_from_slice(to)));
         MemtableCursor {
             table: self,
@@ -362,16 +382,16 @@ impl Memtable {
         }
     }
 
-    /// Locks the rows, once `index` has those of `column` up to the end of `batch`.
-    fn indexed(&self, column: Column, index: Index, batch: u64) -> RwLockReadGuard<'_, Rows> {
+    /// Locks a column, once `index` has its rows up to the end of `batch`.
+    fn indexed(&self, column: Column, index: Index, batch: u64) -> RwLockReadGuard<'_, ColumnRows> {
         loop {
-            let rows = self.rows.read();
-            if rows.columns[column as usize].is_indexed(index, batch) {
+            let rows = self.columns[column as usize].read();
+            if rows.is_indexed(index, batch) {
                 return rows;
             }
             drop(rows);
-            let mut rows = self.rows.write();
-            rows.columns[column as usize].index_some(index);
+            let mut rows = self.columns[column as usize].write();
+            rows.index_some(index);
             // Otherwise this thread would take the lock again before those that wait.
             RwLockWriteGuard::unlock_fair(rows);
         }
@@ -398,8 +418,7 @@ impl MemtableCursor<'_> {
         if wanted == 0 || is_empty(&self.range) {
             return;
         }
-        let table = self.table.indexed(self.column, Index::ByKey, self.batch);
-        let column = &table.columns[self.column as usize];
+        let column = self.table.indexed(self.column, Index::ByKey, self.batch);
         let mut range = column.by_key.range(self.range.clone());
         // Rows that are newer than the view count too: there may be a million.
         let mut visited = 0;

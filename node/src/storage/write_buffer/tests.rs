@@ -147,6 +147,27 @@ fn reads_do_not_wait_for_a_long_write() {
     assert_eq!(last(&buffer.view()), Some(1));
 }
 
+#[test]
+fn reads_of_async_threads_do_not_wait_for_a_stalled_scan() {
+    let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
+    buffer.write_to_active(&batch(0));
+    let (active, (answer, answered), key) = (buffer.active(), mpsc::channel(), 0_u64.to_be_bytes());
+    std::thread::scope(|scope| {
+        let stalled = active.stall_column(Column::History);
+        scope.spawn(|| buffer.write_to_active(&batch(1)));
+        scope.spawn(|| {
+            let view = buffer.view();
+            assert_eq!(view.get(Column::Meta, b"last").unwrap().unwrap(), key[..]);
+            assert!(active.bytes() > 0 && active.deletions() == 0);
+            answer.send(view.get_cached(Column::History, &key))
+        });
+        let read = answered.recv_timeout(Duration::from_secs(10));
+        drop(stalled);
+        assert!(matches!(read, Ok(Err(EngineError::NotCached))), "{read:?}");
+    });
+    assert!(buffer.view().get_cached(Column::History, &key).unwrap().is_some());
+}
+
 /// Small rows share a chunk and large ones do not. Batches are written and indexed in pieces.
 #[test]
 fn every_version_is_found_by_either_index_and_the_newest_is_flushed() {

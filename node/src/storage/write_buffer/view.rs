@@ -41,22 +41,36 @@ const CACHED_LOOKUPS_MAX: usize = 8;
 /// A larger row would displace many others.
 const CACHED_ROW_BYTES_MAX: usize = 2048;
 
+#[derive(Clone, Copy)]
+enum Lookup {
+    Blocking,
+    NonBlocking,
+}
+
 impl BufferedView<'_> {
-    /// Calls `get_from_base` if no memtable has the row, or has cached it.
-    fn get_or_else(
-        &self,
-        column: Column,
-        key: &[u8],
-        get_from_base: impl FnOnce() -> Result<Option<Bytes>, EngineError>,
-    ) -> Result<Option<Bytes>, EngineError> {
+    /// Reads from the engine below if no memtable has the row, or has cached it.
+    fn look_up(&self, column: Column, key: &[u8], mode: Lookup) -> Result<Option<Bytes>, EngineError> {
+        let is_resident = self.resident.contains(&column);
         for MemtableView { table, batch } in std::iter::once(&self.active).chain(&self.frozen) {
-            if let Some(change) = table.get(column, key, *batch) {
+            let found = match mode {
+                // Async threads read these rows in both modes, and rely on finding them in memory.
+                _ if is_resident => {
+                    table.try_get(column, key, *batch).unwrap_or_else(|_| table.get(column, key, *batch))
+                }
+                Lookup::NonBlocking => table.try_get(column, key, *batch)?,
+                Lookup::Blocking => table.get(column, key, *batch),
+            };
+            if let Some(change) = found {
                 return Ok(change);
             }
         }
-        if self.resident.contains(&column) {
+        if is_resident {
             return Ok(None);
         }
+        let get_from_base = || match mode {
+            Lookup::Blocking => self.base.get(column, key),
+            Lookup::NonBlocking => self.base.get_cached(column, key),
+        };
         if self.base_lookups.replace(self.base_lookups.get() + 1) >= CACHED_LOOKUPS_MAX {
             return get_from_base();
         }
@@ -74,11 +88,11 @@ impl BufferedView<'_> {
 
 impl View for BufferedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.get_or_else(column, key, || self.base.get(column, key))
+        self.look_up(column, key, Lookup::Blocking)
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.get_or_else(column, key, || self.base.get_cached(column, key))
+        self.look_up(column, key, Lookup::NonBlocking)
     }
 
     fn seek_scan(
