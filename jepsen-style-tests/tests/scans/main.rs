@@ -1,6 +1,7 @@
 //! Many clients read all keys at once, while others write and keep leases alive.
 //!
 //! HOLDFAST_SCAN_CLIENTS and HOLDFAST_SCAN_KEYS set the numbers; the published results use 600 and 1,000,000.
+//! HOLDFAST_SCAN_BUSY_THREADS adds threads that compete with the members for the cores.
 
 #![cfg(not(madsim))]
 
@@ -158,6 +159,9 @@ async fn scans_of_all_keys_cost_no_leadership_and_delay_no_writes() {
         })
         .collect();
     let end = Instant::now() + SCANNING;
+    for _ in 0..number("HOLDFAST_SCAN_BUSY_THREADS", 0) {
+        std::thread::spawn(move || while Instant::now() < end {});
+    }
     let mut latencies = join_all((0..WRITERS).map(|writer| write_until(&cluster, writer, end))).await.concat();
     scans.is_ended.store(true, Ordering::Relaxed);
     scanners.iter().for_each(tokio::task::JoinHandle::abort);
@@ -180,6 +184,9 @@ async fn scans_of_all_keys_cost_no_leadership_and_delay_no_writes() {
     assert!(keeper.remaining() > Duration::ZERO, "the lease was lost");
     assert!(p99 < PUT_P99_MAX, "puts took {p99:?}");
     assert!(answered > 0, "no scan was answered, so nothing was tested");
+    let threads = cluster.nice_values(leader);
+    assert!(threads.iter().any(|(name, _)| name == "reads-long"), "{threads:?}");
+    assert!(threads.iter().all(|(_, nice)| *nice == threads[0].1), "a lock's owner could starve: {threads:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

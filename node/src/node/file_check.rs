@@ -172,12 +172,12 @@ impl FileCheck {
         Ok(())
     }
 
-    /// On a thread that only gets the processor and disk time that nothing else needs.
+    /// On a thread that only gets the disk time that nothing else needs.
     async fn verify_state(&self, scope: Scope) -> Result<(), EngineError> {
         let (done, result) = oneshot::channel();
         let (store, disk): (Arc<Store>, _) = (Arc::clone(self.ops.store()), Arc::clone(&self.disk));
         let work = async move {
-            rt::lower_thread_priority(rt::ThreadPriority::Idle);
+            rt::lower_thread_priority(rt::ThreadPriority::IdleDisk);
             let verified = rt::block_in_place(|| {
                 let dir = store.engine_dir();
                 store.engine().verify()?;

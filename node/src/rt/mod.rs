@@ -92,15 +92,18 @@ pub mod watch {
     }
 }
 
-/// Of threads whose work is not urgent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Of threads whose work is not urgent. Each includes the one before.
+///
+/// All keep their share of the processor, because they share locks with the async threads, also inside RocksDB. With a
+/// higher nice value, a busy machine would hold up a lock's owner, and so the heartbeats, for an election timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ThreadPriority {
-    /// A third of the processor time of a normal thread, if both compete.
+    /// A normal thread that wakes up preempts it.
     Low,
-    /// A tenth of the processor time of a normal thread, which also preempts it, and never on the first core.
+    /// It never runs on the first core.
     Background,
-    /// Only the processor and disk time that nothing else needs.
-    Idle,
+    /// It gets only the disk time that nothing else needs.
+    IdleDisk,
 }
 
 /// This node's monotonic clock.

@@ -66,32 +66,30 @@ where
 }
 
 /// Lets other threads go first, for good. For work inside [`spawn_thread`].
-#[cfg_attr(target_os = "linux", expect(unsafe_code, reason = "the standard library has no call for it"))]
+#[cfg(target_os = "linux")]
 pub fn lower_thread_priority(priority: ThreadPriority) {
-    #[cfg(target_os = "linux")]
-    {
-        const WHO_THREAD: libc::c_int = 1;
-        const CLASS_IDLE: libc::c_int = 3 << 13;
-        let nice = match priority {
-            ThreadPriority::Low => 5,
-            ThreadPriority::Background => 10,
-            ThreadPriority::Idle => 19,
-        };
-        // SAFETY: both calls take numbers only, and 0 means the calling thread. A failure changes nothing.
-        unsafe {
-            let _processor = libc::setpriority(libc::PRIO_PROCESS, 0, nice);
-            if priority == ThreadPriority::Idle {
-                let _disk = libc::syscall(libc::SYS_ioprio_set, WHO_THREAD, 0, CLASS_IDLE);
-            }
-        }
-        if priority == ThreadPriority::Background {
-            become_preemptible();
-            leave_first_core();
-        }
+    become_preemptible();
+    if priority >= ThreadPriority::Background {
+        leave_first_core();
+    }
+    if priority >= ThreadPriority::IdleDisk {
+        use_idle_disk_time();
     }
 }
 
-/// A nice value alone lets this thread finish its time slice. Since Linux 6.12, threads with a shorter one preempt it.
+#[cfg(not(target_os = "linux"))]
+pub fn lower_thread_priority(_priority: ThreadPriority) {}
+
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library has no call for it")]
+fn use_idle_disk_time() {
+    const WHO_THREAD: libc::c_int = 1;
+    const CLASS_IDLE: libc::c_int = 3 << 13;
+    // SAFETY: the call takes numbers only, and 0 means the calling thread. A failure changes nothing.
+    let _failed = unsafe { libc::syscall(libc::SYS_ioprio_set, WHO_THREAD, 0, CLASS_IDLE) };
+}
+
+/// This thread preempts no other. Since Linux 6.12, the others also preempt it, because their time slice is shorter.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library has no call for it")]
 fn become_preemptible() {

@@ -138,6 +138,19 @@ impl ProcessCluster {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of KiB") * 1024
     }
 
+    /// The name and the nice value of each thread.
+    pub fn nice_values(&self, index: NodeIndex) -> Vec<(String, i32)> {
+        let threads = format!("/proc/{}/task", self.nodes[index].pid().expect("the node runs"));
+        let threads = std::fs::read_dir(threads).expect("the threads are listed").flatten();
+        // A thread may have ended since the listing.
+        let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+        let parse = |stat: &str| {
+            let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+            Some((name.to_owned(), fields.split_whitespace().nth(16)?.parse().ok()?))
+        };
+        stats.map(|stat| parse(&stat).expect("the format of proc_pid_stat(5)")).collect()
+    }
+
     /// Without paused nodes.
     pub async fn hashes(&mut self) -> Vec<(NodeIndex, Result<Hash, String>)> {
         let awake: Vec<_> =

@@ -3,14 +3,11 @@
 // Implements a replacement for a banned call.
 #![allow(clippy::disallowed_methods)]
 
-use std::cell::Cell;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Weak};
-use std::thread::Thread;
-use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
@@ -71,13 +68,6 @@ pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
     }
 }
 
-/// See [`Shared::lock`].
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_micros(20);
-
-thread_local! {
-    static HAS_LOW_PRIORITY: Cell<bool> = const { Cell::new(false) };
-}
-
 pub struct ClientPool {
     shared: Arc<Shared>,
 }
@@ -89,6 +79,8 @@ struct Shared {
     /// `None`: the normal one.
     background_priority: Option<ThreadPriority>,
     state: Mutex<State>,
+    /// By [`Group`]. Notified when a thread may find work.
+    changed: [Condvar; 2],
     /// While it is full, only short reads start.
     memory: Arc<ResponseMemory>,
 }
@@ -105,14 +97,6 @@ struct State {
 struct Threads {
     started: usize,
     busy: usize,
-    /// Parked until there may be work. A condition variable would put them in the queue for the lock.
-    idle: Vec<Thread>,
-}
-
-impl Threads {
-    fn wake_all(&mut self) {
-        self.idle.drain(..).for_each(|thread| thread.unpark());
-    }
 }
 
 impl ClientPool {
@@ -122,17 +106,20 @@ impl ClientPool {
             let shared = Weak::clone(shared);
             let memory = ResponseMemory::new(RESPONSE_BYTES_MAX, move || {
                 if let Some(shared) = shared.upgrade() {
-                    shared.lock().threads[Group::Background as usize].wake_all();
+                    // Locked, so that no thread misses it between its check and its wait.
+                    let _state = shared.state.lock();
+                    shared.changed[Group::Background as usize].notify_all();
                 }
             });
-            Shared { name, threads_max, background_priority, state: Mutex::default(), memory }
+            let (state, changed) = Default::default();
+            Shared { name, threads_max, background_priority, state, changed, memory }
         });
         Self { shared }
     }
 
     /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
     pub fn reserve(&self, info: ReadInfo) -> Result<Option<ReadPlace>, NotRun> {
-        self.shared.lock().queues.reserve(info)
+        self.shared.state.lock().queues.reserve(info)
     }
 
     /// Runs a read, possibly several times until it is complete. It must count its rows.
@@ -171,36 +158,23 @@ impl ClientPool {
 
     #[cfg(test)]
     pub(super) fn overload(&self, queue: usize) {
-        self.shared.lock().queues.overload(queue, Duration::from_millis(100));
+        self.shared.state.lock().queues.overload(queue, std::time::Duration::from_millis(100));
     }
 }
 
 impl Drop for ClientPool {
     fn drop(&mut self) {
-        let mut state = self.shared.lock();
-        state.is_closed = true;
-        state.threads.iter_mut().for_each(Threads::wake_all);
+        self.shared.state.lock().is_closed = true;
+        for changed in &self.shared.changed {
+            changed.notify_all();
+        }
     }
 }
 
 impl Shared {
-    /// A thread of low priority polls instead of queuing. It may get no core for hundreds of milliseconds when its turn
-    /// comes, and the async threads behind it would send no heartbeats meanwhile.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        if !HAS_LOW_PRIORITY.get() {
-            return self.state.lock();
-        }
-        loop {
-            match self.state.try_lock() {
-                Some(state) => return state,
-                None => std::thread::sleep(LOCK_RETRY_INTERVAL),
-            }
-        }
-    }
-
     /// Returns false if the job is rejected.
     fn push(self: &Arc<Self>, job: Job) -> Result<bool, NotRun> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.queues.push(job) {
             return Ok(false);
         }
@@ -225,9 +199,7 @@ impl Shared {
                 Err(_) => {}
             }
         }
-        if let Some(thread) = threads.idle.pop() {
-            thread.unpark();
-        }
+        self.changed[group as usize].notify_one();
         Ok(())
     }
 
@@ -239,9 +211,8 @@ impl Shared {
     fn run_thread(self: Arc<Self>, group: Group) {
         if let (Group::Background, Some(priority)) = (group, self.background_priority) {
             rt::lower_thread_priority(priority);
-            HAS_LOW_PRIORITY.set(true);
         }
-        let (current, mut state) = (std::thread::current(), self.lock());
+        let mut state = self.state.lock();
         loop {
             let next = state.queues.take(group, None, self.memory.is_full());
             if group == Group::Foreground {
@@ -251,20 +222,11 @@ impl Shared {
             match next {
                 Some(job) => {
                     state.threads[group as usize].busy += 1;
-                    drop(state);
-                    self.run(job);
-                    state = self.lock();
+                    MutexGuard::unlocked(&mut state, || self.run(job));
                     state.threads[group as usize].busy -= 1;
                 }
                 None if state.is_closed => return,
-                None => {
-                    state.threads[group as usize].idle.push(current.clone());
-                    drop(state);
-                    std::thread::park();
-                    state = self.lock();
-                    // It is still listed after a spurious wakeup.
-                    state.threads[group as usize].idle.retain(|thread| thread.id() != current.id());
-                }
+                None => self.changed[group as usize].wait(&mut state),
             }
         }
     }
@@ -272,7 +234,7 @@ impl Shared {
     fn run(&self, mut job: Job) {
         let (queue, caller) = (job.queue, Arc::clone(&job.caller));
         let pause = |rows| {
-            self.lock().queues.record_pause(queue, rows);
+            self.state.lock().queues.record_pause(queue, rows);
             while let Some(shorter) = self.take_shorter(queue) {
                 self.run(shorter);
             }
@@ -284,12 +246,12 @@ impl Shared {
             STEPS => (0, STEP_ROWS),
             _ => (attempt.rows.get(), attempt.rows_since_pause()),
         };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.queues.charge(queue, charged);
         state.queues.finish(job, rows, is_done);
     }
 
     fn take_shorter(&self, queue: usize) -> Option<Job> {
-        self.lock().queues.take(Group::of(queue), Some(queue), self.memory.is_full())
+        self.state.lock().queues.take(Group::of(queue), Some(queue), self.memory.is_full())
     }
 }

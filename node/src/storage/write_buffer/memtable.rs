@@ -6,7 +6,7 @@
 //! Batches are numbered. A view reads the rows as of its batch, and follows their links to older versions.
 //!
 //! Each column has its own lock, and counters have none. A long read has a low priority, so it may lose its core for
-//! hundreds of milliseconds while it holds a lock. The async threads, which send the heartbeats, must not wait for it.
+//! tens of milliseconds while it holds a lock. The async threads, which send the heartbeats, should not wait for it.
 
 // Only for lookups, as in HashMap: no result depends on the seed.
 #![allow(clippy::disallowed_types)]
@@ -299,10 +299,10 @@ impl Memtable {
         }
     }
 
-    /// Like a scan that has lost its core while it sorts, until the result is dropped.
+    /// For tests that hold a column like a scan that has lost its core.
     #[cfg(test)]
-    pub fn stall_column(&self, column: Column) -> impl Sized {
-        self.columns[column as usize].write()
+    pub fn column_lock(&self, column: Column) -> &RwLock<impl Sized> {
+        &self.columns[column as usize]
     }
 
     /// Writes wait until the result is dropped.

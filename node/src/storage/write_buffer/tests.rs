@@ -148,12 +148,28 @@ fn reads_do_not_wait_for_a_long_write() {
 }
 
 #[test]
+fn cached_read_overtakes_a_write_that_waits_for_a_scan() {
+    let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
+    buffer.write_to_active(&batch(0));
+    let (active, key) = (buffer.active(), 0_u64.to_be_bytes());
+    let (column, expected) = (active.column_lock(Column::History), buffer.view().get(Column::History, &key).unwrap());
+    std::thread::scope(|scope| {
+        let _scan = column.read();
+        scope.spawn(|| buffer.write_to_active(&batch(1)));
+        while column.try_read().is_some() {
+            std::thread::yield_now();
+        }
+        assert_eq!(buffer.view().get_cached(Column::History, &key).unwrap(), expected);
+    });
+}
+
+#[test]
 fn reads_of_async_threads_do_not_wait_for_a_stalled_scan() {
     let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
     buffer.write_to_active(&batch(0));
     let (active, (answer, answered), key) = (buffer.active(), mpsc::channel(), 0_u64.to_be_bytes());
     std::thread::scope(|scope| {
-        let stalled = active.stall_column(Column::History);
+        let stalled = active.column_lock(Column::History).write();
         scope.spawn(|| buffer.write_to_active(&batch(1)));
         scope.spawn(|| {
             let view = buffer.view();
