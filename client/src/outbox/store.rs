@@ -232,12 +232,20 @@ impl Drop for Store {
 
 /// Creates the directory and its missing parents durably, for their owner only.
 pub(super) fn create_dir(dir: &Path) -> Result<(), OutboxError> {
+    create_dir_with(dir, |parent| File::open(parent)?.sync_all())
+}
+
+pub(super) fn create_dir_with(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), OutboxError> {
     let dir = std::path::absolute(dir).map_err(failed_at(dir))?;
     let missing = dir.ancestors().take_while(|path| !path.exists()).count();
-    DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(failed_at(&dir))?;
-    let sync = |parent| File::open(parent).and_then(|file| file.sync_all()).map_err(failed_at(parent));
+    let create = || {
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(failed_at(&dir))?;
+        dir.ancestors().skip(1).take(missing).try_for_each(|parent| sync(parent).map_err(failed_at(parent)))
+    };
+    // The next call would take directories that are left for durable.
+    create().inspect_err(|_| dir.ancestors().take(missing).for_each(|new| drop(fs::remove_dir(new))))?;
     let _only_for_operators = File::create_new(dir.join(MARKER));
-    dir.ancestors().skip(1).take(missing).try_for_each(sync)
+    Ok(())
 }
 
 /// Fails for a directory that no application has opened, so that a wrong path does not look like an empty outbox.

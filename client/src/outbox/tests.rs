@@ -208,3 +208,13 @@ fn unreadable_file_becomes_dead_letter() {
     let records = store::read_records(dir.path()).expect("read");
     assert!(matches!(records[1].dead_letter, Some(DeadLetter::Corrupt(_))), "{records:?}");
 }
+
+#[test]
+fn directory_whose_sync_failed_is_not_trusted() {
+    let root = tempdir().expect("a directory");
+    for _attempt in 0..2 {
+        let created = store::create_dir_with(&root.path().join("a/b"), |_| Err(std::io::Error::other("broken disk")));
+        created.expect_err("no sync has succeeded");
+    }
+    assert!(root.path().exists());
+}

@@ -259,6 +259,15 @@ fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64
     let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
     let file = disk.open(path, mode)?;
     let length = file.len()?;
+    // Lines are written only after this sync, so a file with lines has a durable name.
+    if length == 0 {
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        match disk.sync_dir(dir) {
+            // The member may have access to the file only.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+            synced => synced?,
+        }
+    }
     Ok((file, length))
 }
 
@@ -359,5 +368,17 @@ mod tests {
         assert_eq!(length(&folder.path().join("audit.log.1")), "three\n".len() as u64);
         assert_eq!(length(&path), "four\n".len() as u64);
         assert_eq!(RealDisk.list(folder.path()).unwrap(), ["audit.log", "audit.log.1"]);
+    }
+
+    #[test]
+    fn new_and_rotated_files_survive_a_power_cut() {
+        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
+        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
+        for line in ["first\n", "second\n"] {
+            AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append(line).unwrap();
+            disk.crash_keeping(0);
+            assert_eq!(disk.contents(&path).as_deref(), Some(line.as_bytes()));
+        }
+        assert_eq!(disk.contents(Path::new("/audit.1")).unwrap(), b"first\n");
     }
 }

@@ -31,6 +31,17 @@ fn with_path(path: &Path, error: &io::Error) -> io::Error {
     }
 }
 
+/// Syncs the parents, which store the new names. After an error it removes the new directories, because the next call
+/// would take them for durable.
+fn create_synced_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+    // So that a relative path has a parent too.
+    let dir = Path::new(".").join(dir);
+    let missing = dir.ancestors().take_while(|dir| !dir.is_dir()).count();
+    let created = fs::create_dir_all(&dir).map_err(|error| with_path(&dir, &error));
+    let synced = created.and_then(|()| dir.ancestors().skip(1).take(missing).try_for_each(sync));
+    synced.inspect_err(|_| dir.ancestors().take(missing).for_each(|new| drop(fs::remove_dir(new))))
+}
+
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut options = OpenOptions::new();
@@ -49,17 +60,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        let missing: Vec<&Path> =
-            dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()).collect();
-        fs::create_dir_all(dir).map_err(|error| with_path(dir, &error))?;
-        // Parents store the new names, so sync them.
-        for created in missing {
-            match created.parent() {
-                Some(parent) if !parent.as_os_str().is_empty() => self.sync_dir(parent)?,
-                _ => self.sync_dir(Path::new("."))?,
-            }
-        }
-        Ok(())
+        create_synced_dirs(dir, |parent| self.sync_dir(parent))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -280,4 +281,24 @@ pub fn restart_now() -> io::Error {
         _ => "/proc/self/exe".into(),
     };
     std::process::Command::new(program).arg0(name).args(arguments).exec()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn new_directories_are_synced_again_after_a_failed_sync() {
+        let (root, synced) = (tempfile::tempdir().unwrap(), RefCell::new(Vec::new()));
+        let dir = root.path().join("a/b");
+        create_synced_dirs(&dir, |_| Err(Errno::IO.into())).unwrap_err();
+        let record = |parent: &Path| {
+            synced.borrow_mut().push(parent.to_owned());
+            Ok(())
+        };
+        create_synced_dirs(&dir, record).unwrap();
+        assert_eq!(synced.take(), [root.path().join("a"), root.path().to_owned()]);
+    }
 }
