@@ -107,14 +107,13 @@ pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) 
     if rows.attached.iter().any(|(id, _)| !has_space(counts, *id, added, limits.delete_keys_max)) {
         Box::pin(require_small_leases(context, command, call, rows.attached)).await?;
     }
-    if !rows.deleted_ranges.is_empty() && counts.total().is_none_or(|keys| keys > limits.delete_keys_max) {
-        let keys = Box::pin(require_few_keys(context, command, call, rows.deleted_ranges)).await?;
-        bytes = bytes.saturating_add(deletion_bytes(keys));
-    }
-    let may_be_too_much = |keys: u64| keys.saturating_mul(limits.request_bytes_max as u64) > value_bytes_max;
-    if !rows.returned_ranges.is_empty() && counts.total().is_none_or(may_be_too_much) {
-        let returned = require_small_response(context, command, call, rows.returned_ranges, value_bytes_max);
-        bytes = bytes.saturating_add(Box::pin(returned).await?);
+    if !rows.deleted_ranges.is_empty() {
+        let keys = counts.total().unwrap_or(u64::MAX);
+        let may_return_too_much = keys.saturating_mul(limits.request_bytes_max as u64) > value_bytes_max;
+        let counted = if keys > limits.delete_keys_max { rows.deleted_ranges } else { Vec::new() };
+        let returned = if may_return_too_much { rows.returned_ranges } else { Vec::new() };
+        let deletion = require_small_deletion(context, command, call, counted, returned, value_bytes_max);
+        bytes = bytes.saturating_add(Box::pin(deletion).await?);
     }
     Ok(bytes)
 }
@@ -172,40 +171,34 @@ async fn require_small_values(
     )))
 }
 
-/// Returns the number of keys in the ranges.
-async fn require_few_keys(
+/// Limits the keys of the `counted` ranges, and the bytes of the `returned` ones. Returns the memory that both need.
+async fn require_small_deletion(
     context: &RpcContext,
     command: &Command,
     call: &CallContext,
-    ranges: Vec<KeyRange>,
-) -> Result<u64, Status> {
-    let keys_max = context.ops().limits().delete_keys_max;
-    match read_before(context, command, call, move |view| sum_over(view, &ranges, keys_max, |_, _| Ok(1))).await? {
-        keys if keys <= keys_max => Ok(keys),
-        _ => Err(Status::invalid_argument(format!(
-            "holdfast: deletion too large: more than {keys_max} keys; delete them in parts, {OR_RAISE}"
-        ))),
-    }
-}
-
-/// Returns the bytes of the keys and values in the ranges.
-async fn require_small_response(
-    context: &RpcContext,
-    command: &Command,
-    call: &CallContext,
-    ranges: Vec<KeyRange>,
+    counted: Vec<KeyRange>,
+    returned: Vec<KeyRange>,
     bytes_max: u64,
 ) -> Result<u64, Status> {
+    if counted.is_empty() && returned.is_empty() {
+        return Ok(0);
+    }
+    let keys_max = context.ops().limits().delete_keys_max;
     let measure = move |view: &dyn View| {
-        sum_over(view, &ranges, bytes_max, |key, meta| Ok(key.len() + mvcc::read_value(view, key, meta)?.value.len()))
+        let keys = sum_over(view, &counted, keys_max, |_, _| Ok(1))?;
+        let size = |key: &[u8], meta: &KeyMeta| Ok(key.len() + mvcc::read_value(view, key, meta)?.value.len());
+        Ok((keys, if keys > keys_max { 0 } else { sum_over(view, &returned, bytes_max, size)? }))
     };
     match read_before(context, command, call, measure).await? {
-        bytes if bytes <= bytes_max => Ok(bytes),
-        _ => Err(Status::invalid_argument(format!(
+        (keys, _) if keys > keys_max => Err(Status::invalid_argument(format!(
+            "holdfast: deletion too large: more than {keys_max} keys; delete them in parts, {OR_RAISE}"
+        ))),
+        (_, bytes) if bytes > bytes_max => Err(Status::invalid_argument(format!(
             "holdfast: deletion too large: prev_kv would return more than {}; delete in parts or without prev_kv, or \
              raise --max-delete-keys",
             ByteSize(bytes_max)
         ))),
+        (keys, bytes) => Ok(deletion_bytes(keys).saturating_add(bytes)),
     }
 }
 
