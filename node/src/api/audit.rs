@@ -259,13 +259,11 @@ fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64
     let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
     let file = disk.open(path, mode)?;
     let length = file.len()?;
-    // Lines are written only after this sync, so a file with lines has a durable name.
-    if length == 0 {
+    if matches!(mode, OpenMode::CreateNew) {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        match disk.sync_dir(dir) {
-            // The member may have access to the file only.
-            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
-            synced => synced?,
+        // The member may have access to the file only. Its lines must be written even then.
+        if let Err(error) = disk.sync_dir(dir) {
+            tracing::warn!(%error, doc = "docs/OPERATIONS.md#users-and-roles", "audit log directory sync failed");
         }
     }
     Ok((file, length))

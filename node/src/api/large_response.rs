@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, TxnResponse,
@@ -48,6 +49,8 @@ const INLINE_ROWS_MAX: usize = 1000;
 const PIECE_BYTES: usize = 64 * 1024;
 /// Between the pieces of a paced response.
 const PIECE_INTERVAL: Duration = Duration::from_millis(1);
+/// The JSON gateway has no flow control, and would copy a whole response without letting Raft run.
+const PIECES_PER_YIELD: usize = 16;
 
 /// The response of a unary call.
 pub struct Reply<A> {
@@ -117,18 +120,17 @@ impl<A: Message + Default> Reply<A> {
     /// The whole gRPC response, not compressed.
     pub fn into_http(self) -> Result<Response<tonic::body::Body>, Status> {
         let replayed = self.replayed();
-        let body = match self.body {
+        let mut response = match self.body {
             ReplyBody::Message(message) => {
                 let message_bytes = message.encoded_len();
                 let mut encoded = Vec::with_capacity(PREFIX_BYTES + message_bytes);
                 encoded.extend_from_slice(&message_prefix(message_bytes)?);
                 message.encode(&mut encoded).expect("a vector grows");
                 let frames = [Frame::data(Bytes::from(encoded)), Frame::trailers(ok_trailers())];
-                tonic::body::Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Status>)))
+                Response::new(tonic::body::Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Status>))))
             }
-            ReplyBody::Encoded(encoded) => tonic::body::Body::new(encoded.into_body()),
+            ReplyBody::Encoded(encoded) => encoded.send_in(Response::new(())),
         };
-        let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
         if let Some(replayed) = replayed {
             response.headers_mut().insert(REPLAYED, HeaderValue::from_static(replayed));
@@ -278,6 +280,7 @@ fn pieces_of(bytes: &[u8]) -> VecDeque<Bytes> {
 #[derive(Clone)]
 pub struct EncodedResponse {
     message_bytes: usize,
+    kind: ResponseKind,
     /// Whether it pauses between pieces while long reads are overloaded.
     may_pause: bool,
     /// `None` after the client stopped reading.
@@ -308,12 +311,19 @@ impl EncodedResponse {
     ) -> Self {
         let held =
             rt::response_memory(kind).hold(if mutant_active!(UnsentResponseNotCounted) { 0 } else { message_bytes });
-        Self { message_bytes, may_pause: false, unsent: Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held }))) }
+        let unsent = Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held })));
+        Self { message_bytes, kind, may_pause: false, unsent }
     }
 
     /// For a response that is not gRPC. It never pauses, because the read behind it was paced already.
-    pub fn of_text(text: &[u8]) -> Self {
-        Self::of_pieces(text.len(), pieces_of(text), None, ResponseKind::LongRead)
+    pub fn of_text(text: &[u8], kind: ResponseKind) -> Self {
+        Self::of_pieces(text.len(), pieces_of(text), None, kind)
+    }
+
+    /// Replaces the body. The JSON gateway finds the [`ResponseKind`] in the extensions.
+    fn send_in<B>(self, mut response: Response<B>) -> Response<tonic::body::Body> {
+        response.extensions_mut().insert(self.kind);
+        response.map(|_empty| tonic::body::Body::new(self.into_body()))
     }
 
     /// Starts a task, so it must run on an async thread.
@@ -325,7 +335,7 @@ impl EncodedResponse {
 /// Replaces the empty body of a response that has an [`EncodedResponse`] in its extensions.
 pub fn with_encoded_body(mut response: Response<tonic::body::Body>) -> Response<tonic::body::Body> {
     match response.extensions_mut().remove::<EncodedResponse>() {
-        Some(encoded) => response.map(|_empty| tonic::body::Body::new(encoded.into_body())),
+        Some(encoded) => encoded.send_in(response),
         None => response,
     }
 }
@@ -336,7 +346,7 @@ struct EncodedBody {
     #[expect(dead_code, reason = "it is held, and nothing more")]
     sending: oneshot::Sender<()>,
     is_paced: fn() -> bool,
-    pause: Option<Pin<Box<rt::Sleep>>>,
+    pause: Option<BoxFuture<'static, ()>>,
 }
 
 impl EncodedBody {
@@ -375,14 +385,19 @@ impl http_body::Body for EncodedBody {
         let body = self.get_mut();
         if let Some(pause) = &mut body.pause {
             ready!(pause.as_mut().poll(context));
+            body.pause = None;
         }
         let mut unsent = body.unsent.lock();
         let Some(unsent) = unsent.as_mut() else {
             return Poll::Ready(Some(Err(Status::deadline_exceeded("holdfast: client stopped reading the response"))));
         };
         let piece = unsent.pieces.pop_front().map(Frame::data);
-        let pauses = !unsent.pieces.is_empty() && (body.is_paced)();
-        body.pause = pauses.then(|| Box::pin(rt::sleep(PIECE_INTERVAL)));
+        body.pause = match unsent.pieces.len() {
+            0 => None,
+            _ if (body.is_paced)() => Some(Box::pin(rt::sleep(PIECE_INTERVAL))),
+            left if left % PIECES_PER_YIELD == 0 => Some(Box::pin(rt::yield_now())),
+            _ => None,
+        };
         Poll::Ready(piece.or_else(|| unsent.trailers.take().map(Frame::trailers)).map(Ok))
     }
 }
@@ -459,12 +474,26 @@ mod tests {
     #[tokio::test]
     async fn response_is_dropped_when_its_client_stops_reading() {
         let text = vec![b' '; 100 * PIECE_BYTES];
-        let response = || EncodedResponse::of_text(&text);
+        let response = || EncodedResponse::of_text(&text, ResponseKind::LongRead);
         let mut body = EncodedBody::new(&response(), Duration::from_millis(5));
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap().len(), PIECE_BYTES);
         rt::sleep(Duration::from_millis(500)).await;
         assert!(body.frame().await.unwrap().unwrap_err().message().contains("stopped reading"));
         let read = response().into_body().collect().await.unwrap();
         assert_eq!(read.to_bytes(), text);
+    }
+
+    #[tokio::test]
+    async fn reader_without_flow_control_must_yield() {
+        let mut body = EncodedResponse::of_text(&vec![b' '; 100 * PIECE_BYTES], ResponseKind::LongRead).into_body();
+        let at_once = std::iter::from_fn(|| futures::FutureExt::now_or_never(body.frame())?).count();
+        assert!(at_once <= PIECES_PER_YIELD, "{at_once} pieces");
+        assert_eq!(body.collect().await.unwrap().to_bytes().len(), (100 - at_once) * PIECE_BYTES);
+    }
+
+    #[tokio::test]
+    async fn response_names_its_budget() {
+        let sent = Reply::of_key(response(5000)).unwrap().into_http().unwrap();
+        assert_eq!(sent.extensions().get(), Some(&ResponseKind::ShortRead));
     }
 }

@@ -25,7 +25,7 @@ use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert};
 use crate::api::{EncodedResponse, FromGateway};
 use crate::ops::{Deadline, OpsError};
-use crate::rt::{self, TIMEOUT_HEADER, parse_timeout, timeout_of};
+use crate::rt::{self, ResponseKind, TIMEOUT_HEADER, parse_timeout, timeout_of};
 
 /// Prefix of headers for gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -109,8 +109,8 @@ async fn call_grpc(
         StreamingKind::Unary => {
             let message = timeout.run(read_message(body, &types.input, limits)).await?;
             let call = client.unary(Request::from_parts(metadata, extensions, message), path, codec);
-            let (metadata, answer, _) = timeout.run(call).await?.into_parts();
-            let body = timeout.run(json_body(&types.output, answer)).await?;
+            let (metadata, answer, extensions) = timeout.run(call).await?.into_parts();
+            let body = timeout.run(json_body(&types.output, answer, extensions.get().copied())).await?;
             let replayed = metadata.into_headers().remove(REPLAYED);
             let replayed = replayed.map(|value| [(format!("{METADATA_PREFIX}{REPLAYED}"), value)]);
             Ok(([(header::CONTENT_TYPE, "application/json")], replayed, body).into_response())
@@ -205,20 +205,29 @@ async fn line(kind: &MessageDescriptor, answer: Bytes) -> Result<Bytes, HttpErro
     convert(bytes, to_line).await
 }
 
-async fn json_body(kind: &MessageDescriptor, answer: Bytes) -> Result<Body, HttpError> {
+/// A large answer counts for its `budget` until it is sent. Otherwise reads would pile up before their slower
+/// conversion. Answers up to 256 KiB and those of other members come without one.
+async fn json_body(kind: &MessageDescriptor, answer: Bytes, budget: Option<ResponseKind>) -> Result<Body, HttpError> {
     let (kind, bytes) = (kind.clone(), answer.len());
     let to_text = move || {
         let mut text = Vec::new();
         write_json(&kind, answer, &mut text).map(|()| text)
     };
     let body = if bytes <= CONVERTED_INLINE_MAX {
-        to_text().map(Body::from)
+        to_text().ok().map(Body::from)
     } else {
-        let encoded = convert(bytes, move || Ok(EncodedResponse::of_text(&to_text()?))).await;
-        encoded.map(EncodedResponse::into_body)
+        let pool = if budget == Some(ResponseKind::LongRead) { rt::long_conversions() } else { rt::conversions() };
+        // An answer without one has passed no check, so it must not fill the budget of short reads or writes.
+        let budget = budget.unwrap_or(ResponseKind::LongRead);
+        let held = rt::response_memory(budget).hold(bytes);
+        let encoded = pool.run_step(move || {
+            let _until_converted = held;
+            to_text().ok().map(|text| EncodedResponse::of_text(&text, budget))
+        });
+        encoded.await.ok().flatten().map(EncodedResponse::into_body)
     };
     // The request was executed, and clients repeat one that was rejected for overload.
-    body.map_err(|_error| Status::from(OpsError::OutcomeUnknown).into())
+    body.ok_or_else(|| Status::from(OpsError::OutcomeUnknown).into())
 }
 
 fn write_json(kind: &MessageDescriptor, answer: Bytes, text: &mut Vec<u8>) -> Result<(), HttpError> {
@@ -302,6 +311,7 @@ impl Decoder for EncodedCodec {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::mvccpb::KeyValue;
     use prost_reflect::DescriptorPool;
 
     use super::*;
@@ -318,8 +328,29 @@ mod tests {
     async fn executed_request_is_never_reported_as_rejected() {
         let pool = DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name("etcdserverpb.TxnResponse").unwrap();
-        let error = json_body(&kind, Bytes::from_static(b"not a message")).await.unwrap_err();
+        let error = json_body(&kind, Bytes::from_static(b"not a message"), None).await.unwrap_err();
         assert_eq!(error, Status::from(OpsError::OutcomeUnknown).into());
+    }
+
+    #[tokio::test]
+    async fn scan_that_waits_for_its_conversion_holds_up_scans_but_no_writes() {
+        let pool = DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap();
+        let kind = pool.get_message_by_name("mvccpb.KeyValue").unwrap();
+        let gate = Arc::new(tokio::sync::RwLock::new(()));
+        let closed = gate.write().await;
+        let occupy =
+            |gate: Arc<tokio::sync::RwLock<()>>| rt::long_conversions().run_step(move || drop(gate.blocking_read()));
+        let mut all_threads = futures::future::join_all(std::iter::repeat_n(Arc::clone(&gate), 8).map(occupy));
+        let mut scan = Box::pin(json_body(&kind, vec![0; 256 << 20].into(), Some(ResponseKind::LongRead)));
+        assert!(futures::poll!(&mut all_threads).is_pending() && futures::poll!(&mut scan).is_pending());
+
+        let written = KeyValue { value: vec![0; CONVERTED_INLINE_MAX].into(), ..KeyValue::default() };
+        let write = json_body(&kind, written.encode_to_vec().into(), Some(ResponseKind::Write));
+        rt::timeout(Duration::from_secs(10), write).await.unwrap().map(drop).unwrap();
+        assert!(rt::response_memory(ResponseKind::LongRead).is_full());
+        drop(closed);
+        scan.await.expect_err("zeros are no message");
+        assert!(!rt::response_memory(ResponseKind::LongRead).is_full());
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub use backend::{
 pub use broadcast::{broadcast, run_broadcast};
 pub use client_pool::{
     HeldBytes, LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions,
-    essential_reads, lookups, passwords, reads, response_memory,
+    essential_reads, long_conversions, lookups, passwords, reads, response_memory,
 };
 pub use injected::{
     InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk, wait_for_injected_scan,
@@ -94,11 +94,11 @@ pub mod watch {
 
 /// Of threads whose work is not urgent. Each includes the one before.
 ///
-/// All keep their share of the processor, because they share locks with the async threads, also inside RocksDB. With a
-/// higher nice value, a busy machine would hold up a lock's owner, and so the heartbeats, for an election timeout.
+/// All keep their nice value, because they share locks with the async threads, also inside RocksDB. With a higher
+/// one, a busy machine would hold up a lock's owner, and so the heartbeats, for an election timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ThreadPriority {
-    /// A normal thread that wakes up preempts it.
+    /// It preempts no thread. Since Linux 6.12, normal threads that wake up preempt it.
     Low,
     /// It never runs on the first core.
     Background,

@@ -59,6 +59,10 @@ pub fn conversions() -> &'static ClientPool {
     &ClientPool { name: "conversions" }
 }
 
+pub fn long_conversions() -> &'static ClientPool {
+    &ClientPool { name: "json-long" }
+}
+
 impl ClientPool {
     pub fn reserve(&self, info: ReadInfo) -> Result<Option<ReadPlace>, NotRun> {
         TaskPool::current(self.name).map_or(Ok(None), |pool| pool.queues.lock().reserve(info))

@@ -46,7 +46,7 @@ use inline as backend;
 #[cfg(not(madsim))]
 use threads as backend;
 
-pub use backend::{conversions, essential_reads, lookups, passwords, reads, response_memory};
+pub use backend::{conversions, essential_reads, long_conversions, lookups, passwords, reads, response_memory};
 pub use memory::{HeldBytes, ResponseKind};
 
 /// Threads of [`lookups`]. They mostly wait for the disk, so their number does not depend on the cores.

@@ -25,6 +25,8 @@ pub const ROWS_MAX: [u64; QUEUES] = [u64::MAX, SHORT_ROWS_MAX, 1 << 14, 1 << 18,
 const WHOLE_RUNNING_MAX: usize = 4;
 /// For steps, for short reads, and for all longer ones: scans must not keep out short reads, nor end watches.
 pub const WAITING_MAX: usize = 10_000;
+/// How often a full queue is searched for jobs that are no longer wanted. An async thread does that.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Kinds of reads whose queue is remembered.
 const KNOWN_KINDS_MAX: usize = 1024;
 /// The wait that overload is reduced to, in the short queue and in the longer ones.
@@ -112,6 +114,8 @@ pub struct Scheduler {
     whole_running: usize,
     /// The queue of each kind of read that was too long for a short one.
     known: HashMap<u64, usize>,
+    /// Jobs that are finished, rejected or no longer wanted.
+    ended: Vec<Job>,
 }
 
 struct Queue {
@@ -123,6 +127,7 @@ struct Queue {
     places: Arc<()>,
     delay: QueueDelay,
     shed_at: Instant,
+    sweep_at: Instant,
     /// Rows touched, weighted. The queue with the least is next.
     used: u64,
 }
@@ -134,11 +139,11 @@ fn wait_target(queue: usize) -> Duration {
 impl Default for Scheduler {
     fn default() -> Self {
         let queues = std::array::from_fn(|queue| {
-            let delay = QueueDelay::new(wait_target(queue));
+            let (delay, now) = (QueueDelay::new(wait_target(queue)), rt::now());
             let (waiting, places) = Default::default();
-            Queue { waiting, urgent: 0, urgent_in_a_row: 0, places, delay, shed_at: rt::now(), used: 0 }
+            Queue { waiting, urgent: 0, urgent_in_a_row: 0, places, delay, shed_at: now, sweep_at: now, used: 0 }
         });
-        Self { queues, whole_running: 0, known: HashMap::new() }
+        Self { queues, whole_running: 0, known: HashMap::new(), ended: Vec::new() }
     }
 }
 
@@ -163,7 +168,7 @@ impl Queue {
     }
 
     /// Rejects some reads that have waited too long, but not the next. That one keeps the thread from running idle.
-    fn shed(&mut self) {
+    fn shed(&mut self, ended: &mut Vec<Job>) {
         let is_shedding = self.waiting.get(self.urgent).is_some_and(|next| next.is_spared);
         let is_short = self.waiting.len() < self.urgent + SHED_WAITING_MIN;
         if (is_short && !is_shedding) || rt::now() < self.shed_at {
@@ -173,31 +178,45 @@ impl Queue {
         self.shed_at = now + SHED_INTERVAL;
         let next = self.urgent;
         while self.waiting.get(next).is_some_and(|job| !job.is_wanted()) {
-            if self.waiting.remove(next).is_some_and(|job| job.bounded_wait().is_some_and(|wait| wait.deadline <= now))
-            {
+            if self.waiting[next].bounded_wait().is_some_and(|wait| wait.deadline <= now) {
                 self.delay.record_late(now);
             }
+            ended.extend(self.waiting.remove(next));
         }
         let mut from = next + 1;
         for _ in 0..self.waiting.len().div_ceil(SHED_DIVISOR) {
             let oldest = (from..self.waiting.len()).find_map(|at| Some((at, self.waiting[at].bounded_wait()?)));
             let Some((at, _)) = oldest.filter(|(_, wait)| !self.delay.keeps(*wait, now)) else { return };
             from = at;
-            self.waiting.remove(at);
+            ended.extend(self.waiting.remove(at));
             self.waiting[next].is_spared = true;
         }
     }
 
-    fn drop_unwanted(&mut self) {
-        let mut others = self.waiting.split_off(self.urgent);
-        self.waiting.retain(Job::is_wanted);
-        self.urgent = self.waiting.len();
-        others.retain(Job::is_wanted);
-        self.waiting.append(&mut others);
+    fn remove_unwanted(&mut self, ended: &mut Vec<Job>) {
+        if rt::now() < self.sweep_at {
+            return;
+        }
+        let urgent = std::mem::take(&mut self.urgent);
+        for (position, job) in std::mem::take(&mut self.waiting).into_iter().enumerate() {
+            if job.is_wanted() {
+                self.urgent += usize::from(position < urgent);
+                self.waiting.push_back(job);
+            } else {
+                ended.push(job);
+            }
+        }
+        self.sweep_at = rt::now() + SWEEP_INTERVAL;
     }
 }
 
 impl Scheduler {
+    /// Call it after each change, and drop the jobs without the pool's lock: one may own a million keys. The drop
+    /// answers the caller of a rejected job.
+    pub fn take_ended(&mut self) -> Vec<Job> {
+        std::mem::take(&mut self.ended)
+    }
+
     pub fn waiting(&self, group: Group) -> usize {
         self.queues[group.queues()].iter().map(|queue| queue.waiting.len()).sum()
     }
@@ -229,7 +248,7 @@ impl Scheduler {
         let queues = &mut self.queues[if queue <= SHORT { queue..queue + 1 } else { Group::Background.queues() }];
         let is_full = |queues: &[Queue]| queues.iter().map(|queue| queue.waiting.len()).sum::<usize>() >= WAITING_MAX;
         if is_full(queues) {
-            queues.iter_mut().for_each(Queue::drop_unwanted);
+            queues.iter_mut().for_each(|queue| queue.remove_unwanted(&mut self.ended));
         }
         !is_full(queues)
     }
@@ -283,7 +302,11 @@ impl Scheduler {
             Some(wait) => queue.delay.admits(wait, queue.waiting.len()),
             None => true,
         };
-        queue.waiting.extend(is_admitted.then_some(job));
+        if is_admitted {
+            queue.waiting.push_back(job);
+        } else {
+            self.ended.push(job);
+        }
         is_admitted
     }
 
@@ -299,6 +322,8 @@ impl Scheduler {
                 job.caller.is_served.store(true, Ordering::Relaxed);
                 self.whole_running += usize::from(queue == WHOLE);
                 return Some(job);
+            } else {
+                self.ended.push(job);
             }
         }
     }
@@ -322,7 +347,7 @@ impl Scheduler {
     pub fn record_pause(&mut self, queue: usize, rows: u64) {
         self.charge(queue, rows);
         if queue > SHORT {
-            self.queues[queue..].iter_mut().for_each(Queue::shed);
+            self.queues[queue..].iter_mut().for_each(|queue| queue.shed(&mut self.ended));
         }
     }
 
@@ -336,6 +361,8 @@ impl Scheduler {
             job.caller.is_served.store(false, Ordering::Relaxed);
             job.queue = (job.queue + 1).min(WHOLE);
             self.push(job);
+        } else {
+            self.ended.push(job);
         }
     }
 

@@ -65,14 +65,17 @@ impl TaskPool {
     fn update<T>(&self, change: impl FnOnce(&mut Scheduler) -> T) -> T {
         let mut queues = self.queues.lock();
         let result = change(&mut queues);
+        let _ended = queues.take_ended();
         for group in [Group::Foreground, Group::Background].into_iter().filter(|group| queues.waiting(*group) > 0) {
             self.changed[group as usize].notify_one();
         }
+        drop(queues);
         result
     }
 
     fn take(&self, group: Group, paused: Option<usize>) -> Option<Job> {
         let job = self.queues.lock().take(group, paused, self.memory.is_full());
+        let _ended = self.queues.lock().take_ended();
         if group == Group::Foreground {
             // A read that waited may have moved to a longer queue.
             self.changed[Group::Background as usize].notify_one();

@@ -309,6 +309,19 @@ fn waiting_reads_do_not_keep_out_more_urgent_work() {
 }
 
 #[test]
+fn full_queue_frees_the_places_of_callers_that_have_left() {
+    let mut queues = Scheduler::default();
+    let gone = read_job(Priority::P0, false);
+    gone.caller.is_gone.store(true, Ordering::Relaxed);
+    assert!(queues.push(gone) && queues.push(read_job(Priority::P0, false)));
+    (1..WAITING_MAX).for_each(|_| assert!(queues.push(job(SHORT))));
+    assert_eq!(queues.take_ended().len(), 1);
+    assert!(queues.push(read_job(Priority::P0, false)));
+    let first = [(); 3].map(|()| take(&mut queues).map(|job| job.caller.priority(job.read)));
+    assert_eq!(first, [Priority::P0, Priority::P0, Priority::P2].map(Some));
+}
+
+#[test]
 fn four_reads_of_any_length_run_at_once() {
     let mut queues = Scheduler::default();
     (0..5).for_each(|_| assert!(queues.push(job(WHOLE))));
@@ -335,4 +348,21 @@ async fn thread_survives_destructors_that_panic_after_their_callers_have_left() 
     drop(running);
     barrier.wait();
     drain(&pool).await;
+}
+
+#[tokio::test]
+async fn jobs_are_dropped_without_the_lock_of_their_pool() {
+    /// Reports whether another thread can use the pool during the drop.
+    struct Probe(Arc<ClientPool>, std::sync::mpsc::Sender<bool>);
+    impl Drop for Probe {
+        fn drop(&mut self) {
+            self.1.send(self.0.is_unlocked_within(Duration::from_secs(5))).unwrap();
+        }
+    }
+    let (pool, (report, reports)) = (Arc::new(pool()), std::sync::mpsc::channel());
+    for start_by in [Duration::ZERO, Duration::from_secs(60)] {
+        let probe = Probe(Arc::clone(&pool), report.clone());
+        let read = pool.read(info(None, start_by), move |_attempt| size_of_val(&probe)).await;
+        assert_eq!((read.is_err(), reports.recv()), (start_by.is_zero(), Ok(true)));
+    }
 }

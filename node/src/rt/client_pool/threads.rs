@@ -20,6 +20,8 @@ use crate::types::Priority;
 const STEP_ROWS: u64 = 1 << 12;
 
 const PASSWORD_THREADS: usize = 2;
+/// Each needs several times the size of its message in memory.
+const LONG_CONVERSION_THREADS_MAX: usize = 4;
 
 static READS: LazyLock<ClientPool> =
     LazyLock::new(|| ClientPool::new("reads", threads_max(), Some(ThreadPriority::Background)));
@@ -27,6 +29,8 @@ static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new(
 static LOOKUPS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("lookups", LOOKUP_THREADS, None));
 static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS, None));
 static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max(), None));
+static LONG_CONVERSIONS: LazyLock<ClientPool> =
+    LazyLock::new(|| ClientPool::new("json-long", threads_max().min(LONG_CONVERSION_THREADS_MAX), None));
 static SHORT_READ_MEMORY: LazyLock<Arc<ResponseMemory>> =
     LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
 static WRITE_MEMORY: LazyLock<Arc<ResponseMemory>> = LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
@@ -58,6 +62,11 @@ pub fn passwords() -> &'static ClientPool {
 /// For encoding and decoding large messages.
 pub fn conversions() -> &'static ClientPool {
     &CONVERSIONS
+}
+
+/// For the JSON of long reads. It may take seconds, and other conversions must not wait for it.
+pub fn long_conversions() -> &'static ClientPool {
+    &LONG_CONVERSIONS
 }
 
 pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
@@ -132,7 +141,7 @@ impl ClientPool {
     }
 
     /// Runs a step of longer work, unless the caller is dropped before. It delays other work for as long as it takes.
-    /// Work that does not run is dropped under the pool's lock, so it must own nothing that blocks then, such as an
+    /// Work that does not run may be dropped on an async thread, so it must own nothing that blocks then, such as an
     /// engine.
     pub async fn run_step<T, F>(&self, step: F) -> Result<T, NotRun>
     where
@@ -157,6 +166,11 @@ impl ClientPool {
     }
 
     #[cfg(test)]
+    pub(super) fn is_unlocked_within(&self, timeout: std::time::Duration) -> bool {
+        self.shared.state.try_lock_for(timeout).is_some()
+    }
+
+    #[cfg(test)]
     pub(super) fn overload(&self, queue: usize) {
         self.shared.state.lock().queues.overload(queue, std::time::Duration::from_millis(100));
     }
@@ -172,15 +186,25 @@ impl Drop for ClientPool {
 }
 
 impl Shared {
+    /// Changes the state, and then drops the jobs that have ended.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        let _ended = state.queues.take_ended();
+        drop(state);
+        result
+    }
+
     /// Returns false if the job is rejected.
     fn push(self: &Arc<Self>, job: Job) -> Result<bool, NotRun> {
-        let mut state = self.state.lock();
-        if !state.queues.push(job) {
-            return Ok(false);
-        }
-        self.wake(&mut state, Group::Foreground).map_err(NotRun::Failed)?;
-        self.wake_background(&mut state);
-        Ok(true)
+        self.update(|state| {
+            if !state.queues.push(job) {
+                return Ok(false);
+            }
+            self.wake(state, Group::Foreground).map_err(NotRun::Failed)?;
+            self.wake_background(state);
+            Ok(true)
+        })
     }
 
     /// Wakes or starts a thread if the group has work. Fails only if it has no thread at all.
@@ -219,12 +243,17 @@ impl Shared {
                 // The last read, or one that waited, may have moved to a longer queue.
                 self.wake_background(&mut state);
             }
+            let ended = state.queues.take_ended();
             match next {
                 Some(job) => {
                     state.threads[group as usize].busy += 1;
-                    MutexGuard::unlocked(&mut state, || self.run(job));
+                    MutexGuard::unlocked(&mut state, || {
+                        drop(ended);
+                        self.run(job);
+                    });
                     state.threads[group as usize].busy -= 1;
                 }
+                None if !ended.is_empty() => MutexGuard::unlocked(&mut state, || drop(ended)),
                 None if state.is_closed => return,
                 None => self.changed[group as usize].wait(&mut state),
             }
@@ -234,7 +263,7 @@ impl Shared {
     fn run(&self, mut job: Job) {
         let (queue, caller) = (job.queue, Arc::clone(&job.caller));
         let pause = |rows| {
-            self.state.lock().queues.record_pause(queue, rows);
+            self.update(|state| state.queues.record_pause(queue, rows));
             while let Some(shorter) = self.take_shorter(queue) {
                 self.run(shorter);
             }
@@ -246,12 +275,13 @@ impl Shared {
             STEPS => (0, STEP_ROWS),
             _ => (attempt.rows.get(), attempt.rows_since_pause()),
         };
-        let mut state = self.state.lock();
-        state.queues.charge(queue, charged);
-        state.queues.finish(job, rows, is_done);
+        self.update(|state| {
+            state.queues.charge(queue, charged);
+            state.queues.finish(job, rows, is_done);
+        });
     }
 
     fn take_shorter(&self, queue: usize) -> Option<Job> {
-        self.state.lock().queues.take(Group::of(queue), Some(queue), self.memory.is_full())
+        self.update(|state| state.queues.take(Group::of(queue), Some(queue), self.memory.is_full()))
     }
 }
