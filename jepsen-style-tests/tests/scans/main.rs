@@ -9,7 +9,7 @@
 mod hung_reads;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
@@ -83,16 +83,24 @@ impl Decoder for CountedRange {
 
 #[derive(Default)]
 struct Scans {
-    is_ended: AtomicBool,
     answered: AtomicUsize,
     rejected: AtomicUsize,
     timed_out: AtomicUsize,
 }
 
 impl Scans {
+    /// Blocks for [`SCANNING`].
+    fn run_clients(self: Arc<Self>, endpoints: Vec<String>, clients: usize) {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        for endpoint in endpoints.into_iter().cycle().take(clients) {
+            runtime.spawn(Arc::clone(&self).run(endpoint));
+        }
+        std::thread::sleep(SCANNING);
+    }
+
     /// Like `etcdctl get --prefix ""` in a loop.
-    async fn run(&self, endpoint: String) {
-        while !self.is_ended.load(Ordering::Relaxed) {
+    async fn run(self: Arc<Self>, endpoint: String) {
+        loop {
             let counter = match tokio::time::timeout(SCAN_TIMEOUT, scan(&endpoint)).await {
                 Ok(Ok(_bytes)) => &self.answered,
                 Ok(Err(status)) if status.code() == Code::ResourceExhausted => &self.rejected,
@@ -152,19 +160,15 @@ async fn scans_of_all_keys_cost_no_leadership_and_delay_no_writes() {
     let keeper = client.lease_keep_alive(lease).await.expect("a lease is renewed");
 
     let scans = Arc::new(Scans::default());
-    let scanners: Vec<_> = (0..clients)
-        .map(|number| {
-            let (scans, endpoint) = (Arc::clone(&scans), cluster.endpoint(number % cluster.len()));
-            tokio::spawn(async move { scans.run(endpoint).await })
-        })
-        .collect();
+    // On a runtime of their own, so that the puts wait only for the members.
+    let (all, endpoints) = (Arc::clone(&scans), (0..cluster.len()).map(|index| cluster.endpoint(index)).collect());
+    let scanners = tokio::task::spawn_blocking(move || all.run_clients(endpoints, clients));
     let end = Instant::now() + SCANNING;
     for _ in 0..number("HOLDFAST_SCAN_BUSY_THREADS", 0) {
         std::thread::spawn(move || while Instant::now() < end {});
     }
     let mut latencies = join_all((0..WRITERS).map(|writer| write_until(&cluster, writer, end))).await.concat();
-    scans.is_ended.store(true, Ordering::Relaxed);
-    scanners.iter().for_each(tokio::task::JoinHandle::abort);
+    scanners.await.expect("no panic");
 
     latencies.sort();
     let (p50, p99) = (latencies[latencies.len() / 2], latencies[latencies.len() * 99 / 100]);

@@ -24,6 +24,7 @@ use super::ClientCertificate;
 use super::connections::Connections;
 use super::log_limit::LogLimit;
 use super::maybe_tls::MaybeTlsStream;
+use super::run_queue::RunQueue;
 use super::server_connection::ServerConnection;
 use super::socket::Socket;
 use super::tls::{ServerTls, ServerTlsConfig};
@@ -56,10 +57,12 @@ pub fn incoming(
     listener: TcpListener,
     tls: Option<ServerTls>,
     connections: Connections,
+    queue: RunQueue,
 ) -> BoxStream<'static, ServerConnection> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     rt::spawn(run_idle_checks(connections.clone(), ready.downgrade()));
-    rt::spawn(accept(listener, tls, connections, ready));
+    // It takes turns too, so that a flood of new connections waits in the kernel.
+    queue.spawn(Box::pin(accept(listener, tls, connections, queue.clone(), ready)));
     ReceiverStream::new(taken).boxed()
 }
 
@@ -72,7 +75,13 @@ async fn run_idle_checks(connections: Connections, ready: WeakReady) {
     }
 }
 
-async fn accept(listener: TcpListener, tls: Option<ServerTls>, connections: Connections, ready: Ready) {
+async fn accept(
+    listener: TcpListener,
+    tls: Option<ServerTls>,
+    connections: Connections,
+    queue: RunQueue,
+    ready: Ready,
+) {
     let rejections = tls.map(|tls| Arc::new(RejectionLog { tls, log: LogLimit::new(REJECTED_LOG_INTERVAL) }));
     let failures = LogLimit::new(ACCEPT_FAILED_LOG_INTERVAL);
     loop {
@@ -99,7 +108,7 @@ async fn accept(listener: TcpListener, tls: Option<ServerTls>, connections: Conn
                 let _taken_or_closed = ready.send(ServerConnection::new(MaybeTlsStream::Plain(socket), None)).await;
             }
             Some(rejections) => {
-                rt::spawn(complete_handshake(socket, from, Arc::clone(rejections), ready.clone()));
+                queue.spawn(Box::pin(complete_handshake(socket, from, Arc::clone(rejections), ready.clone())));
             }
         }
     }

@@ -19,6 +19,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::run_queue::RunQueue;
 use crate::rt;
 
 /// Enough for about ten gets.
@@ -30,13 +31,16 @@ type Call = BoxFuture<'static, ()>;
 
 /// Passes the calls of a connection to its [`ConnectionTask`].
 #[derive(Clone, Debug)]
-pub struct CallExecutor(mpsc::Sender<Call>);
+pub struct CallExecutor {
+    new_calls: mpsc::Sender<Call>,
+    queue: RunQueue,
+}
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExecutor {
     fn execute(&self, call: F) {
-        match self.0.try_reserve() {
+        match self.new_calls.try_reserve() {
             Ok(slot) => slot.send(Box::pin(call)),
-            Err(_full) => drop(rt::spawn(call)),
+            Err(_full) => self.queue.spawn(Box::pin(call)),
         }
     }
 }
@@ -44,12 +48,14 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExe
 pub struct ConnectionTask {
     new_calls: mpsc::Receiver<Call>,
     time_slice: Duration,
+    queue: RunQueue,
 }
 
 impl ConnectionTask {
-    pub fn new() -> (Self, CallExecutor) {
+    /// `queue` starts the calls that move to tasks of their own.
+    pub fn new(queue: RunQueue) -> (Self, CallExecutor) {
         let (sender, new_calls) = mpsc::channel(NEW_CALLS_MAX);
-        (Self { new_calls, time_slice: TIME_SLICE }, CallExecutor(sender))
+        (Self { new_calls, time_slice: TIME_SLICE, queue: queue.clone() }, CallExecutor { new_calls: sender, queue })
     }
 
     /// Ends when the connection and its calls have ended, and the executor is dropped.
@@ -60,7 +66,7 @@ impl ConnectionTask {
         let mut poll_round = |context: &mut Context<'_>| {
             let is_closed = loop {
                 match self.new_calls.poll_recv(context) {
-                    Poll::Ready(Some(call)) => running.push(run_call(call, &is_slice_over).right_future()),
+                    Poll::Ready(Some(call)) => running.push(run_call(call, &self.queue, &is_slice_over).right_future()),
                     none => break none.is_ready(),
                 }
             };
@@ -89,7 +95,7 @@ impl ConnectionTask {
 }
 
 /// Ends when the call has ended or moved. As in a task of its own, a panic ends only the call, and the hook logs it.
-fn run_call(call: Call, must_move: impl Fn() -> bool) -> impl Future<Output = ()> {
+fn run_call(call: Call, queue: &RunQueue, must_move: impl Fn() -> bool) -> impl Future<Output = ()> {
     let mut call = Some(call);
     let mut poll = move |context: &mut Context<'_>| {
         let mut running = call.take().expect("it is not polled after its end");
@@ -97,7 +103,7 @@ fn run_call(call: Call, must_move: impl Fn() -> bool) -> impl Future<Output = ()
             return Poll::Ready(());
         }
         if must_move() {
-            rt::spawn(running);
+            queue.spawn(running);
             return Poll::Ready(());
         }
         call = Some(running);
@@ -151,7 +157,7 @@ mod tests {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        let (task, calls) = ConnectionTask::new();
+        let (task, calls) = ConnectionTask::new(RunQueue::for_clients());
         let (connection, result) = connection(calls).remote_handle();
         let task = rt::spawn(ConnectionTask { time_slice, ..task }.run(connection.boxed()));
         rt::timeout(LONG, task).await.expect("the task ends").unwrap();

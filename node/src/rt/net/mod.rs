@@ -140,6 +140,8 @@ mod resolve;
 #[cfg(not(madsim))]
 mod rewrite_authority;
 #[cfg(not(madsim))]
+mod run_queue;
+#[cfg(not(madsim))]
 mod server_connection;
 #[cfg(not(madsim))]
 mod socket;

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use super::calls::ConnectionService;
 use super::connection_task::{CallExecutor, ConnectionTask};
 use super::partial::PartialMessages;
+use super::run_queue::RunQueue;
 use super::{Handler, ServerOptions, ServerTls, accept};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
@@ -63,15 +64,16 @@ pub async fn serve(
     // Both channels only signal that their senders are dropped.
     let (accepting, stopped) = rt::watch::channel(());
     let (open, mut closed) = mpsc::channel::<()>(1);
-    let mut incoming =
-        Box::pin(accept::incoming(bound.listener, bound.tls, options.connections.clone()).take_until(stop));
+    let queue = if options.is_peer_port { RunQueue::for_peers() } else { RunQueue::for_clients() };
+    let incoming = accept::incoming(bound.listener, bound.tls, options.connections.clone(), queue.clone());
+    let mut incoming = Box::pin(incoming.take_until(stop));
     while let Some(stream) = incoming.next().await {
         let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone(), options.unsent_bytes_max);
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
-        let (task, executor) = ConnectionTask::new();
+        let (task, executor) = ConnectionTask::new(queue.clone());
         let connection = builder(&options, executor).serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
-        rt::spawn(task.run(Box::pin(async move {
+        let running = task.run(Box::pin(async move {
             let mut connection = pin!(connection);
             let result = tokio::select! {
                 biased;
@@ -85,7 +87,8 @@ pub async fn serve(
                 tracing::debug!(%error, "connection failed");
             }
             drop(open);
-        })));
+        }));
+        queue.spawn(Box::pin(running));
     }
     // Closes the port first, so that clients go to another member.
     drop((incoming, accepting, open));
