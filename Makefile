@@ -14,6 +14,7 @@
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
 #   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else a fixed commit
+#   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
 #   KEEP=1               `demo`: keep the data folder and the logs
 
 SHELL := /bin/bash
@@ -127,7 +128,6 @@ examples: deps ## run the Python and TypeScript examples; `test` runs those in R
 	@BIN=$(bins) deploy/compat/examples.sh
 
 pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
-	cargo build --release --workspace --bins
 	deploy/pgo.sh
 
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist

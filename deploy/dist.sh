@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Builds static binaries, and packs them with manual pages and completions: a tarball and a Debian package in
-# target/dist. Needs cargo-deb.
+# target/dist. Needs cargo-deb. pgo.sh builds the server, unless PGO=0.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 readonly dist=target/dist files=target/dist/files
 cargo deb --version >/dev/null 2>&1 || { echo "run: cargo install --locked cargo-deb" >&2; exit 1; }
-rm -rf "$dist"
+rm -rf "$files"
 mkdir -p "$files"/{bin,man,completion/{bash,zsh,fish}}
 
 # RocksDB's crate links the C++ library by name. The linker takes the static one if it finds no other beside it.
@@ -14,13 +14,18 @@ mkdir -p target/static
 ln -sf "$(cc -print-file-name=libstdc++.a)" target/static/
 cc -c -fPIE -o target/static/lookup.o deploy/static-lookup.c
 
+# Only the last crate gets these flags, so that the libraries of other builds are reused.
+readonly static=(-C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o)
+
 build() { # <package> <binary>
-    # Only the last crate gets the flags, so that the libraries of the ordinary release build are reused.
-    cargo rustc --release --locked --package "$1" --bin "$2" -- \
-        -C target-feature=+crt-static -L native=target/static -C link-arg=target/static/lookup.o
+    cargo rustc --release --locked --package "$1" --bin "$2" -- "${static[@]}"
+    add target/release "$2"
+}
+
+add() { # <directory> <binary>
     local binary=$files/bin/$2
     # Function names stay, for backtraces and profiles.
-    strip --strip-debug -o "$binary" "target/release/$2"
+    strip --strip-debug -o "$binary" "$1/$2"
     if readelf --dynamic "$binary" | grep NEEDED; then
         echo "$binary is not static" >&2
         exit 1
@@ -31,9 +36,15 @@ build() { # <package> <binary>
     "$binary" completion fish >"$files/completion/fish/$2.fish"
 }
 
-build holdfast-node holdfast
+if [ "${PGO:-1}" = 0 ]; then
+    build holdfast-node holdfast
+else
+    deploy/pgo.sh "${static[@]}"
+    add target/pgo holdfast
+fi
 build holdfast-client holdfastctl
 
+rm -f "$dist"/*.{deb,tar.gz} "$dist/SHA256SUMS"
 cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"
 cp -r README.md CHANGELOG.md LICENSE docs "$files"
 cp deploy/{systemd/holdfast.service,config/holdfast.yaml} "$files"
