@@ -36,6 +36,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
+use super::pieces::{PIECE_BYTES, pieces_of};
 use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory};
 use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
 use crate::env::mutant_active;
@@ -45,8 +46,6 @@ use crate::storage::CountedView;
 
 /// Responses with fewer rows are encoded by the library, unless they are long.
 const INLINE_ROWS_MAX: usize = 1000;
-/// Approximate size of a piece.
-const PIECE_BYTES: usize = 64 * 1024;
 /// Between the pieces of a paced response.
 const PIECE_INTERVAL: Duration = Duration::from_millis(1);
 /// The JSON gateway has no flow control, and would copy a whole response without letting Raft run.
@@ -271,11 +270,6 @@ impl LargeResponse for LeaseLeasesResponse {
     }
 }
 
-/// Copied, so that each piece is freed when it is sent.
-fn pieces_of(bytes: &[u8]) -> VecDeque<Bytes> {
-    bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect()
-}
-
 /// A response that is sent in pieces. Cheap to clone; clones share it.
 #[derive(Clone)]
 pub struct EncodedResponse {
@@ -316,8 +310,8 @@ impl EncodedResponse {
     }
 
     /// For a response that is not gRPC. It never pauses, because the read behind it was paced already.
-    pub fn of_text(text: &[u8], kind: ResponseKind) -> Self {
-        Self::of_pieces(text.len(), pieces_of(text), None, kind)
+    pub fn of_text(pieces: VecDeque<Bytes>, kind: ResponseKind) -> Self {
+        Self::of_pieces(pieces.iter().map(Bytes::len).sum(), pieces, None, kind)
     }
 
     /// Replaces the body. The JSON gateway finds the [`ResponseKind`] in the extensions.
@@ -474,7 +468,7 @@ mod tests {
     #[tokio::test]
     async fn response_is_dropped_when_its_client_stops_reading() {
         let text = vec![b' '; 100 * PIECE_BYTES];
-        let response = || EncodedResponse::of_text(&text, ResponseKind::LongRead);
+        let response = || EncodedResponse::of_text(pieces_of(&text), ResponseKind::LongRead);
         let mut body = EncodedBody::new(&response(), Duration::from_millis(5));
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap().len(), PIECE_BYTES);
         rt::sleep(Duration::from_millis(500)).await;
@@ -485,7 +479,8 @@ mod tests {
 
     #[tokio::test]
     async fn reader_without_flow_control_must_yield() {
-        let mut body = EncodedResponse::of_text(&vec![b' '; 100 * PIECE_BYTES], ResponseKind::LongRead).into_body();
+        let mut body =
+            EncodedResponse::of_text(pieces_of(&vec![b' '; 100 * PIECE_BYTES]), ResponseKind::LongRead).into_body();
         let at_once = std::iter::from_fn(|| futures::FutureExt::now_or_never(body.frame())?).count();
         assert!(at_once <= PIECES_PER_YIELD, "{at_once} pieces");
         assert_eq!(body.collect().await.unwrap().to_bytes().len(), (100 - at_once) * PIECE_BYTES);

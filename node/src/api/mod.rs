@@ -41,6 +41,7 @@ mod login_queues;
 mod maintenance;
 mod operations;
 mod peer;
+mod pieces;
 mod policy;
 mod propose;
 mod proxy;
@@ -90,6 +91,7 @@ use tonic::service::Routes;
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
 pub use large_response::EncodedResponse;
+pub use pieces::PieceWriter;
 pub use proxy::InboundCalls;
 pub use snapshot_stream::remove_leftover_checkpoints;
 

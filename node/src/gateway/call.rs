@@ -12,7 +12,7 @@ use holdfast_proto::metadata::REPLAYED;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor};
+use prost_reflect::MessageDescriptor;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder, Streaming};
 use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
@@ -23,7 +23,7 @@ use super::json;
 use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert};
-use crate::api::{EncodedResponse, FromGateway};
+use crate::api::{EncodedResponse, FromGateway, PieceWriter};
 use crate::ops::{Deadline, OpsError};
 use crate::rt::{self, ResponseKind, TIMEOUT_HEADER, parse_timeout, timeout_of};
 
@@ -198,7 +198,8 @@ async fn line(kind: &MessageDescriptor, answer: Bytes) -> Result<Bytes, HttpErro
     let (kind, bytes) = (kind.clone(), answer.len());
     let to_line = move || {
         let mut text = br#"{"result":"#.to_vec();
-        write_json(&kind, answer, &mut text)?;
+        json::write(&kind, answer, &mut text)
+            .map_err(|error| HttpError::new(Code::Internal, format!("holdfast: JSON encoding failed: {error}")))?;
         text.extend_from_slice(b"}\n");
         Ok(text.into())
     };
@@ -209,32 +210,22 @@ async fn line(kind: &MessageDescriptor, answer: Bytes) -> Result<Bytes, HttpErro
 /// conversion. Answers up to 256 KiB and those of other members come without one.
 async fn json_body(kind: &MessageDescriptor, answer: Bytes, budget: Option<ResponseKind>) -> Result<Body, HttpError> {
     let (kind, bytes) = (kind.clone(), answer.len());
-    let to_text = move || {
-        let mut text = Vec::new();
-        write_json(&kind, answer, &mut text).map(|()| text)
-    };
     let body = if bytes <= CONVERTED_INLINE_MAX {
-        to_text().ok().map(Body::from)
+        let mut text = Vec::new();
+        json::write(&kind, answer, &mut text).ok().map(|()| Body::from(text))
     } else {
         let pool = if budget == Some(ResponseKind::LongRead) { rt::long_conversions() } else { rt::conversions() };
         // An answer without one has passed no check, so it must not fill the budget of short reads or writes.
         let budget = budget.unwrap_or(ResponseKind::LongRead);
         let held = rt::response_memory(budget).hold(bytes);
         let encoded = pool.run_step(move || {
-            let _until_converted = held;
-            to_text().ok().map(|text| EncodedResponse::of_text(&text, budget))
+            let (_until_converted, mut text) = (held, PieceWriter::default());
+            json::write(&kind, answer, &mut text).ok().map(|()| EncodedResponse::of_text(text.finish(), budget))
         });
         encoded.await.ok().flatten().map(EncodedResponse::into_body)
     };
     // The request was executed, and clients repeat one that was rejected for overload.
     body.ok_or_else(|| Status::from(OpsError::OutcomeUnknown).into())
-}
-
-fn write_json(kind: &MessageDescriptor, answer: Bytes, text: &mut Vec<u8>) -> Result<(), HttpError> {
-    let message = DynamicMessage::decode(kind.clone(), answer)
-        .map_err(|error| HttpError::new(Code::Internal, format!("holdfast: response decoding failed: {error}")))?;
-    json::write(&message, text)
-        .map_err(|error| HttpError::new(Code::Internal, format!("holdfast: JSON encoding failed: {error}")))
 }
 
 fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {

@@ -8,8 +8,15 @@
 //! If the library ignores unknown fields, it also ignores unknown enum names: `"sort_order": "DOWN"` would mean no
 //! order. So unknown fields are removed first.
 
-use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions};
 use serde_json::Value;
+
+/// Larger messages are decoded in parts, because a decoded key takes about a kilobyte.
+const DECODED_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
@@ -108,13 +115,81 @@ fn drop_unknown(value: &mut Value, kind: &MessageDescriptor) {
     });
 }
 
-pub fn write(message: &DynamicMessage, text: &mut Vec<u8>) -> Result<(), serde_json::Error> {
+/// Converts a message that a member has encoded.
+pub fn write(kind: &MessageDescriptor, encoded: Bytes, text: &mut impl Write) -> io::Result<()> {
+    if encoded.len() <= DECODED_BYTES_MAX {
+        return write_whole(kind, encoded, text);
+    }
+    text.write_all(b"{")?;
+    let mut separator = "";
+    for field in kind.fields() {
+        let mut records = records_of(&field, encoded.clone()).peekable();
+        match field.kind() {
+            _ if records.peek().is_none() => continue,
+            Kind::Message(inner) if !field.is_map() => {
+                let (open, close) = if field.is_list() { ("[", "]") } else { ("", "") };
+                write!(text, r#"{separator}"{}":{open}"#, field.name())?;
+                write_nested(&inner, records, text)?;
+                text.write_all(close.as_bytes())?;
+            }
+            // The library converts a message with only this field.
+            _ => {
+                let mut object = Vec::new();
+                write_whole(kind, records.collect::<io::Result<Vec<_>>>()?.concat().into(), &mut object)?;
+                if object == b"{}" {
+                    continue;
+                }
+                text.write_all(separator.as_bytes())?;
+                text.write_all(&object[1..object.len() - 1])?;
+            }
+        }
+        separator = ",";
+    }
+    text.write_all(b"}")
+}
+
+/// Each occurrence of a field in a message, with its tag.
+fn records_of(field: &FieldDescriptor, encoded: Bytes) -> impl Iterator<Item = io::Result<Bytes>> {
+    let (wanted, mut end) = (field.number(), 0);
+    let mut next = move || {
+        while end < encoded.len() {
+            let (start, mut rest) = (end, &encoded[end..]);
+            let (number, wire_type) = decode_key(&mut rest)?;
+            skip_field(wire_type, number, &mut rest, DecodeContext::default())?;
+            end = encoded.len() - rest.len();
+            if number == wanted {
+                return Ok(Some(encoded.slice(start..end)));
+            }
+        }
+        Ok(None)
+    };
+    std::iter::from_fn(move || next().transpose())
+}
+
+/// Writes the messages in these records, separated by commas.
+fn write_nested(
+    kind: &MessageDescriptor,
+    records: impl Iterator<Item = io::Result<Bytes>>,
+    text: &mut impl Write,
+) -> io::Result<()> {
+    for (position, record) in records.enumerate() {
+        let mut message = record?;
+        decode_key(&mut message)?;
+        prost::decode_length_delimiter(&mut message)?;
+        text.write_all(if position == 0 { b"" } else { b"," })?;
+        write(kind, message, text)?;
+    }
+    Ok(())
+}
+
+fn write_whole(kind: &MessageDescriptor, encoded: Bytes, text: &mut impl Write) -> io::Result<()> {
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .stringify_64_bit_integers(true)
         .use_enum_numbers(false)
         .skip_default_fields(true);
-    message.serialize_with_options(&mut serde_json::Serializer::new(text), &options)
+    let message = DynamicMessage::decode(kind.clone(), encoded)?;
+    Ok(message.serialize_with_options(&mut serde_json::Serializer::new(text), &options)?)
 }
 
 #[cfg(test)]
@@ -140,9 +215,8 @@ mod tests {
     }
 
     fn show(name: &str, message: &impl Message) -> String {
-        let dynamic = DynamicMessage::decode(kind(name), message.encode_to_vec().as_slice()).unwrap();
         let mut text = Vec::new();
-        write(&dynamic, &mut text).unwrap();
+        write(&kind(name), message.encode_to_vec().into(), &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
@@ -259,5 +333,46 @@ mod tests {
             }
             assert_eq!(scanner.end_of_value(text.as_bytes()), Some(value.len()), "{text}");
         }
+    }
+
+    fn large_range() -> RangeResponse {
+        let of_length =
+            |bytes| KeyValue { key: "k".into(), value: vec![7; bytes].into(), lease: -1, ..Default::default() };
+        let kvs = vec![of_length(0), KeyValue::default(), of_length(DECODED_BYTES_MAX), of_length(5)];
+        RangeResponse { header: Some(ResponseHeader::default()), kvs, more: true, count: 9 }
+    }
+
+    #[test]
+    fn large_messages_have_the_text_of_the_library() {
+        use pb::response_op::Response::{ResponseRange, ResponseTxn};
+        let txn_of = |response| pb::TxnResponse {
+            responses: vec![pb::ResponseOp { response: Some(response) }; 2],
+            ..Default::default()
+        };
+        let event = Event { r#type: EventType::Delete.into(), kv: None, prev_kv: Some(large_range().kvs.remove(2)) };
+        let watch = pb::WatchResponse { events: vec![event], cancel_reason: "\"}".into(), ..Default::default() };
+        let lease = pb::LeaseTimeToLiveResponse { id: 1, keys: vec!["key".into(); 20_000], ..Default::default() };
+        let (more_is_false, unknown_field) = (vec![0x18, 0], vec![0x78, 1]);
+        for (name, encoded) in [
+            ("RangeResponse", [large_range().encode_to_vec(), more_is_false, unknown_field].concat()),
+            ("TxnResponse", txn_of(ResponseTxn(txn_of(ResponseRange(large_range())))).encode_to_vec()),
+            ("WatchResponse", watch.encode_to_vec()),
+            ("LeaseTimeToLiveResponse", lease.encode_to_vec()),
+        ] {
+            assert!(encoded.len() > DECODED_BYTES_MAX);
+            let (kind, mut whole, mut in_parts) = (kind(&format!("etcdserverpb.{name}")), Vec::new(), Vec::new());
+            write_whole(&kind, encoded.clone().into(), &mut whole).unwrap();
+            write(&kind, encoded.clone().into(), &mut in_parts).unwrap();
+            assert!(in_parts == whole, "{name}");
+            write(&kind, Bytes::copy_from_slice(&encoded[..encoded.len() - 1]), &mut Vec::new()).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn keys_of_a_large_range_are_decoded_one_by_one() {
+        let (invalid_key, mut text) = (vec![0x12, 1, 0], Vec::new());
+        let encoded = [large_range().encode_to_vec(), invalid_key].concat();
+        write(&kind("etcdserverpb.RangeResponse"), encoded.into(), &mut text).unwrap_err();
+        assert!(text.len() > DECODED_BYTES_MAX, "the keys before it were written");
     }
 }
