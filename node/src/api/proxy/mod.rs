@@ -43,11 +43,9 @@ use super::{ApiOptions, grpc_status};
 use crate::metrics::GrpcMetrics;
 use crate::ops::Deadline;
 use crate::raft::Purpose;
-use crate::rt;
+use crate::rt::{self, PROXIED_CALL};
 use crate::types::MemberId;
 
-/// Metadata key of a [`ProxiedCall`]. The client port ignores it.
-const PROXIED_CALL: &str = "holdfast-proxy-bin";
 /// Response metadata of an upstream that accepted the call.
 const ACCEPTED: &str = "holdfast-proxied";
 /// Calls at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].

@@ -15,27 +15,18 @@ use tonic::body::Body;
 
 use super::connections::Call;
 use super::partial::{IncomingMessage, PartialMessages};
+use super::run_queue::RunQueue;
 use super::server_connection::ConnectionInfo;
-use super::{Handler, handler, is_grpc, timeout_of};
+use super::{Handler, PROXIED_CALL, handler, is_grpc, timeout_of};
 use crate::rt;
 
 /// A request is active until its response was sent completely or dropped.
 pub struct ConnectionService {
-    handler: Handler,
-    info: ConnectionInfo,
-    partial: PartialMessages,
-    unsent_bytes_max: Option<usize>,
-}
-
-impl ConnectionService {
-    pub fn new(
-        handler: Handler,
-        info: ConnectionInfo,
-        partial: PartialMessages,
-        unsent_bytes_max: Option<usize>,
-    ) -> Self {
-        Self { handler, info, partial, unsent_bytes_max }
-    }
+    pub handler: Handler,
+    pub info: ConnectionInfo,
+    pub partial: PartialMessages,
+    pub queue: RunQueue,
+    pub unsent_bytes_max: Option<usize>,
 }
 
 impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
@@ -45,6 +36,10 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
 
     fn call(&self, request: http::Request<Incoming>) -> ResponseFuture {
         let (mut head, body) = request.into_parts();
+        // Members pass calls on over a connection of their own, so Raft's messages never wait for a turn.
+        if !self.queue.is_for_clients() && head.headers.contains_key(PROXIED_CALL) {
+            self.queue.set_for_clients();
+        }
         head.extensions.insert(self.info.tcp.clone());
         if let Some(certificate) = &self.info.certificate {
             head.extensions.insert(certificate.clone());

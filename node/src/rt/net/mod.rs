@@ -60,6 +60,9 @@ impl Windows {
     pub const PROXIED: Self = Self { stream_bytes: 128 * 1024, connection_bytes: u32::MAX / 2 };
 }
 
+/// Metadata key of a client's call that another member has passed on. The client port ignores it.
+pub const PROXIED_CALL: &str = "holdfast-proxy-bin";
+
 /// Whether connections outlive calls. In the simulator, they do not.
 pub const KEEPS_CONNECTIONS: bool = cfg!(not(madsim));
 

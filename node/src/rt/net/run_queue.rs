@@ -7,6 +7,7 @@
 //! free. With its turn, a task yields once. tokio then runs the member's own tasks first, and polls the network.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -24,16 +25,17 @@ const POLL_MAX: Duration = Duration::from_millis(1);
 /// Polls of tasks that share the cost of one poll of the network.
 const TURNS_PER_THREAD: usize = 4;
 
-/// Starts the tasks of one listener. Cheap to clone.
+/// Starts the tasks of a listener, or of one of its connections. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RunQueue {
-    turns: Option<Arc<Semaphore>>,
+    turns: Arc<Semaphore>,
+    is_for_clients: Arc<AtomicBool>,
 }
 
 impl RunQueue {
     /// Its tasks run like the member's own.
     pub fn for_peers() -> Self {
-        Self { turns: None }
+        Self { is_for_clients: Arc::default(), ..Self::for_clients() }
     }
 
     pub fn for_clients() -> Self {
@@ -41,14 +43,29 @@ impl RunQueue {
     }
 
     fn with_turns(turns: usize) -> Self {
-        Self { turns: Some(Arc::new(Semaphore::new(turns))) }
+        Self { turns: Arc::new(Semaphore::new(turns)), is_for_clients: Arc::new(true.into()) }
+    }
+
+    /// Shares the turns of this queue, but not the effect of [`Self::set_for_clients`].
+    pub fn for_connection(&self) -> Self {
+        Self { turns: Arc::clone(&self.turns), is_for_clients: Arc::new(self.is_for_clients().into()) }
+    }
+
+    pub fn is_for_clients(&self) -> bool {
+        self.is_for_clients.load(Ordering::Relaxed)
+    }
+
+    /// Makes later tasks take turns.
+    pub fn set_for_clients(&self) {
+        self.is_for_clients.store(true, Ordering::Relaxed);
     }
 
     pub fn spawn(&self, task: BoxFuture<'static, ()>) {
-        match &self.turns {
-            Some(turns) => rt::spawn(run_in_turns(task, Arc::clone(turns), rt::now())),
-            None => rt::spawn(task),
-        };
+        if self.is_for_clients() {
+            rt::spawn(run_in_turns(task, Arc::clone(&self.turns), rt::now()));
+        } else {
+            rt::spawn(task);
+        }
     }
 }
 
@@ -100,9 +117,11 @@ impl Wake for Wakeup {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::atomic::AtomicUsize;
 
     use tokio::sync::mpsc;
+    use tonic::body::Body;
+    use tower::ServiceExt as _;
 
     use super::*;
 
@@ -114,11 +133,11 @@ mod tests {
     }
 
     /// Returns the polls of busy tasks while ten other tasks run one after the other.
-    async fn polls_during_ten_hops(queue: RunQueue) -> usize {
+    async fn polls_during_ten_hops(spawn: impl Fn(BoxFuture<'static, ()>)) -> usize {
         let (polls, (ran, mut have_run)) = (Arc::new(AtomicUsize::new(0)), mpsc::channel(BUSY_TASKS));
         for _ in 0..BUSY_TASKS {
             let (polls, ran, mut own_polls) = (Arc::clone(&polls), ran.clone(), 0);
-            queue.spawn(Box::pin(std::future::poll_fn(move |context| {
+            spawn(Box::pin(std::future::poll_fn(move |context| {
                 spin(WAIT_MAX * 2 / BUSY_TASKS as u32);
                 polls.fetch_add(1, Ordering::Relaxed);
                 own_polls += 1;
@@ -142,17 +161,44 @@ mod tests {
         hops.await.unwrap()
     }
 
+    /// Serves a port. The result runs each task as a call with `header`, all on one connection.
+    async fn spawn_as_call(is_peer_port: bool, header: &'static str) -> impl Fn(BoxFuture<'static, ()>) {
+        let tasks = Arc::new(Mutex::new(Vec::<BoxFuture<'static, ()>>::new()));
+        let uncalled = Arc::clone(&tasks);
+        let handler =
+            rt::Handler::new(move |_| uncalled.lock().pop().unwrap().map(|()| Ok(http::Response::default())).boxed());
+        let bound = rt::bind(([127, 0, 0, 1], 0).into(), None).await.unwrap();
+        let channel = rt::connect(&format!("http://{}", bound.local_addr().unwrap()), &rt::PeerTls::default()).unwrap();
+        let options = rt::ServerOptions { is_peer_port, streams_max: None, ..super::super::tests::options(10) };
+        rt::spawn(rt::serve(bound, handler, options, std::future::pending()));
+        move |task| {
+            tasks.lock().push(task);
+            rt::spawn(
+                channel.clone().oneshot(http::Request::post("/").header(header, "").body(Body::empty()).unwrap()),
+            );
+        }
+    }
+
     #[tokio::test]
-    async fn own_tasks_overtake_busy_clients() {
-        let polls = polls_during_ten_hops(RunQueue::with_turns(4)).await;
-        assert!(polls <= 20, "{polls} polls");
-        assert!(polls_during_ten_hops(RunQueue::for_peers()).await >= 10 * BUSY_TASKS);
+    async fn own_tasks_overtake_busy_clients_on_both_ports() {
+        for (is_peer_port, header) in [(false, "other"), (true, rt::PROXIED_CALL)] {
+            let polls = polls_during_ten_hops(spawn_as_call(is_peer_port, header).await).await;
+            assert!(polls <= 20, "{header}: {polls} polls");
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_of_peers_take_no_turns() {
+        assert!(polls_during_ten_hops(spawn_as_call(true, "other").await).await >= 10 * BUSY_TASKS);
+        let listener = RunQueue::for_peers();
+        listener.for_connection().set_for_clients();
+        assert!(!listener.for_connection().is_for_clients());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn neither_wakeups_nor_turns_are_lost() {
         let queue = RunQueue::with_turns(1);
-        let turns = queue.turns.clone().unwrap();
+        let turns = Arc::clone(&queue.turns);
         let congestion = turns.acquire().await.unwrap();
         queue.spawn(Box::pin(async { panic!("in its turn") }));
         let (sender, mut received) = mpsc::channel(1);

@@ -68,7 +68,14 @@ pub async fn serve(
     let incoming = accept::incoming(bound.listener, bound.tls, options.connections.clone(), queue.clone());
     let mut incoming = Box::pin(incoming.take_until(stop));
     while let Some(stream) = incoming.next().await {
-        let service = ConnectionService::new(handler.clone(), stream.info(), partial.clone(), options.unsent_bytes_max);
+        let queue = queue.for_connection();
+        let service = ConnectionService {
+            handler: handler.clone(),
+            info: stream.info(),
+            partial: partial.clone(),
+            queue: queue.clone(),
+            unsent_bytes_max: options.unsent_bytes_max,
+        };
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
         let (task, executor) = ConnectionTask::new(queue.clone());
         let connection = builder(&options, executor).serve_connection(TokioIo::new(stream), service).into_owned();
