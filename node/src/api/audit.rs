@@ -259,12 +259,13 @@ fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64
     let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
     let file = disk.open(path, mode)?;
     let length = file.len()?;
-    if matches!(mode, OpenMode::CreateNew) {
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // The member may have access to the file only. Its lines must be written even then.
-        if let Err(error) = disk.sync_dir(dir) {
-            tracing::warn!(%error, doc = "docs/OPERATIONS.md#users-and-roles", "audit log directory sync failed");
-        }
+    // Also for an empty file that exists, because an earlier run may have been killed before this sync.
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // The member may have no permission to read the directory. Its lines must be written even then.
+    if length == 0
+        && let Err(error) = disk.sync_dir(dir)
+    {
+        tracing::warn!(%error, doc = "docs/OPERATIONS.md#users-and-roles", "audit log directory sync failed");
     }
     Ok((file, length))
 }
@@ -378,5 +379,15 @@ mod tests {
             assert_eq!(disk.contents(&path).as_deref(), Some(line.as_bytes()));
         }
         assert_eq!(disk.contents(Path::new("/audit.1")).unwrap(), b"first\n");
+    }
+
+    #[test]
+    fn file_of_a_killed_run_survives_a_power_cut() {
+        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
+        disk.open(&path, OpenMode::CreateNew).unwrap();
+        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
+        AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append("line\n").unwrap();
+        disk.crash_keeping(0);
+        assert_eq!(disk.contents(&path).unwrap(), b"line\n");
     }
 }
