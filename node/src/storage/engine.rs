@@ -210,6 +210,11 @@ pub trait Engine: Debug + Send + Sync + 'static {
     /// Makes all earlier batches durable.
     fn flush(&self) -> Result<(), EngineError>;
 
+    /// Whether flushes with more rows would save enough work to be worth their memory. Never blocks.
+    fn has_many_rows(&self) -> bool {
+        false
+    }
+
     /// Writes a copy of the state into `dir`, which must not exist. Cheap, because files are shared where possible.
     /// The copy is durable once the parent of `dir` is synced.
     ///

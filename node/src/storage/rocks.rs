@@ -34,7 +34,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
@@ -59,6 +59,9 @@ const REWRITE_RESERVE_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Space for the type, column and lengths of a row in a write batch, and for the header of the batch.
 const ROW_HEADER_BYTES_MAX: usize = 12;
+
+/// Size of the column Versions from which on its rows are many: about a million.
+const MANY_ROWS_BYTES: u64 = if cfg!(test) { 1024 * 1024 } else { 32 * 1024 * 1024 };
 
 /// The text of EDQUOT.
 const QUOTA_EXCEEDED: &str = "Disk quota exceeded";
@@ -133,8 +136,16 @@ impl RocksEngineFactory {
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|error| engine_error(error, dir))?;
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        let (history_rewrite, deleted_rows, garbage_bytes) = Default::default();
-        Ok(RocksEngine { history_rewrite, deleted_rows, garbage_bytes, db, dir: dir.to_owned(), unlogged })
+        let (history_rewrite, deleted_rows, garbage_bytes, has_many_rows) = Default::default();
+        Ok(RocksEngine {
+            history_rewrite,
+            deleted_rows,
+            garbage_bytes,
+            has_many_rows,
+            db,
+            dir: dir.to_owned(),
+            unlogged,
+        })
     }
 }
 
@@ -209,6 +220,8 @@ struct RocksEngine {
     deleted_rows: Mutex<DeletedRows>,
     /// The last estimate, for callers that must not wait for the disk.
     garbage_bytes: AtomicU64,
+    /// As of the last flush.
+    has_many_rows: AtomicBool,
     db: DB,
     dir: PathBuf,
     /// Disables the write-ahead log.
@@ -321,7 +334,14 @@ impl Engine for RocksEngine {
         let families = Column::ALL.map(|column| self.family(column));
         let mut wait = FlushOptions::default();
         wait.set_wait(true);
-        self.db.flush_cfs_opt(&families.each_ref().map(|family| *family), &wait).map_err(|error| self.error(error))
+        self.db.flush_cfs_opt(&families.each_ref().map(|family| *family), &wait).map_err(|error| self.error(error))?;
+        let bytes = self.number(Column::Versions, properties::LIVE_SST_FILES_SIZE)?;
+        self.has_many_rows.store(bytes >= MANY_ROWS_BYTES, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn has_many_rows(&self) -> bool {
+        self.has_many_rows.load(Ordering::Relaxed)
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {

@@ -17,14 +17,20 @@ const HISTORY_RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
 const MANIFEST_BYTES: usize = 1024 * 1024;
 
-/// Size of the first level of the columns without values. A flush adds 0.1 to 1 MB from all over their keys, and every
+/// Size of the first level of the small columns. A flush adds up to 1 MB from all over their keys, and every
 /// few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.
 const BASE_LEVEL_BYTES: u64 = 4 * 1024 * 1024;
 /// Half of the default. These columns are small, so fewer rewrites matter more than the space of replaced rows.
 const LEVEL_GROWTH: f64 = 5.0;
 
-/// Twice the default, because every write adds a row to this column, and reads of current keys do not need it.
-const VERSIONS_FLUSHES_PER_COMPACTION: i32 = 8;
+/// Every write adds a row to these two columns, and each level rewrites it about four times. So they collect two and
+/// three times the default. Versions waits longer, because reads of current keys do not need it.
+///
+/// They do not follow the size of the state, because RocksDB's `SetOptions` forgets a failed write of its manifest.
+const CURRENT_FLUSHES_PER_COMPACTION: u8 = 8;
+const VERSIONS_FLUSHES_PER_COMPACTION: u8 = 12;
+/// What a flush of a large state adds to either of them.
+const FLUSH_BYTES: u64 = 2 * 1024 * 1024;
 /// Files are compacted soon if so many of these consecutive rows are deletions. Half of them would be too few: with GC,
 /// every overwrite adds one row and one deletion.
 const DELETIONS_IN_WINDOW_MAX: usize = DELETIONS_WINDOW / 4 * 3;
@@ -96,6 +102,9 @@ impl RocksEngineFactory {
             Column::Current | Column::Idempotency => {
                 blocks.set_bloom_filter(10.0, false);
                 blocks.set_block_size(4 * 1024);
+                if column == Column::Current {
+                    collect_flushes(&mut options, CURRENT_FLUSHES_PER_COMPACTION);
+                }
             }
             // Values of up to megabytes, read by known revisions. Keys only increase, so files are rewritten only for
             // deletions: blob files are not needed.
@@ -107,8 +116,7 @@ impl RocksEngineFactory {
             }
             Column::Versions => {
                 blocks.set_block_size(8 * 1024);
-                options.set_level_zero_file_num_compaction_trigger(VERSIONS_FLUSHES_PER_COMPACTION);
-                options.set_max_bytes_for_level_base(2 * BASE_LEVEL_BYTES);
+                collect_flushes(&mut options, VERSIONS_FLUSHES_PER_COMPACTION);
             }
             // Keys only increase here too. Leveled compaction would keep a file with a few rows for every flush.
             Column::Times => options.set_compaction_style(DBCompactionStyle::Universal),
@@ -117,6 +125,12 @@ impl RocksEngineFactory {
         options.set_block_based_table_factory(&blocks);
         options
     }
+}
+
+/// The first level has the size of the flushes that enter it at once. A smaller one would only pass them on.
+fn collect_flushes(options: &mut Options, flushes: u8) {
+    options.set_level_zero_file_num_compaction_trigger(flushes.into());
+    options.set_max_bytes_for_level_base(u64::from(flushes) * FLUSH_BYTES);
 }
 
 /// Passes RocksDB's messages to the node's log, which never blocks. RocksDB writes them while it holds the lock that

@@ -11,10 +11,11 @@ use rocksdb::{DB, Options, WaitForCompactOptions};
 use tempfile::TempDir;
 
 use super::options::DELETIONS_WINDOW;
-use super::{RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
+use super::{MANY_ROWS_BYTES, RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
 use crate::rt::TestRng;
 use crate::storage::{
-    Batch, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, is_no_space,
+    Batch, BufferedEngineFactory, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan,
+    is_no_space,
 };
 
 const KEYS: usize = 20_000;
@@ -276,4 +277,29 @@ fn overwrites_with_gc_do_not_rewrite_all_versions() {
     (0..KEYS).step_by(20).for_each(|number| batch.put(Column::Versions, format!("{:06}", 2 * number + 1), "newer"));
     engine.write(batch).unwrap();
     assert_eq!(deletions_in_files(&engine), 1000);
+}
+
+/// Writes one row of Versions that does not compress.
+fn put_noise(engine: &dyn Engine, key: &'static str, bytes: u64) {
+    let (mut rng, mut batch) = (TestRng::new(1), Batch::default());
+    batch.put(Column::Versions, key, (0..bytes).map(|_| rng.below(256) as u8).collect::<Vec<_>>());
+    engine.write(batch).unwrap();
+}
+
+#[test]
+fn memtable_of_a_large_state_takes_more_rows_but_no_more_data() {
+    let factory = BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1024);
+    for (column_bytes, value_bytes, is_flushed) in
+        [(1, 1, true), (MANY_ROWS_BYTES, 1, false), (MANY_ROWS_BYTES, 1024, true)]
+    {
+        let dir = TempDir::new().unwrap();
+        let engine = factory.open(dir.path()).unwrap();
+        put_noise(&*engine, "filler", column_bytes);
+        engine.flush().unwrap();
+        (0..if value_bytes == 1 { 12 } else { 2 }).for_each(|_| put_noise(&*engine, "key", value_bytes));
+        // Waits for the frozen memtable, and loses the active one.
+        drop(engine);
+        let found = open(dir.path()).view().get(Column::Versions, b"key").unwrap();
+        assert_eq!(found.is_some(), is_flushed, "{column_bytes} and {value_bytes} bytes");
+    }
 }

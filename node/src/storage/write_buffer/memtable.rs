@@ -48,7 +48,8 @@ pub(super) struct Memtable {
     columns: [RwLock<ColumnRows>; Column::ALL.len()],
     /// Set when all columns have the rows of that batch.
     last_batch: AtomicU64,
-    bytes: AtomicUsize,
+    data_bytes: AtomicUsize,
+    row_count: AtomicUsize,
     deletions: [AtomicU64; Column::ALL.len()],
     /// The free part of each column's chunk. Only writers lock it, so readers do not wait for a copy.
     chunks: Mutex<[BytesMut; Column::ALL.len()]>,
@@ -58,8 +59,9 @@ pub(super) struct Memtable {
 
 impl Default for Memtable {
     fn default() -> Self {
-        let (columns, last_batch, bytes, deletions, chunks) = Default::default();
-        Self { columns, last_batch, bytes, deletions, chunks, earlier_rows: RowCache::new(EARLIER_ROWS_BYTES_MAX) }
+        let (columns, last_batch, data_bytes, row_count, deletions, chunks) = Default::default();
+        let earlier_rows = RowCache::new(EARLIER_ROWS_BYTES_MAX);
+        Self { columns, last_batch, data_bytes, row_count, deletions, chunks, earlier_rows }
     }
 }
 
@@ -289,7 +291,8 @@ impl Memtable {
     fn append(&self, column: Column, piece: &mut Vec<Row>, later_rows: usize) {
         let deletions = piece.iter().filter(|row| row.is_deletion).count();
         self.deletions[column as usize].fetch_add(deletions as u64, Ordering::Relaxed);
-        self.bytes.fetch_add(piece.iter().map(|row| row.data.len() + ROW_BYTES).sum(), Ordering::Relaxed);
+        self.data_bytes.fetch_add(piece.iter().map(|row| row.data.len()).sum(), Ordering::Relaxed);
+        self.row_count.fetch_add(piece.len(), Ordering::Relaxed);
         let (added, mut locked) = (piece.len() + later_rows, self.columns[column as usize].write());
         locked.rows.reserve(added);
         piece.drain(..).for_each(|row| locked.push(row));
@@ -330,7 +333,12 @@ impl Memtable {
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.data_bytes() + self.row_count.load(Ordering::Relaxed) * ROW_BYTES
+    }
+
+    /// Of keys and values only.
+    pub fn data_bytes(&self) -> usize {
+        self.data_bytes.load(Ordering::Relaxed)
     }
 
     /// Deletions in the column with the most.

@@ -40,7 +40,8 @@ use crate::env::mutant_active;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 
-/// Default size of a memtable.
+/// Default size of a memtable. For an engine with many rows, it limits only the keys and values, and the memtable may
+/// take twice as much memory.
 pub const MEMTABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Puts a write buffer in front of each engine of another factory.
@@ -155,6 +156,17 @@ impl WriteBuffer {
         Arc::clone(&self.memtables.read().active)
     }
 
+    /// The memory of one memtable.
+    fn memory_bytes_max(&self) -> usize {
+        self.memtable_bytes_max.saturating_mul(if self.below.has_many_rows() { 2 } else { 1 })
+    }
+
+    /// The limit for the data never grows, because a flush and its compaction must fit on a disk that is short.
+    fn is_full(&self) -> bool {
+        let active = self.active();
+        active.bytes() >= self.memory_bytes_max() || active.data_bytes() >= self.memtable_bytes_max
+    }
+
     fn write_to_active(&self, batch: &Batch) {
         let _writing = self.writing.lock();
         self.active().write(batch);
@@ -222,8 +234,7 @@ impl Engine for BufferedEngine {
         if buffer.has_failed.load(Ordering::Relaxed) {
             buffer.flush_frozen()?;
         }
-        let is_full = buffer.active().bytes() >= buffer.memtable_bytes_max;
-        if is_full {
+        if buffer.is_full() {
             buffer.flush_frozen()?;
             buffer.freeze();
             match &self.flusher {
@@ -261,7 +272,7 @@ impl Engine for BufferedEngine {
 
     fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
         // Both memtables count for the quota too.
-        let quota_bytes = options.quota_bytes.saturating_sub(self.buffer.memtable_bytes_max.saturating_mul(2) as u64);
+        let quota_bytes = options.quota_bytes.saturating_sub(self.buffer.memory_bytes_max().saturating_mul(2) as u64);
         self.buffer.below.reclaim_space(ReclaimOptions { quota_bytes, ..options })
     }
 
