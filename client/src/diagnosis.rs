@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 11] = [
+const CAUSES: [[&str; 4]; 12] = [
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
@@ -36,6 +36,7 @@ const CAUSES: [[&str; 4]; 11] = [
     ],
     [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
     [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
+    [REPLAYING, "it has restarted, and applies its log", "holdfastctl endpoint status", LAGGING],
     ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/OPERATIONS.md#not-ready"],
     ["no response", SILENT, "systemctl status holdfast", MEMBER_DOWN],
     ["time", SILENT, "systemctl status holdfast", MEMBER_DOWN],
@@ -45,6 +46,7 @@ const OTHER_CAUSE: [&str; 4] =
 const SILENT: &str = "frozen, cut off, or its machine is down";
 const LEARNER: &str = "not supported for learner";
 const JOINING: &str = "this member is joining";
+const REPLAYING: &str = "this member is replaying";
 const CUT_OFF: [&str; 3] = [
     "it answers this client, but not its peers",
     "journalctl -u holdfast | grep 'peer '",
@@ -181,7 +183,7 @@ impl Replies {
 fn is_connection_failure(status: &Status) -> bool {
     let [words, cause, ..] = cause_of(status);
     retry::classify(status) != FailureKind::Rejected
-        && ![NO_LOGIN, LEARNER, JOINING].contains(&words)
+        && ![NO_LOGIN, LEARNER, JOINING, REPLAYING].contains(&words)
         && cause != SILENT
 }
 

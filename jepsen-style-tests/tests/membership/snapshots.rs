@@ -1,6 +1,10 @@
 //! Snapshots that a leader offers to its followers.
 
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use std::time::Duration;
+
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, metric_value, until,
+};
 use holdfast_node::rt;
 use holdfast_proto::peer::raft_client::RaftClient;
 use holdfast_proto::peer::{Envelope, LogId, Membership, SnapshotFile, SnapshotOffer, Vote};
@@ -37,5 +41,28 @@ async fn snapshot_that_a_member_has_already_needs_no_disk_space() {
             if answer == expected { Ok(()) } else { Err(format!("entry {index}: {answer:?}")) }
         })
         .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_transfer_does_not_hold_the_log_during_the_next_outage() {
+    let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 50).flag("--snapshot-catchup-entries", 10);
+    let mut cluster = ProcessCluster::start(&spec).await;
+    let leader = cluster.wait_leader(None).await;
+    let (client, follower) = (cluster.client_of(leader, WAIT_TIMEOUT), (leader + 1) % 3);
+    for _outage in 0..2 {
+        cluster.kill9(follower);
+        let missed = cluster.status(leader).await.expect("a status").raft_index + 1;
+        // A hold would last for a minute.
+        until(Duration::from_secs(40), "a purge", || async {
+            client.put("key", "x").await.map_err(|error| error.to_string())?;
+            let purged = metric_value(&http_get(&cluster.endpoint(leader), "/metrics").1, "holdfast_raft_purged_index");
+            if purged > Some(missed as f64) { Ok(()) } else { Err(format!("{purged:?}")) }
+        })
+        .await;
+        cluster.restart(follower).await;
+        cluster.wait_caught_up(follower).await;
+        // The leader checks its receivers twice a second.
+        tokio::time::sleep(Duration::from_secs(3)).await;
     }
 }

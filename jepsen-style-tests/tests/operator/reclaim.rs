@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_client::Client;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, expect_status, until};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, SmallDisk, expect_status, http_get, metric_value, until,
+};
 use holdfast_node::rt;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -135,6 +137,16 @@ async fn status_names_a_snapshot_that_does_not_fit() {
     fixture.disk.fill(280 * MIB);
     fixture.cluster.spawn(0);
     fixture.expect_status(10, &["the snapshot needs", "df -h"]).await;
+    until(LIMIT, "the amount for the snapshot", || async {
+        let (_, metrics) = http_get(&fixture.cluster.endpoint(0), "/metrics");
+        let missing = metric_value(&metrics, "holdfast_disk_missing_bytes");
+        if missing > Some(0.0) { Ok(()) } else { Err(format!("{missing:?}")) }
+    })
+    .await;
+
+    let follower = 3 - fixture.cluster.wait_leader(None).await;
+    fixture.cluster.kill9(follower);
+    fixture.expect_status(11, &["NO SPACE: 1 of 3", "the snapshot needs"]).await;
     fixture.disk.clear();
     fixture.cluster.wait_caught_up_within(0, LIMIT).await;
 }

@@ -1,5 +1,6 @@
 // Preloaded into a member. While the file $HANG_MARKER exists, reads of RocksDB's tables hang, and each appends a byte
 // to that file. The apply thread is exempt unless the file is executable, because it may need a table for any write.
+// If other users may execute it too, only the apply thread hangs, so that a member can start.
 // The scrub and RocksDB's own threads are always exempt, as they read at times of their own.
 
 #include <fcntl.h>
@@ -8,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -18,7 +20,9 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     const char *marker = getenv("HANG_MARKER");
     int is_table = readlink(link, path, sizeof path - 1) > 0 && strstr(path, ".sst") != NULL;
     int is_background = !strcmp(thread, "state-check") || strstr(thread, "rocksdb:") != NULL;
-    int is_exempt = is_background || (!strcmp(thread, "apply") && access(marker, X_OK) != 0);
+    struct stat status;
+    int is_exempt = is_background || stat(marker, &status) != 0 ||
+                    (strcmp(thread, "apply") ? status.st_mode & S_IXOTH : !(status.st_mode & S_IXUSR));
     int counter = is_table && !is_exempt ? open(marker, O_WRONLY | O_APPEND) : -1;
     if (counter >= 0) {
         dprintf(counter, ".");

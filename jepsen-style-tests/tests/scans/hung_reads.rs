@@ -1,5 +1,7 @@
 //! Clients read values that are not cached, while reads of the disk hang.
 
+mod hung_apply;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -68,7 +70,7 @@ impl HungDisk {
     async fn hang_apply(&self) {
         fs::set_permissions(&self.marker, fs::Permissions::from_mode(0o700)).unwrap();
         let follower = self.cluster.client_of((self.leader + 1) % 3, LIMIT);
-        follower.txn().when(Compare::value("other").equal("old")).then(Put::new("other", "new")).await.unwrap();
+        replace_other(follower).await;
     }
 
     fn hung_reads(&self) -> u64 {
@@ -125,6 +127,11 @@ impl HungDisk {
         assert_eq!(client.get("other").await.unwrap().kvs[0].value, "new");
         fs::remove_file(&self.marker).unwrap();
     }
+}
+
+/// Its apply reads the old value.
+async fn replace_other(client: Client) {
+    client.txn().when(Compare::value("other").equal("old")).then(Put::new("other", "new")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -238,11 +238,17 @@ pub fn damage(status: &Status) -> Option<String> {
     cause.is_corruption().then(|| cause.to_string())
 }
 
+pub fn replaying() -> Status {
+    Status::unavailable("holdfast: this member is replaying its log; use the endpoint of another")
+}
+
 /// Whether this member's own state or log caused the error, so that another member can answer. Proposals never fail
 /// like this.
 pub fn is_local_failure(status: &Status) -> bool {
     status.code() == Code::Unavailable
-        && [state_corrupt, log_corrupt, paused].iter().any(|text| status.message().starts_with(text().message()))
+        && [state_corrupt, log_corrupt, paused, replaying]
+            .iter()
+            .any(|text| status.message().starts_with(text().message()))
 }
 
 impl From<ReadTxnError> for Status {

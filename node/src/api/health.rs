@@ -62,7 +62,7 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         | NodeState::SpacePaused
         | NodeState::DiskFull => false,
     };
-    let is_serving = is_whole && !ops.is_joining() && ops.replica().live_leader().is_some();
+    let is_serving = is_whole && !ops.is_joining() && !ops.is_replaying() && ops.replica().live_leader().is_some();
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 

@@ -124,9 +124,10 @@ fn availability_to_wire(availability: ops::Availability) -> Availability {
         ops::Availability::ReadOnly(_) => Availability::ReadOnly,
         ops::Availability::NoLeader => Availability::NoLeader,
         // Older clients would take an unknown value for a working cluster.
-        ops::Availability::NoSpace | ops::Availability::CatchingUp | ops::Availability::NoQuorum => {
-            Availability::NoQuorum
-        }
+        ops::Availability::NoSpace
+        | ops::Availability::CatchingUp
+        | ops::Availability::Stalled
+        | ops::Availability::NoQuorum => Availability::NoQuorum,
     }
 }
 
@@ -199,6 +200,7 @@ mod tests {
                 version: String::new(),
                 applied_index: 0,
                 lag_entries: 0,
+                is_apply_stalled: false,
                 catch_up: None,
             })
         };

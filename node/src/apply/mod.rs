@@ -16,6 +16,7 @@ mod pending_parts;
 mod queue_wait;
 mod recent_outcomes;
 mod replay;
+mod slow_log;
 mod steps;
 mod worker;
 
@@ -43,6 +44,7 @@ pub use corrupt_entries::CorruptEntries;
 pub use key_counts::KeyCounts;
 pub use markers::{MarkerPause, Markers};
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
+pub use slow_log::SlowLog;
 pub use steps::ApplySteps;
 pub use worker::{ApplyWorker, CommitIndex};
 
@@ -74,6 +76,7 @@ pub struct Applier {
     pub pending_parts: PendingParts,
     pub markers: Markers,
     pub steps: ApplySteps,
+    pub slow_log: SlowLog,
     pub stops: ApplyStops,
 }
 
@@ -148,6 +151,7 @@ impl Applier {
             self.steps.record(first.log_id.index..=last.log_id.index, started..rt::now());
         }
         self.batch_limit.record_apply(entries.iter().map(entry::command_count).sum(), rt::elapsed_since(started));
+        self.slow_log.record(&effects, rt::elapsed_since(started));
         self.publish(entries, effects);
         Ok(())
     }

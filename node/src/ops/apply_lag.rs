@@ -37,6 +37,13 @@ impl ApplyLag {
 }
 
 impl Ops {
+    /// Whether another member lacks the entry that this lagging one waits for. It reports no lag in its first second
+    /// after a pause or a start, but would be no faster.
+    pub(super) fn shares_lag(&self, applied_index: u64) -> bool {
+        let own = self.status();
+        self.inner.apply_lag.is_lagging() && (applied_index..own.committed_index).contains(&own.applied_index)
+    }
+
     /// Entries that the log needs before it can acknowledge new ones, if it has lacked some for a second.
     pub fn missing_entries(&self) -> u64 {
         self.inner.apply_lag.missing_entries.load(Ordering::Relaxed)

@@ -35,6 +35,8 @@ pub enum Availability {
     NoSpace,
     /// A quorum is up, but one of its logs is far behind, or a witness still leads.
     CatchingUp,
+    /// A quorum is up and has a leader, but its apply is seconds behind, and all voters that could lead are lagging.
+    Stalled,
     NoQuorum,
 }
 
@@ -109,6 +111,12 @@ impl Voter<'_> {
         Voter { acknowledges: self.acknowledges || is_healthy, can_lead, ..*self }
     }
 
+    /// Whether it applies entries soon enough to answer clients, or to take over from a leader that does not.
+    fn keeps_up(&self) -> bool {
+        let is_lagging = matches!(&self.member.health, MemberHealth::Reported(s) if s == NodeState::Lagging.name());
+        self.can_lead && (!is_lagging || (self.member.is_leader && !self.member.is_apply_stalled))
+    }
+
     fn full_disk(&self) -> Option<String> {
         let name = &self.member.entry.member.name;
         self.needs_space.then(|| match &self.member.space {
@@ -178,6 +186,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         (true, false, _) if is_led_by_witness => Availability::CatchingUp,
         (true, false, _) => Availability::NoLeader,
         (true, true, Some(alarm)) => Availability::ReadOnly(alarm),
+        (true, true, None) if !voters.iter().any(Voter::keeps_up) => Availability::Stalled,
         (true, true, None) => Availability::Available,
     };
     let mut by_zone: BTreeMap<String, Vec<&Voter<'_>>> = BTreeMap::new();
@@ -221,6 +230,7 @@ fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet
         Availability::ReadOnly(_) => {
             ages_of(|it| matches!(&it.member.health, MemberHealth::Reported(s) if s == NodeState::NoSpace.name())).max()
         }
+        Availability::Stalled => ages_of(|voter| voter.can_lead).min(),
         Availability::Available | Availability::NoLeader => None,
     }
 }
@@ -240,6 +250,7 @@ impl Assessment {
             Availability::NoLeader => Remedy::NO_LEADER,
             Availability::NoSpace => Remedy::DISK_FULL,
             Availability::CatchingUp => Remedy::CATCHING_UP,
+            Availability::Stalled => Remedy::STALLED,
             Availability::NoQuorum if !self.stranded.is_empty() => Remedy::WITNESS,
             Availability::NoQuorum => Remedy::NO_QUORUM,
         };
@@ -288,6 +299,10 @@ impl Assessment {
                     self.catching_up.join(", ")
                 )
             }
+            Availability::Stalled => format!(
+                "STALLED: {up}; writes and linearizable reads wait until a voter has applied earlier writes, such as \
+                 a large deletion"
+            ),
             Availability::NoQuorum => {
                 let stranded: String = self.stranded.iter().map(|member| format!("; not counted: {member}")).collect();
                 format!("NO QUORUM: {up}, {quorum} needed; writes and linearizable reads fail{stranded}")
@@ -321,6 +336,7 @@ mod tests {
                 version: String::new(),
                 applied_index: 0,
                 lag_entries: 0,
+                is_apply_stalled: false,
                 catch_up: None,
                 health_age: None,
                 space: None,
@@ -469,5 +485,18 @@ mod tests {
         members[1].catch_up = Some(CatchUp::Snapshot { sent_bytes: 1, total_bytes: 2 });
         let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
         assert!(summary.contains("wait for n2") && summary.ends_with("faster to bring back n3"), "{summary}");
+    }
+
+    #[test]
+    fn writes_wait_if_no_voter_can_replace_a_stalled_leader() {
+        let with_stalled_leader = |layout| {
+            let mut members = members(layout);
+            members[0].is_apply_stalled = true;
+            assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).availability
+        };
+        let stalled = ["a:lagging* b:lagging c:lagging", "a:lagging* b:witness c:?", "a:lagging*"];
+        assert_eq!(stalled.map(with_stalled_leader), [Availability::Stalled; 3]);
+        assert_eq!(stalled.map(|layout| assessed(layout).availability), [Availability::Available; 3]);
+        assert_eq!(with_stalled_leader("a:lagging* b:lagging c:ok"), Availability::Available);
     }
 }

@@ -181,6 +181,22 @@ impl Ops {
         rt::spawn_blocking(move || inner.disk.free_bytes(&inner.data_dir)).await?
     }
 
+    /// Adds whether the entries or the snapshot that this member needs have not fitted.
+    fn with_rejections(&self, status: SpaceStatus) -> SpaceStatus {
+        let admission = self.replica().admission();
+        let Some(snapshot) = admission.snapshot_rejection().filter(|_| self.missing_entries() > 0) else {
+            return SpaceStatus { is_full: admission.is_full(), ..status };
+        };
+        let status = SpaceStatus { is_full: true, ..status };
+        match snapshot.shortage {
+            Some(it) if it.missing_bytes() > status.missing_bytes => {
+                SpaceStatus { missing_bytes: it.missing_bytes(), free_bytes: it.free_bytes, dir: it.dir, ..status }
+            }
+            None if status.cause.is_empty() => SpaceStatus { cause: snapshot.reason, ..status },
+            Some(_) | None => status,
+        }
+    }
+
     fn admission_mode(&self, level: SpaceLevel) -> AdmissionMode {
         match level {
             SpaceLevel::Enough | SpaceLevel::Short => AdmissionMode::All,
@@ -241,7 +257,7 @@ pub async fn run(ops: Ops) {
         }
         let mode_before = ops.replica().admission().mode();
         ops.replica().set_admission_mode(mode);
-        *ops.inner.space.status.lock() = SpaceStatus { is_full: ops.replica().admission().is_full(), ..now };
+        *ops.inner.space.status.lock() = ops.with_rejections(now);
         if (mode == AdmissionMode::Paused) != (mode_before == AdmissionMode::Paused) {
             if mode == AdmissionMode::Paused {
                 tracing::warn!(

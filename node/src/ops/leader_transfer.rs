@@ -61,6 +61,7 @@ struct TransferCandidate {
     name: String,
     state: String,
     last_index: u64,
+    applied_index: u64,
     /// Longest recent disk wait of its log.
     disk_wait: Duration,
     space: SpaceLevel,
@@ -257,7 +258,10 @@ impl Ops {
 
     /// Transfers leadership to any voter that can lead. Returns the target, or `None` if there is none.
     pub async fn transfer_to_healthy_voter(&self, reason: TransferReason) -> Option<MemberId> {
-        let candidates = self.first_candidates(&self.other_voters()).await;
+        let mut candidates = self.first_candidates(&self.other_voters()).await;
+        if reason == TransferReason::ApplyStalled {
+            candidates.retain(|candidate| !self.shares_lag(candidate.applied_index));
+        }
         let successor = successor(&candidates, self.required_index())?;
         self.transfer_automatically(successor, reason).await;
         Some(successor)
@@ -301,7 +305,7 @@ impl Ops {
     async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
         let is_good = |one: &TransferCandidate| {
             let is_sound = one.space == SpaceLevel::Enough && self.has_fast_disk(one);
-            is_sound && one.can_lead(self.required_index())
+            is_sound && one.can_lead(self.required_index()) && !self.shares_lag(one.applied_index)
         };
         self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await
     }
@@ -328,6 +332,7 @@ impl Ops {
                 is_connected: answer.unreachable.iter().all(|id| unreachable.contains(id)),
                 state: answer.state,
                 last_index,
+                applied_index: answer.applied_index,
                 disk_wait: Duration::from_millis(answer.disk_wait_ms),
                 space: answer.space.map(SpaceStatus::from_wire).unwrap_or_default().level,
             })
@@ -356,6 +361,7 @@ mod tests {
             name: String::new(),
             state: state.to_owned(),
             last_index,
+            applied_index: last_index,
             disk_wait: Duration::ZERO,
             space: SpaceLevel::Enough,
             priority: 0,

@@ -49,6 +49,7 @@ mod propose;
 mod read_index;
 mod reads;
 mod removal;
+mod replaying;
 mod standby;
 mod topology;
 mod upstreams;
@@ -222,6 +223,7 @@ struct Inner {
     lease_writes: lease_writes::LeaseWrites,
     /// Saves [`Ops::is_joining`] a read for each request.
     has_joined: AtomicBool,
+    log_replay: replaying::LogReplay,
     removal: removal::Removal,
     audit: audit::AuditState,
     apply_lag: apply_lag::ApplyLag,
@@ -240,6 +242,7 @@ impl Ops {
         let inner = Arc::new(Inner {
             admission: admission::Admission::new(&deps.limits, deps.policy, deps.batch_limit, &deps.state_metrics),
             clocks: peer_clocks::PeerClocks::new(),
+            log_replay: replaying::LogReplay::new(deps.replica.log().last()),
             replica: deps.replica,
             peers: deps.peers,
             store: deps.store,

@@ -22,7 +22,8 @@ pub enum NodeState {
     DiskStalled,
     /// The disk is nearly full and the others have a quorum. Votes, but accepts no entries.
     SpacePaused,
-    /// The disk is full, and the log's reserve used up. Votes, but accepts no entries, even if the quorum needs it.
+    /// The log's reserve is used up, or a needed snapshot does not fit. Votes, but accepts no entries, even if the
+    /// quorum needs it.
     DiskFull,
     /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
     Lagging,

@@ -19,7 +19,6 @@
 //! if it only waits for its outcome.
 
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -415,7 +414,7 @@ fn is_applying(ops: &Ops) -> bool {
 
 /// Whether apply also waits for neither a repair nor disk space.
 fn can_apply(ops: &Ops) -> bool {
-    is_applying(ops) && ops.store().damage().is_none() && !ops.inner.apply_needs_space.load(Ordering::Relaxed)
+    is_applying(ops) && !ops.is_apply_blocked()
 }
 
 /// Sets the `grpc-timeout` header.

@@ -47,6 +47,7 @@ pub struct TopologyMember {
     pub version: String,
     pub applied_index: u64,
     pub lag_entries: u64,
+    pub is_apply_stalled: bool,
     pub catch_up: Option<CatchUp>,
 }
 
@@ -135,9 +136,10 @@ impl Ops {
             damage: self.damage().unwrap_or_default(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
+            is_apply_stalled: self.inner.apply_lag.is_stalled(),
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
-            snapshot_rejection: self.replica().admission().snapshot_rejection().unwrap_or_default(),
+            snapshot_rejection: self.replica().admission().snapshot_rejection().map(|it| it.reason).unwrap_or_default(),
             witness_purged_index: if self.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
@@ -165,6 +167,7 @@ impl Ops {
                 version: answer.as_ref().map_or_else(String::new, |hello| hello.version.clone()),
                 space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
                 lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
+                is_apply_stalled: answer.as_ref().is_some_and(|hello| hello.is_apply_stalled),
                 catch_up: answer.as_ref().zip(of_leader.as_ref()).and_then(|(own, leader)| CatchUp::of(own, leader)),
                 health_age: match &answer {
                     Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
@@ -191,8 +194,9 @@ impl Ops {
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(purged.into_iter().chain(broken_links));
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
-        let may_have_leader = matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace)
-            || !assessment.stranded.is_empty();
+        let may_have_leader =
+            matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace | Availability::Stalled)
+                || !assessment.stranded.is_empty();
         let has_read_quorum = match may_have_leader {
             true => Some(self.read_barrier(Deadline::after(READ_TIMEOUT)).await.is_ok()),
             false => None,
@@ -409,6 +413,10 @@ fn is_ok(health: &MemberHealth) -> bool {
 fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(String, Remedy)> {
     let (id, name) = (row.entry.id, row.entry.member.name.as_str());
     let member = if name.is_empty() { id.to_string() } else { format!("{name} ({id})") };
+    let is_behind = |state: &str| {
+        state == NodeState::Lagging.name()
+            || (state == NodeState::DiskFull.name() && matches!(row.catch_up, Some(CatchUp::NoSpace(_))))
+    };
     Some(match &row.health {
         MemberHealth::Reported(state) if state == STALE_DISK => (
             format!("stale data directory: member {member}; remove it, and add it again with an empty one"),
@@ -434,7 +442,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         MemberHealth::Reported(state) if state == NodeState::Removed.name() => return None,
         // The alarm is the cluster's, and in the summary.
         MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => return None,
-        MemberHealth::Reported(state) if !is_ok(&row.health) && state != NodeState::Lagging.name() => {
+        MemberHealth::Reported(state) if !is_ok(&row.health) && !is_behind(state) => {
             (format!("member unhealthy: {member}, {state}"), Remedy::of_state(state))
         }
         MemberHealth::Reported(_)

@@ -83,6 +83,10 @@ impl Ops {
         rt::timeout(STATUS_TIMEOUT, upstreams.wait_for(Clone::clone)).await.unwrap_or_default()
     }
 
+    pub(super) fn has_upstream(&self) -> bool {
+        self.inner.upstreams.known.borrow_watched().as_ref().is_some_and(|known| !known.is_empty())
+    }
+
     /// Resolves when this member has an upstream.
     pub async fn wait_for_upstream(&self) {
         self.inner.upstreams.wait_for(|known| known.as_ref()?.first().map(drop)).await;
@@ -123,8 +127,9 @@ impl Ops {
                     && LEADER_CAPABLE_STATES.contains(&answer.state.as_str())
                     && self.peers().acknowledged().check_history(answer.history_id).is_ok()
             });
+            let shares_lag = healthy.as_ref().is_some_and(|answer| self.shares_lag(answer.applied_index));
             upstreams.update(|known| match healthy {
-                Some(_) if known.iter().flatten().any(|other| *other == id) => {}
+                Some(_) if shares_lag || known.iter().flatten().any(|other| *other == id) => {}
                 Some(_) => known.get_or_insert_default().push(id),
                 None => known.iter_mut().for_each(|ids| ids.retain(|other| *other != id)),
             });

@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
+use super::snapshot::SpaceShortage;
 use crate::env::sometimes;
 use crate::rt;
+use crate::types::LogId;
 use crate::wal::Wal;
 
 /// Delay before rejecting an append, so that the leader does not resend at once. Less than its stream timeout of 2 s,
@@ -40,8 +42,17 @@ pub struct EntryAdmission {
     mode: Arc<AtomicU8>,
     reserve: Arc<Reserve>,
     /// When and why the last snapshot did not fit.
-    snapshot_rejection: Arc<Mutex<Option<(rt::Instant, String)>>>,
+    snapshot_rejection: Arc<Mutex<Option<SnapshotRejection>>>,
     end: Arc<CloseSignal>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SnapshotRejection {
+    pub reason: String,
+    /// `None` if the disk has enough bytes, but no files or quota.
+    pub shortage: Option<SpaceShortage>,
+    at: rt::Instant,
+    log_end: Option<LogId>,
 }
 
 /// What the log's reserve does not take, in [`AdmissionMode::FromReserve`].
@@ -99,13 +110,21 @@ impl EntryAdmission {
         if let Some(error) = error.filter(|_| self.snapshot_rejection().is_none()) {
             tracing::warn!(event = "disk", %error, doc = "docs/OPERATIONS.md#disk-full", "snapshot rejected");
         }
-        *self.snapshot_rejection.lock() = error.map(|error| (rt::now(), error.to_string()));
+        *self.snapshot_rejection.lock() = error.map(|error| SnapshotRejection {
+            reason: error.to_string(),
+            shortage: error.get_ref().and_then(|inner| inner.downcast_ref()).cloned(),
+            at: rt::now(),
+            log_end: self.log.last(),
+        });
     }
 
     /// Why the snapshot that this member needs does not fit.
-    pub fn snapshot_rejection(&self) -> Option<String> {
-        let (at, reason) = self.snapshot_rejection.lock().clone()?;
-        (rt::elapsed_since(at) < SNAPSHOT_REJECTION_TTL).then_some(reason)
+    pub fn snapshot_rejection(&self) -> Option<SnapshotRejection> {
+        let rejection = self.snapshot_rejection.lock().clone()?;
+        // A new leader may send entries instead.
+        let is_needed =
+            rt::elapsed_since(rejection.at) < SNAPSHOT_REJECTION_TTL && rejection.log_end == self.log.last();
+        is_needed.then_some(rejection)
     }
 
     /// Rejects all messages from now on: the member is shutting down.

@@ -322,7 +322,6 @@ impl RaftApi for RaftService {
         let accepted = rt::spawn_blocking(move || {
             let transfer = snapshot_receiver.accept_offer(offer, own_checkpoint.as_ref())?;
             let missing = snapshot_receiver.missing_parts(&transfer)?;
-            snapshot_receiver.check_space(&transfer, &missing)?;
             Ok((transfer, missing))
         })
         .await

@@ -28,6 +28,7 @@ use crate::types::MemberId;
 /// Delay before a waiting read tries the upstreams again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Starts the call of a path with a message. `None` if the router must handle it.
 pub type DirectCall =
@@ -84,8 +85,8 @@ impl Proxy {
     pub fn wrap(self: Arc<Self>, local: LocalServices) -> rt::Handler {
         let local = Arc::new(local);
         rt::Handler::new(move |request| {
-            if request.uri().path() == KEEP_ALIVE {
-                return Box::pin(Arc::clone(&self).keep_alive(request, local.router.clone()).map(Ok));
+            if matches!(request.uri().path(), KEEP_ALIVE | WATCH) {
+                return Box::pin(Arc::clone(&self).open_stream(request, local.router.clone()).map(Ok));
             }
             let Some(kind) = methods::kind_of(request.uri().path()) else { return local.router.handle(request) };
             let needs_keys = methods::needs_keys(request.uri().path());
@@ -104,6 +105,7 @@ impl Proxy {
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
     async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
         let ops = self.context.ops();
+        ops.hold_while_replaying(true).await;
         if ops.is_degraded() {
             if let Some(response) = Box::pin(self.try_upstreams(call)).await {
                 return response;
@@ -136,11 +138,16 @@ impl Proxy {
         response
     }
 
-    /// Renewals go to the leader anyway, and need the local state only for the token.
-    async fn keep_alive(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
-        if let Some(&upstream) = self.context.ops().upstreams().await.first()
+    /// Passes a whole stream on if this member cannot authenticate its client. Otherwise renewals go to the leader
+    /// anyway, and `watch/relay.rs` moves watches.
+    async fn open_stream(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
+        let ops = self.context.ops();
+        ops.hold_while_replaying(true).await;
+        let is_replaying = ops.is_replaying();
+        if (is_replaying || request.uri().path() == KEEP_ALIVE)
+            && let Some(&upstream) = ops.upstreams().await.first()
             && let Some(client) = self.client(request.headers(), request.extensions())
-            && client.has_unknown_token()
+            && (is_replaying || client.has_unknown_token())
         {
             return match client.send(upstream, without_connection(request)).await {
                 Ok(response) => self.while_upstream(upstream, response),

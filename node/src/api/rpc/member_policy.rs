@@ -34,12 +34,18 @@ impl RpcMethod {
         if needs_state {
             ops.hold_while_joining().await;
         }
+        if !is_monitoring {
+            // Another member may have passed a read or write on, and can try its next upstream.
+            ops.hold_while_replaying(self.class != MethodClass::Essential).await;
+        }
         let rejection = if ops.is_removed() && !is_monitoring {
             grpc_status::removed()
         } else if ops.is_witness() && !is_for_operators() {
             Status::unavailable(WITNESS)
         } else if needs_state && ops.is_joining() && !ops.is_removed() {
             Status::unavailable(JOINING)
+        } else if !is_monitoring && ops.is_replaying() {
+            grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
             Status::unavailable(CUT_OFF)
         } else if learner_policy == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {

@@ -60,7 +60,7 @@ struct SpaceVoter {
 
 impl SpaceVoter {
     fn can_store(&self) -> bool {
-        self.is_up && self.level != Some(SpaceLevel::Critical)
+        self.is_up && !self.is_full && self.level != Some(SpaceLevel::Critical)
     }
 
     fn may_have_enough(&self) -> bool {
@@ -68,7 +68,7 @@ impl SpaceVoter {
     }
 
     fn has_enough(&self) -> bool {
-        self.is_up && self.level == Some(SpaceLevel::Enough)
+        self.can_store() && self.level == Some(SpaceLevel::Enough)
     }
 }
 
@@ -503,5 +503,12 @@ mod tests {
         assert_eq!(decide_by_quota(&used(951), 1000), AlarmDecision::Unchanged);
         assert_eq!(decide_by_quota(&used(950), 1000), AlarmDecision::Clear);
         assert_eq!(decide_by_quota(&used(u64::MAX / 2), u64::MAX), AlarmDecision::Clear);
+    }
+
+    #[test]
+    fn voter_whose_snapshot_does_not_fit_lets_no_other_one_pause() {
+        let mut voters = voters("eec");
+        voters[1].is_full = true;
+        assert_eq!((can_pause(&voters), decide_by_disks(&voters)), (false, AlarmDecision::Raise));
     }
 }

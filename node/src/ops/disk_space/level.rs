@@ -57,7 +57,7 @@ pub struct SpaceStatus {
     pub free_bytes: u64,
     /// 0 if there is enough.
     pub missing_bytes: u64,
-    /// The log's reserve is used up too: this member cannot store the next entries.
+    /// This member cannot store the next entries: the log's reserve is used up too, or a snapshot does not fit.
     pub is_full: bool,
     /// What else is used up, although there are free bytes.
     pub cause: String,

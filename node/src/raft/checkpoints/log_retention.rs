@@ -57,6 +57,11 @@ impl Replica {
                 let Ok(plan) = rt::spawn_blocking(move || inner.plan_purge(&status, &answering)).await else { return };
                 plan
             } else {
+                // Forgets receivers that have caught up. Their next outage would otherwise hold the log.
+                if inner.receivers.is_any_active() {
+                    let inner = Arc::clone(inner);
+                    let _reason = rt::spawn_blocking(move || inner.hold_reason(None)).await;
+                }
                 PurgePlan::default()
             };
             inner.retention.is_due.store(plan.needs_checkpoint, Ordering::SeqCst);

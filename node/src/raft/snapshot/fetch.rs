@@ -88,7 +88,6 @@ pub async fn fetch(
         // Not the files of this member's own checkpoint: they may be damaged too.
         let transfer = accepting.accept_offer(offer, None)?;
         let missing = accepting.missing_parts(&transfer)?;
-        accepting.check_space(&transfer, &missing)?;
         Ok::<_, std::io::Error>((transfer, missing))
     })
     .await??;

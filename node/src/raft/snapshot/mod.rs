@@ -31,7 +31,7 @@ use crate::storage::{CheckpointFile, Store};
 pub use abandoned::remove_abandoned;
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
-pub use receive::{IncomingSnapshot, SnapshotReceiver};
+pub use receive::{IncomingSnapshot, SnapshotReceiver, SpaceShortage};
 pub use send::{SnapshotTarget, send_to};
 
 /// Chunk size for reading, sending and writing.

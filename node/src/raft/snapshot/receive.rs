@@ -43,6 +43,24 @@ const OFFER: &str = "OFFER";
 /// Without an offer or a chunk for this long, the leader's transfer counts as ended.
 const LEADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A snapshot does not fit on the disk.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "not enough disk space: {} has {} free, the snapshot needs {} and {} in reserve",
+    dir.display(), ByteSize(*free_bytes), ByteSize(*snapshot_bytes), ByteSize(FREE_BYTES_MIN)
+)]
+pub struct SpaceShortage {
+    pub dir: PathBuf,
+    pub free_bytes: u64,
+    snapshot_bytes: u64,
+}
+
+impl SpaceShortage {
+    pub fn missing_bytes(&self) -> u64 {
+        self.snapshot_bytes.saturating_add(FREE_BYTES_MIN).saturating_sub(self.free_bytes)
+    }
+}
+
 /// One file of an offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct OfferedFile {
@@ -99,7 +117,7 @@ impl SnapshotReceiver {
     }
 
     /// Accepts an offer. Keeps only those files of other transfers that are offered again, and any snapshot being
-    /// installed. `own_checkpoint` is this member's newest one.
+    /// installed. `own_checkpoint` is this member's newest one. Fails with [`SpaceShortage`] if it does not fit.
     pub fn accept_offer(
         &self,
         offer: peer::SnapshotOffer,
@@ -128,22 +146,35 @@ impl SnapshotReceiver {
         }
         self.disk.create_dir_all(&self.root)?;
         self.remove_failed_installs()?;
-        let dir = self.root.join(&id);
-        if !self.disk.exists(&dir.join(OFFER))? {
-            self.disk.create_dir_all(&dir)?;
-            self.create(&dir.join(OFFER))?.write_all_at(&kept, 0)?;
-        }
+        let transfer = IncomingSnapshot { dir: self.root.join(&id), id, vote, meta, files };
+        let IncomingSnapshot { id, files, dir, .. } = &transfer;
+        self.store_offer(dir, &kept).map_err(|error| match error.kind() {
+            // The operator needs an amount. This one may be too high, because no files were reused yet.
+            io::ErrorKind::StorageFull => self.check_space(&transfer).err().unwrap_or(error),
+            _ => error,
+        })?;
         for other in self.disk.list(&self.root)? {
-            if other != id && !other.starts_with(INSTALLING_PREFIX) {
+            if other != *id && !other.starts_with(INSTALLING_PREFIX) {
                 let other = self.root.join(other);
-                self.reuse_transferred_files(&other, &files, &dir)?;
+                self.reuse_transferred_files(&other, files, dir)?;
                 self.remove_transfer(&other)?;
             }
         }
+        // Before the copies, which take as much space as received files.
+        self.check_space(&transfer)?;
         if let Some(own_checkpoint) = own_checkpoint {
-            self.reuse_own_files(own_checkpoint, &files, &dir)?;
+            self.reuse_own_files(own_checkpoint, files, dir)?;
         }
-        Ok(IncomingSnapshot { id, vote, meta, files, dir })
+        Ok(transfer)
+    }
+
+    /// Writes it again after a failed write, because only a whole one identifies the files for a later transfer.
+    fn store_offer(&self, dir: &Path, offer: &[u8]) -> io::Result<()> {
+        if self.length_of(&dir.join(OFFER))? == Some(offer.len() as u64) {
+            return Ok(());
+        }
+        self.disk.create_dir_all(dir)?;
+        self.create(&dir.join(OFFER))?.write_all_at(offer, 0)
     }
 
     /// Removes incomplete transfers, unless something has arrived since the last call.
@@ -200,10 +231,8 @@ impl SnapshotReceiver {
             let is_candidate = |own: &&CheckpointFile| own.name == file.name && own.length == file.length;
             let Some(own) = own_checkpoint.files.iter().find(is_candidate) else { continue };
             let (from, to) = (own_checkpoint.dir.join(&file.name), dir.join(&file.name));
-            // A file that does not fit counts as missing, so the offer is rejected.
-            let fits = || Ok::<_, io::Error>(self.disk.free_bytes(dir)? >= file.length.saturating_add(FREE_BYTES_MIN));
             let is_equal = || own_checkpoint.digest(own).is_ok_and(|digest| digest == file.sha256);
-            if self.disk.exists(&to)? || !fits()? || !is_equal() {
+            if self.disk.exists(&to)? || !is_equal() {
                 continue;
             }
             sometimes!(SnapshotFileKept);
@@ -248,27 +277,21 @@ impl SnapshotReceiver {
     }
 
     /// Rejects a snapshot that would fill the disk.
-    pub fn check_space(&self, transfer: &IncomingSnapshot, missing_parts: &peer::SnapshotMissing) -> io::Result<()> {
+    fn check_space(&self, transfer: &IncomingSnapshot) -> io::Result<()> {
         let length_of = |name: &str| transfer.files.iter().find(|file| file.name == name).map_or(0, |file| file.length);
-        let parts = missing_parts.parts.iter();
+        let parts = self.missing_parts(transfer)?.parts.into_iter();
         let missing: u64 = parts.map(|part| length_of(&part.name).saturating_sub(part.offset)).sum();
         self.check_space_for(missing)
     }
 
     /// Fails unless this many bytes fit on the disk, with a reserve.
     pub fn check_space_for(&self, missing: u64) -> io::Result<()> {
-        let free = self.disk.free_bytes(&self.root)?;
-        if missing == 0 || free >= missing.saturating_add(FREE_BYTES_MIN) {
+        let free_bytes = self.disk.free_bytes(&self.root)?;
+        let shortage = SpaceShortage { dir: self.root.clone(), free_bytes, snapshot_bytes: missing };
+        if missing == 0 || shortage.missing_bytes() == 0 {
             return Ok(());
         }
-        let detail = format!(
-            "not enough disk space: {} has {} free, the snapshot needs {} and {} in reserve",
-            self.root.display(),
-            ByteSize(free),
-            ByteSize(missing),
-            ByteSize(FREE_BYTES_MIN)
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, detail))
+        Err(io::Error::new(io::ErrorKind::StorageFull, shortage))
     }
 
     /// For a state that this member builds itself.
@@ -598,6 +621,10 @@ mod tests {
         });
         let own_checkpoint = SnapshotFiles::new(Arc::new(disk.clone()), dir, own.to_vec());
         let offer = offer_of(10, &[("1.sst", b"same"), ("2.sst", b"your")]);
+        disk.set_free_bytes(Path::new("/incoming"), FREE_BYTES_MIN + 7);
+        let error = snapshot_receiver.accept_offer(offer.clone(), Some(&own_checkpoint)).unwrap_err();
+        assert_eq!(error.downcast::<SpaceShortage>().unwrap().missing_bytes(), 1, "nothing was copied");
+        disk.set_free_bytes(Path::new("/incoming"), FREE_BYTES_MIN + 8);
         let transfer = snapshot_receiver.accept_offer(offer, Some(&own_checkpoint)).unwrap();
         let parts = snapshot_receiver.missing_parts(&transfer).unwrap().parts;
         assert_eq!(parts.iter().map(|part| part.name.as_str()).collect::<Vec<_>>(), ["2.sst"]);

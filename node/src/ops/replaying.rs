@@ -1,0 +1,68 @@
+//! A restarted member serves no data until it has applied its log again.
+//!
+//! After a crash, the state is that of its last flush, which may be hours old. Reads would go back in time, new watches
+//! would get old events, and revoked permissions would be valid again.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::{Deadline, Ops};
+use crate::rt;
+use crate::types::LogId;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// For this long after the start, requests wait: most replays are shorter, and etcd's clients repeat no write.
+const HOLD_TIME: Duration = Duration::from_secs(5);
+/// The wait of later requests. A late leader may commit the last entries at any time.
+const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
+
+pub(super) struct LogReplay {
+    /// The end of the log at the start.
+    last: LogId,
+    started_at: rt::Instant,
+    has_ended: AtomicBool,
+}
+
+impl LogReplay {
+    pub fn new(last: Option<LogId>) -> Self {
+        Self { last: last.unwrap_or_default(), started_at: rt::now(), has_ended: false.into() }
+    }
+}
+
+impl Ops {
+    /// Whether the state may lack entries that it had before this member's start, and will soon have them.
+    pub fn is_replaying(&self) -> bool {
+        let replay = &self.inner.log_replay;
+        if replay.has_ended.load(Ordering::Acquire) {
+            return false;
+        }
+        if self.replica().applied() >= replay.last {
+            replay.has_ended.store(true, Ordering::Release);
+            return false;
+        }
+        // The stored commit index may be too low. A leader corrects it, but the survivor of a lost quorum gets none.
+        let awaits_leader = rt::elapsed_since(replay.started_at) < self.timing().election_max() * 2;
+        let status = self.status();
+        // Operators need a member whose apply has stopped, to free space or to save its data.
+        (awaits_leader || status.applied_index < status.committed_index) && !self.is_apply_blocked()
+    }
+
+    /// Delays a request until the replay ends. One that `may_be_proxied` waits only until there is an upstream.
+    pub async fn hold_while_replaying(&self, may_be_proxied: bool) {
+        if !self.is_replaying() {
+            return;
+        }
+        let left = HOLD_TIME.saturating_sub(rt::elapsed_since(self.inner.log_replay.started_at));
+        let end = Deadline::after(left.max(HOLD_TIME_MIN));
+        while self.is_replaying() && !end.is_expired() && !(may_be_proxied && self.has_upstream()) {
+            // Boxed, because the future of every call contains this one.
+            Box::pin(rt::sleep(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Whether apply may wait for a repair or for disk space.
+    pub(super) fn is_apply_blocked(&self) -> bool {
+        let is_damaged = !self.inner.corrupt_entries.is_empty() || self.store().damage().is_some();
+        is_damaged || self.inner.apply_needs_space.load(Ordering::Relaxed)
+    }
+}
