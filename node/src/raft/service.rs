@@ -451,12 +451,13 @@ async fn install(raft: &Raft, incoming: &SnapshotReceiver, transfer: &IncomingSn
     let files =
         rt::spawn_blocking(move || finishing.finish(&complete)).await.and_then(|done| done).map_err(disk_failed)?;
     let snapshot = openraft::alias::SnapshotOf::<TypeConfig, _> { meta: transfer.meta.clone(), snapshot: files };
-    let installed = raft.install_full_snapshot(transfer.vote, snapshot).await;
+    // If Raft has stopped, its state machine may still be installing the files. The next start removes them.
+    let installed = raft.install_full_snapshot(transfer.vote, snapshot).await.map_err(stopped)?;
     let (forgetting, done) = (incoming.clone(), transfer.clone());
     if let Err(error) = rt::spawn_blocking(move || forgetting.discard(&done)).await.and_then(|forgotten| forgotten) {
         tracing::warn!(transfer_id = transfer.id, %error, "snapshot removal failed");
     }
-    Ok(convert::vote_to_wire(&installed.map_err(stopped)?.vote))
+    Ok(convert::vote_to_wire(&installed.vote))
 }
 
 #[cfg(test)]
