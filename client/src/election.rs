@@ -148,7 +148,8 @@ impl Leadership {
     /// Resigns.
     ///
     /// # Errors
-    /// If no server answered while the session lasted. The leadership then ends with the session.
+    /// If no server answered while the session was certain. The leadership then ends when one does, or with the
+    /// session.
     pub async fn resign(self) -> Result<(), Error> {
         self.queued_key.leave().await
     }

@@ -117,6 +117,18 @@ impl Error {
         }
     }
 
+    /// The error of a repeated write, whose `earlier` attempt may have been executed. A lease that is gone settles
+    /// that, because its keys are gone too.
+    pub(crate) fn after(self, earlier: Option<Self>) -> Self {
+        let is_certain = |error: &Self| error.execution_status() == ExecutionStatus::NotExecuted;
+        match earlier {
+            Some(earlier) if !is_certain(&earlier) && is_certain(&self) && self.code() != Some(Code::NotFound) => {
+                earlier
+            }
+            _ => self,
+        }
+    }
+
     /// The gRPC code, if a server or the transport returned one.
     #[must_use]
     pub fn code(&self) -> Option<Code> {

@@ -97,7 +97,7 @@ impl Lock {
     /// Releases the lock.
     ///
     /// # Errors
-    /// If no server answered while the session lasted. The lock then ends with the session.
+    /// If no server answered while the session was certain. The lock then ends when one does, or with the session.
     pub async fn unlock(self) -> Result<(), Error> {
         self.queued_key.leave().await
     }

@@ -8,8 +8,8 @@
 //! The keys are those of etcd's recipes, so etcd's clients, the servers' Lock and Election services and this library
 //! share one queue. The smallest create revision holds the lock.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -19,7 +19,9 @@ use holdfast_proto::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{Client, Compare, Delete, Error, Get, Order, Priority, Put, Session, SortBy, Txn, Update, rt};
+use crate::{
+    Client, Compare, Delete, Error, ExecutionStatus, Get, Order, Priority, Put, Session, SortBy, Txn, Update, rt,
+};
 
 /// Interval between two attempts while no server answers. Each attempt has the timeout of a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,6 +39,18 @@ pub(crate) struct SessionKeys {
     /// By key and create revision. 0 while the key is being deleted.
     handles: Mutex<BTreeMap<(Vec<u8>, i64), usize>>,
     deleted: Notify,
+    orphans: Mutex<Orphans>,
+}
+
+/// Keys that may exist without a handle, because a request has failed.
+#[derive(Debug, Default)]
+struct Orphans {
+    /// With the create revision, if it is known.
+    waiting: BTreeSet<(Vec<u8>, Option<i64>)>,
+    /// Their deletion may be executed at any time, so they must not hold a lock again.
+    abandoned: BTreeSet<(Vec<u8>, i64)>,
+    is_task_running: bool,
+    has_task_ever_run: bool,
 }
 
 impl SessionKeys {
@@ -60,6 +74,13 @@ impl SessionKeys {
         let count = handles.get_mut(&(key.to_vec(), created)).expect("handles are counted");
         *count -= 1;
         *count == 0
+    }
+
+    /// After `None`, the task that removes them must end.
+    fn next_orphan(&self) -> Option<(Vec<u8>, Option<i64>)> {
+        let mut orphans = self.orphans.lock();
+        orphans.is_task_running = !orphans.waiting.is_empty();
+        orphans.waiting.pop_first()
     }
 
     fn end_deletion(&self, key: &[u8], created: i64) {
@@ -122,15 +143,22 @@ async fn create_key(
         .otherwise(Get::new(key.clone()));
     loop {
         // Idempotent: a second attempt finds the key of the first.
-        let answer = retry_within_session(&session, || txn.clone().with(session.client()).into_future()).await?;
+        let answer = retry_within_session(&session, || txn.clone().with(session.client()).into_future()).await;
+        if answer.as_ref().is_err_and(|error| error.execution_status() != ExecutionStatus::NotExecuted) {
+            remove_later(&session, key.clone(), None);
+        }
+        let answer = answer?;
         let header = answer.header.unwrap_or_default();
         let existing = first_read(answer);
         let created = existing.as_ref().map_or(header.revision, |kv| kv.create_revision);
         if session.keys().add_handle(&key, created).await {
             let (session, queue, key) = (session.clone(), queue.clone(), key.clone());
             let queued_key = QueuedKey { session, queue, key, created, session_owner, is_released: false };
-            // An earlier handle may have deleted an existing key before this one was counted.
-            if existing.is_none() || queued_key.exists().await? {
+            // An earlier handle, or the removal of an orphan, may have deleted the key before this one was counted.
+            let may_be_deleted = existing.is_some() || queued_key.session.keys().orphans.lock().has_task_ever_run;
+            if queued_key.is_abandoned() {
+                queued_key.leave().await?;
+            } else if !may_be_deleted || queued_key.exists().await? {
                 return Ok(EnqueuedKey { queued_key, header, existing });
             }
         }
@@ -149,16 +177,69 @@ async fn retry_within_session<A, F>(session: &Session, attempt: impl Fn() -> F) 
 where
     F: Future<Output = Result<A, Error>>,
 {
+    let mut earlier = None;
     loop {
         match attempt().await {
-            Err(Error::OutcomeUnknown { .. } | Error::Unavailable { .. } | Error::ResponseLost { .. })
-                if !session.remaining().is_zero() =>
-            {
+            Err(error) if is_transient(&error) && !session.remaining().is_zero() => {
+                earlier = Some(error.after(earlier));
                 rt::sleep(RETRY_INTERVAL).await;
             }
-            answer => return answer,
+            answer => return answer.map_err(|error| error.after(earlier)),
         }
     }
+}
+
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::OutcomeUnknown { .. } | Error::Unavailable { .. } | Error::ResponseLost { .. })
+}
+
+/// Deletes a key once the cluster answers again. A new leader restarts the TTL, so a session outlives an outage of any
+/// length, and its key would block the queue. Without `created`, the key stays if it has a handle by then.
+fn remove_later(session: &Session, key: Vec<u8>, created: Option<i64>) {
+    let mut orphans = session.keys().orphans.lock();
+    orphans.abandoned.extend(created.map(|created| (key.clone(), created)));
+    orphans.waiting.insert((key, created));
+    if !std::mem::replace(&mut orphans.is_task_running, true) {
+        orphans.has_task_ever_run = true;
+        rt::spawn_detached(remove_orphans(session.downgrade()));
+    }
+}
+
+/// Holds the session only during one request, so that its owner can still end it.
+async fn remove_orphans(session: impl Fn() -> Option<Session>) {
+    loop {
+        rt::sleep(RETRY_INTERVAL).await;
+        let Some(session) = session() else { return };
+        let Some((key, created)) = session.keys().next_orphan() else { return };
+        let result = match created {
+            Some(created) => delete_key(&session, &key, created).await,
+            None => abandon_if_unused(&session, &key).await,
+        };
+        match result {
+            Ok(()) => {}
+            Err(error) if is_transient(&error) => remove_later(&session, key, created),
+            Err(error) => tracing::debug!(%error, "lock key removal failed"),
+        }
+    }
+}
+
+/// Reads the key in a write, which cannot overtake a creation that is in the log. One that has not even reached the
+/// leader stays until the session ends, unless its idempotency key rejects it.
+async fn abandon_if_unused(session: &Session, key: &[u8]) -> Result<(), Error> {
+    let txn = session.client().txn().when(Compare::create_revision(key).equal(0));
+    let Some(found) = first_read(txn.then(Delete::new(key)).otherwise(Get::new(key)).await?) else { return Ok(()) };
+    let handles = session.keys().handles.lock();
+    if !handles.contains_key(&(key.to_vec(), found.create_revision)) {
+        remove_later(session, key.to_vec(), Some(found.create_revision));
+    }
+    Ok(())
+}
+
+/// Compares the create revision: another holder may use the same key by now.
+async fn delete_key(session: &Session, key: &[u8], created: i64) -> Result<(), Error> {
+    session.client().txn().when(Compare::create_revision(key).equal(created)).then(Delete::new(key)).await?;
+    session.keys().orphans.lock().abandoned.remove(&(key.to_vec(), created));
+    Ok(())
 }
 
 impl QueuedKey {
@@ -194,6 +275,10 @@ impl QueuedKey {
     async fn exists(&self) -> Result<bool, Error> {
         let answer = retry_within_session(&self.session, || self.read_key_and_predecessor()).await?;
         Ok(self.is_in(&answer.kvs))
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.session.keys().orphans.lock().abandoned.contains(&(self.key.clone(), self.created))
     }
 
     fn is_in(&self, kvs: &[KeyValue]) -> bool {
@@ -277,15 +362,14 @@ struct Deletion {
 impl Deletion {
     async fn run(self) -> Result<(), Error> {
         let Self { session, key, created, session_owner } = &self;
-        match session_owner {
+        let deleted = match session_owner {
             SessionOwner::Session => retry_within_session(session, || session.revoke()).await,
-            SessionOwner::Key => {
-                // Compares the create revision: another holder may use the same key by now.
-                let is_same = Compare::create_revision(key.clone()).equal(*created);
-                let txn = Txn::new().when(is_same).then(Delete::new(key.clone()));
-                retry_within_session(session, || txn.clone().with(session.client()).into_future()).await.map(drop)
-            }
+            SessionOwner::Key => retry_within_session(session, || delete_key(session, key, *created)).await,
+        };
+        if deleted.as_ref().is_err_and(is_transient) {
+            remove_later(session, key.clone(), Some(*created));
         }
+        deleted
     }
 }
 

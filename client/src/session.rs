@@ -77,6 +77,12 @@ impl Session {
         }
     }
 
+    /// Returns a function that gives the session back while it has other handles.
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + 'static {
+        let inner = Arc::downgrade(&self.inner);
+        move || inner.upgrade().map(|inner| Self { inner })
+    }
+
     pub(crate) fn keys(&self) -> &SessionKeys {
         &self.inner.keys
     }

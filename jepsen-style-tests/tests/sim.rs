@@ -69,6 +69,11 @@ fn slow_snapshot_install_under_many_seeds() {
 }
 
 #[test]
+fn stop_during_snapshot_install_under_many_seeds() {
+    under_many_seeds(sim::stop_during_snapshot_install);
+}
+
+#[test]
 fn state_recovery_on_full_disk_under_many_seeds() {
     under_many_seeds(sim::state_recovery_on_full_disk);
 }
@@ -106,6 +111,17 @@ fn rejected_snapshot_under_many_seeds() {
 #[test]
 fn deaf_leader_under_many_seeds() {
     under_many_seeds(sim::deaf_leader);
+    under_many_seeds(sim::deaf_leader_with_shorter_timeout);
+}
+
+#[test]
+fn damaged_leader_without_quorum_under_many_seeds() {
+    under_many_seeds(sim::damaged_leader_without_quorum);
+}
+
+#[test]
+fn returning_leader_under_many_seeds() {
+    under_many_seeds(sim::returning_leader);
 }
 
 #[test]

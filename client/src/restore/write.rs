@@ -124,12 +124,13 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
         if self.restore.is_dry_run {
             return Ok(vec![true; batch.len()]);
         }
-        let mut attempt = 1;
+        let (mut attempt, mut earlier) = (1, None);
         let response = loop {
             match batch.iter().map(guarded_write).fold(self.client.txn(), Txn::then).await {
-                Err(Error::OutcomeUnknown { .. } | Error::ResponseLost { .. }) if attempt < ATTEMPTS_MAX => {
-                    attempt += 1;
+                Err(error @ (Error::OutcomeUnknown { .. } | Error::ResponseLost { .. })) if attempt < ATTEMPTS_MAX => {
+                    (attempt, earlier) = (attempt + 1, Some(error));
                 }
+                Err(error @ Error::Unavailable { .. }) => return Err(error.after(earlier)),
                 response => break response?,
             }
         };

@@ -148,6 +148,10 @@ pub async fn restart_and_new_member() {
     let members = setting("HOLDFAST_BIG_MEMBERS", 3);
     assert!(members >= 2, "HOLDFAST_BIG_MEMBERS={members}: a transfer needs two members");
     let spec = ProcessClusterSpec::from_env(members).flag("--quota-backend-bytes", (4 * megabytes() as u64) << 20);
+    let spec = match std::env::var("HOLDFAST_BIG_SNAPSHOT_RATE") {
+        Ok(rate) => spec.flag("--max-snapshot-rate", rate),
+        Err(_) => spec,
+    };
     let mut cluster = ProcessCluster::start(&spec).await;
     if !has_free_space(&cluster) {
         return;

@@ -1,8 +1,11 @@
 //! Locks and elections of the Rust client.
 
+use std::time::Duration;
+
 use futures::StreamExt;
-use holdfast_client::{Client, Code, Error, Leadership};
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT};
+use futures::future::join_all;
+use holdfast_client::{Client, Code, Error, Leadership, Lock};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use crate::stubs::{A_WHILE, LONG_TTL_S, Stubs, is_holdfast, lease, queue_of};
 
@@ -123,4 +126,47 @@ pub async fn elections() {
     client.lease_revoke(second.session().lease()).await.expect("the lease ends");
     let rejected = second.proclaim("late").await.expect_err("it leads no more");
     assert!(matches!(rejected, Error::Rejected { .. }), "{rejected:?}");
+}
+
+/// A new leader restarts the TTL, so the session outlives the calls that have failed.
+pub async fn keys_after_an_outage() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    let client = cluster.client_of(0, Duration::from_secs(2));
+    let session = client.session(5).await.expect("a session");
+    let _held = session.lock("held").await.expect("locked");
+    let released = session.lock("released").await.expect("locked");
+    // As if the creation below was executed, and its response lost.
+    let key = format!("wanted/{:x}", session.lease());
+    client.put(key, "").lease(session.lease()).await.expect("a key");
+
+    cluster.pause(0);
+    let kill = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.kill9(0);
+    };
+    let (wanted, again, unlocked, ()) =
+        tokio::join!(session.lock("wanted"), session.lock("held"), released.unlock(), kill);
+    cluster.restart(0).await;
+    for (name, length) in [("wanted", 0), ("released", 0), ("held", 1)] {
+        queue_of(&client, name, length).await;
+    }
+    for result in [wanted.map(drop), again.map(drop), unlocked] {
+        assert!(matches!(result, Err(Error::OutcomeUnknown { .. })), "{result:?}");
+    }
+}
+
+/// The failed deletion could still arrive, so the next lock must have another key.
+pub async fn lock_after_a_failed_unlock() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
+    let session = cluster.client_of(0, Duration::from_secs(2)).session(5).await.expect("a session");
+    // The client removes the keys in their order, so that of the last lock is still there below.
+    let locks = join_all((10..50).map(|name| session.lock(name.to_string()))).await;
+    let token = locks.last().and_then(|lock| lock.as_ref().ok()).expect("locked").token();
+    cluster.kill9(0);
+    let unlocked = join_all(locks.into_iter().flatten().map(Lock::unlock)).await;
+    assert!(unlocked.iter().all(Result::is_err));
+    cluster.restart(0).await;
+    let lock =
+        until(WAIT_TIMEOUT, "the lock", || async { session.lock("49").await.map_err(|error| error.to_string()) });
+    assert!(lock.await.token() > token);
 }

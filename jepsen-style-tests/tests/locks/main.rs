@@ -94,6 +94,16 @@ async fn client_locks_survive_leader_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn client_leaves_no_key_in_a_queue_after_an_outage() {
+    client::keys_after_an_outage().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_does_not_reuse_the_key_of_a_failed_unlock() {
+    client::lock_after_a_failed_unlock().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_election_reports_leader_to_observers() {
     client::elections().await;
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use holdfast_proto::etcdserverpb::request_op;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::{log, peer};
 
@@ -48,12 +49,19 @@ pub(super) fn command_count(entry: &CommittedEntry) -> usize {
     commands(entry).len()
 }
 
-/// The key that each put or transaction looks up first.
-pub(super) fn first_keys(entry: &CommittedEntry) -> impl Iterator<Item = &[u8]> {
-    commands(entry).iter().filter_map(|command| match command.request.as_ref()? {
-        Request::Put(put) => Some(&*put.key),
-        Request::Txn(txn) => Some(&*txn.compare.first()?.key),
-        _ => None,
+/// The keys that puts and transactions will probably look up.
+pub(super) fn expected_keys(entry: &CommittedEntry) -> impl Iterator<Item = &[u8]> {
+    commands(entry).iter().flat_map(|command| {
+        let (put, compares, success): (_, &[_], &[_]) = match &command.request {
+            Some(Request::Put(put)) => (Some(put), &[], &[]),
+            Some(Request::Txn(txn)) => (None, &txn.compare, &txn.success),
+            _ => (None, &[], &[]),
+        };
+        let puts = success.iter().filter_map(|operation| match &operation.request {
+            Some(request_op::Request::RequestPut(put)) => Some(put),
+            _ => None,
+        });
+        compares.iter().map(|compare| &*compare.key).chain(puts.chain(put).map(|put| &*put.key))
     })
 }
 

@@ -132,7 +132,8 @@ impl Applier {
         let engine = self.store.engine();
         let view = engine.view();
         let is_awaited = |batch: &log::Batch| self.pending_parts.is_awaited(&batch.parts);
-        let applied = self.state_machine.apply_first(&self.row_cache.view(view.as_ref()), waiting, &is_awaited);
+        let keys = waiting.iter().flat_map(entry::expected_keys);
+        let applied = self.state_machine.apply_first(&self.row_cache.view(view.as_ref(), keys), waiting, &is_awaited);
         let mut effects = applied.map_err(|error| {
             if error.is_corruption() {
                 self.store.record_damage(&error.to_string());

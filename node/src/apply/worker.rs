@@ -202,7 +202,6 @@ impl ApplyWorker {
     fn apply_group(&self, mut entries: Vec<CommittedEntry>) -> io::Result<()> {
         let started = rt::now();
         self.wait.lock().record_start(entries.last().map_or(0, |last| last.log_id.index + 1), rt::now());
-        self.applier.row_cache.prefetch(entries.iter().flat_map(entry::first_keys));
         while !entries.is_empty() {
             self.applier.apply_first(&mut entries)?;
         }

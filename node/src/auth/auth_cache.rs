@@ -13,9 +13,7 @@ pub struct AuthCache {
 
 impl AuthCache {
     pub fn new(state: &AuthState) -> Self {
-        let live = Self::default();
-        live.update(state);
-        live
+        Self { is_enabled: state.is_enabled.into(), changes: AtomicU64::new(0) }
     }
 
     pub fn update(&self, state: &AuthState) {
@@ -27,7 +25,7 @@ impl AuthCache {
         self.is_enabled.load(Ordering::Acquire)
     }
 
-    /// Changes whenever users, roles or the auth status change.
+    /// 0 at the start. Grows whenever users, roles or the auth status change.
     pub fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }

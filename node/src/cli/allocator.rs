@@ -7,7 +7,7 @@
 //! Each thread also keeps pages for each size, which only it can release. When the load has ended, the threads
 //! that [`rt::broadcast()`] reaches do that. Those of RocksDB and of the pools keep theirs.
 //!
-//! `.cargo/config.toml` has a build option of mimalloc.
+//! `.cargo/config.toml` has the build options of mimalloc.
 
 use std::ffi::{c_int, c_long};
 use std::time::Duration;

@@ -134,6 +134,13 @@ pub const SETTINGS: &[FlagSpec] = &[
         "Maximum size of the Raft log while a member is behind or under repair; otherwise an eighth of it, unless \
          the archive is behind. At least 512MiB [default: 4GiB]",
     ),
+    value(
+        LIMITS,
+        "max-snapshot-rate",
+        "BYTES",
+        "Bytes a second at which the leader sends a snapshot, while the cluster can wait for it. \
+         At least 1MiB, or 0 for no limit [default: 0]",
+    ),
     value(LIMITS, "max-request-bytes", "BYTES", "Maximum request size in bytes [default: 1536KiB]"),
     value(LIMITS, "max-txn-ops", "N", "Maximum number of operations in a transaction [default: 128]"),
     value(

@@ -276,7 +276,13 @@ fn timing(reader: &FlagReader<'_>) -> Result<Timing, ConfigError> {
         snapshot_entries: reader.number("snapshot-count", default.snapshot_entries, 1, u64::MAX)?,
         catch_up_entries: reader.number("snapshot-catchup-entries", default.catch_up_entries, 1, u64::MAX)?,
         log_size: LogSizeLimits::with_max(log_bytes_max),
+        snapshot_bytes_per_s_max: reader.read("max-snapshot-rate", "0", snapshot_rate)?,
     })
+}
+
+/// With less than a MiB a second, a transfer could be taken for stalled.
+fn snapshot_rate(text: &str) -> Result<u64, values::InvalidValue> {
+    values::bytes(text, 0, 0).or_else(|_| values::bytes(text, 1024 * 1024, u64::MAX))
 }
 
 fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {

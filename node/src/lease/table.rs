@@ -13,7 +13,7 @@
 //! ```
 //!
 //! A lease in flight cannot be renewed, because its deletion may be committed already. It becomes active again
-//! ([`LeaseTable::restore_revoking`]) only if the entry will certainly never be applied. If that is unknown, it is
+//! ([`LeaseTable::restore_revoking`]) only if none of its entries will ever be applied. If that is unknown, it is
 //! proposed again ([`LeaseTable::retry_revoking`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +60,8 @@ enum LeaseState {
     Unknown,
     /// Expires at this time.
     Active(Duration),
-    /// Expired at this time, being revoked.
-    Revoking(Duration),
+    /// Expired at `deadline`, being revoked. `is_retry`: the entry of an earlier attempt may still be applied.
+    Revoking { deadline: Duration, is_retry: bool },
     /// In flight, to be proposed again.
     RevokeUnknown(Duration),
 }
@@ -142,10 +142,10 @@ impl LeaseTable {
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<Duration> {
         match self.leases.get(&id)?.state {
             LeaseState::Active(_) => Some(self.set_deadline(id, Duration::ZERO, now)),
-            LeaseState::Revoking(_) | LeaseState::RevokeUnknown(_) if mutant_active!(ExpiredLeaseRevived) => {
+            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) if mutant_active!(ExpiredLeaseRevived) => {
                 Some(self.set_deadline(id, Duration::ZERO, now))
             }
-            LeaseState::Revoking(_) | LeaseState::RevokeUnknown(_) => {
+            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) => {
                 sometimes!(RenewalTooLate);
                 None
             }
@@ -156,7 +156,7 @@ impl LeaseTable {
     /// Whether the lease is being deleted, so that its existence is uncertain.
     pub fn is_expiring(&self, id: LeaseId) -> bool {
         let state = self.leases.get(&id).map(|lease| lease.state);
-        matches!(state, Some(LeaseState::Revoking(_) | LeaseState::RevokeUnknown(_)))
+        matches!(state, Some(LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_)))
     }
 
     /// Takes up to `max` expired leases, oldest first, and passes over those for which `fits` is false. They are in
@@ -166,27 +166,38 @@ impl LeaseTable {
         let taken: Vec<_> = due.filter(|(_, id)| fits(*id)).take(max).copied().collect();
         for &(deadline, id) in &taken {
             self.deadlines.remove(&(deadline, id));
-            self.leases.get_mut(&id).expect("what is due exists").state = LeaseState::Revoking(deadline);
+            let state = &mut self.leases.get_mut(&id).expect("what is due exists").state;
+            *state = LeaseState::Revoking { deadline, is_retry: matches!(state, LeaseState::RevokeUnknown(_)) };
         }
         taken.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns leases whose revocation will certainly never be applied. They are due again, but can be renewed.
+    /// Returns leases whose last revocation will certainly never be applied. They are due again, and can be renewed
+    /// unless an earlier one has an unknown outcome.
     pub fn restore_revoking(&mut self, ids: &[LeaseId]) {
-        self.return_revoking(ids, LeaseState::Active);
+        self.return_revoking(ids, |is_retry| !is_retry);
     }
 
-    /// Returns leases whose revocation has an unknown outcome. They are due again and cannot be renewed. Revoking twice
-    /// is harmless.
+    /// Returns leases whose revocation apply has rejected, after all earlier ones. They are due again, but can be
+    /// renewed.
+    pub fn restore_rejected(&mut self, ids: &[LeaseId]) {
+        self.return_revoking(ids, |_| true);
+    }
+
+    /// Returns leases whose revocation has an unknown outcome. They are due again and cannot be renewed.
     pub fn retry_revoking(&mut self, ids: &[LeaseId]) {
-        self.return_revoking(ids, LeaseState::RevokeUnknown);
+        self.return_revoking(ids, |_| false);
     }
 
-    fn return_revoking(&mut self, ids: &[LeaseId], state: fn(Duration) -> LeaseState) {
+    fn return_revoking(&mut self, ids: &[LeaseId], is_renewable: fn(is_retry: bool) -> bool) {
         for &id in ids {
             let Some(lease) = self.leases.get_mut(&id) else { continue };
-            if let LeaseState::Revoking(deadline) = lease.state {
-                lease.state = state(deadline);
+            if let LeaseState::Revoking { deadline, is_retry } = lease.state {
+                lease.state = if is_renewable(is_retry) {
+                    LeaseState::Active(deadline)
+                } else {
+                    LeaseState::RevokeUnknown(deadline)
+                };
                 self.deadlines.insert((deadline, id));
             }
         }
@@ -196,9 +207,9 @@ impl LeaseTable {
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<Duration> {
         match self.leases.get(&id)?.state {
             LeaseState::Unknown => None,
-            LeaseState::Active(deadline) | LeaseState::Revoking(deadline) | LeaseState::RevokeUnknown(deadline) => {
-                Some(deadline.saturating_sub(now))
-            }
+            LeaseState::Active(deadline)
+            | LeaseState::Revoking { deadline, .. }
+            | LeaseState::RevokeUnknown(deadline) => Some(deadline.saturating_sub(now)),
         }
     }
 
@@ -341,5 +352,20 @@ mod tests {
         assert_eq!(table.take_expired(at(111), 9, |_| true), [A]);
         table.apply_changes(&[LeaseChange::Granted { id: A, ttl_s: 5 }], at(112));
         assert_eq!(table.remaining(A, at(112)), Some(at(5)), "granted again before its old end was reported");
+    }
+
+    #[test]
+    fn failed_retry_does_not_make_a_lease_renewable_whose_first_expiry_may_be_committed() {
+        let (mut table, id, now) = (LeaseTable::default(), LeaseId(1), Duration::from_secs(3));
+        table.promote(Duration::ZERO, Duration::ZERO);
+        table.apply_changes(&[LeaseChange::Granted { id, ttl_s: 2 }], Duration::ZERO);
+        for end_attempt in [LeaseTable::retry_revoking, LeaseTable::restore_revoking, LeaseTable::restore_revoking] {
+            assert_eq!(table.take_expired(now, 1, |_| true), [id]);
+            end_attempt(&mut table, &[id]);
+            assert_eq!(table.renew(id, now), None);
+        }
+        table.take_expired(now, 1, |_| true);
+        table.restore_rejected(&[id]);
+        assert!(table.renew(id, now).is_some());
     }
 }

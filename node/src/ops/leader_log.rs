@@ -1,7 +1,7 @@
 //! Decides which changes of the leader are logged.
 //!
-//! A leader that loses its quorum stays the leader for Raft, also for followers that have too few others to elect a new
-//! one. So the loss is noticed by its silence, and not by a change of Raft's status.
+//! A leader that loses its quorum stays the leader for Raft at first, also for followers that have too few others to
+//! elect a new one. So the loss is noticed by its silence, and not by a change of Raft's status.
 
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use tonic::Status;
 use super::leader_call::{LEADER_WAIT, WhenReplaced};
 use super::proposal_queue::CommandBatch;
 use super::proposal_queue::Lane;
-use super::propose::{with_timeout, write_entry};
+use super::propose::{NewEntry, with_timeout, write_entry};
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::LeaseTable;
@@ -182,7 +182,7 @@ impl Ops {
     /// Restarts all leases, once per term. The caller has confirmed leadership in `term`.
     fn promote(&self, term: u64) {
         let mut promoted_in = self.inner.lease_promotion.promoted_in.lock();
-        if *promoted_in != Some(term) {
+        if *promoted_in < Some(term) {
             self.inner.leases.lock().promote(self.lease_now(), self.inner.timing.election_max());
             *promoted_in = Some(term);
         }
@@ -277,8 +277,10 @@ enum Expiry {
 }
 
 async fn expire(ops: &Ops, term: u64) -> Expiry {
-    let (now, mut budget) = (ops.lease_now(), KeyBudget::default());
-    let fits = |id| budget.admit(ops.key_counts().of_lease(id));
+    let writes = &ops.inner.lease_writes;
+    let turn = writes.wait_for_turn().await;
+    let (now, applied, mut budget) = (ops.lease_now(), ops.replica().applied().index, KeyBudget::default());
+    let fits = |id| !writes.may_be_granted_again(id, applied) && budget.admit(ops.key_counts().of_lease(id));
     let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX, fits);
     if expired.is_empty() {
         return Expiry::Done;
@@ -286,7 +288,8 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
     let mut expiry = Expiry::Done;
     let commands = CommandBatch::of(vec![command::lease_expire(&expired, term)]);
     let deadlines = Deadline::after(EXPIRE_DEADLINE).into();
-    let result = write_entry(ops, Lane::Urgent, &[&commands], commands.count, term, deadlines).await;
+    let entry = NewEntry { commands: &[&commands], own_count: commands.count, lease_turn: Some(turn) };
+    let result = write_entry(ops, Lane::Urgent, entry, term, deadlines).await;
     match result {
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             tracing::warn!(
@@ -294,19 +297,18 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
                 doc = "docs/OPERATIONS.md#not-ready",
                 "lease expiry blocked by alarm"
             );
-            ops.inner.leases.lock().restore_revoking(&expired);
+            ops.inner.leases.lock().restore_rejected(&expired);
         }
         Ok(_) => {
             tracing::info!(leases = expired.len(), "leases expired");
             expiry = if budget.has_passed_over { Expiry::HasBacklog } else { Expiry::Done };
         }
-        Err(OpsError::NotLeader { .. } | OpsError::NoSpace { .. }) => {
+        Err(OpsError::NotLeader { .. } | OpsError::NoSpace { .. } | OpsError::DeadlineExceeded) => {
             sometimes!(ExpiryReverted);
             ops.inner.leases.lock().restore_revoking(&expired);
         }
         Err(error) => {
-            // The entry may still be applied, so these leases must not be reported as alive. Expiring them twice is
-            // harmless.
+            // The entry may still be applied, so these leases must not be reported as alive.
             sometimes!(ExpiryRepeated);
             tracing::warn!(leases = expired.len(), %error, "lease expiry failed, retrying");
             ops.inner.leases.lock().retry_revoking(&expired);

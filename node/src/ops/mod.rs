@@ -302,7 +302,11 @@ impl Ops {
             halt.supervise_job("auto-compaction", compaction::run_auto(ops.clone()));
             halt.supervise("audit", audit::run(ops.clone()));
         }
-        halt.supervise("log-retention", ops.replica().clone().run_log_retention());
+        let sender = ops.clone();
+        halt.supervise("log-retention", ops.replica().clone().run_log_retention(move || sender.sender_problem()));
+        let election_timeout = Duration::from_millis(ops.timing().election_ms);
+        halt.supervise("quorum-check", ops.replica().clone().run_quorum_check(election_timeout));
+        halt.supervise("auth-flush", replaying::run_auth_flush(ops.clone()));
         halt.supervise("disk-space", disk_space::run(ops.clone()));
         halt.supervise("space-alarm", disk_space::run_alarm(ops.clone()));
         halt.supervise("space-reclaim", disk_space::run_space_recovery(ops.clone()));

@@ -86,6 +86,15 @@ impl Ops {
         if self.space().level == SpaceLevel::Enough { NodeState::Ok } else { NodeState::LowSpace }
     }
 
+    /// Why a snapshot that this member sends is urgent. It may need a successor, and it frees no space meanwhile.
+    pub(super) fn sender_problem(&self) -> Option<&'static str> {
+        let is_near_quota = self.usage().is_ok_and(|usage| usage.total_bytes > self.limits().quota_bytes_max / 10 * 9);
+        match self.node_state() {
+            NodeState::Ok | NodeState::Witness => is_near_quota.then_some("quota nearly reached"),
+            state => Some(state.name()),
+        }
+    }
+
     /// What is damaged in the log or the state. With authentication, without the details, which may name keys.
     pub fn damage(&self) -> Option<String> {
         if let Some(first) = self.inner.corrupt_entries.first() {

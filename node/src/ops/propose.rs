@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::leader_call::LEADER_WAIT;
-use super::lease_writes::changed_leases;
+use super::lease_writes::{LeaseTurn, changed_leases};
 use super::proposal_queue::{
     Answer, CommandBatch, LINGER_STEP, Lane, PendingProposal, ProposalOrigin, ProposalReceiver, ProposalResult,
     command_count,
@@ -240,19 +240,26 @@ async fn write_as_leader(ops: &Ops, lane: Lane, units: &[PendingProposal], term:
             rt::sleep(LEADER_WAIT).await;
         }
     };
+    let entry = NewEntry { commands: &commands, own_count, lease_turn: None };
     tokio::select! {
         biased;
-        answer = write_entry(ops, lane, &commands, own_count, term, deadlines) => answer,
+        answer = write_entry(ops, lane, entry, term, deadlines) => answer,
         () = abandoned => Err(OpsError::OutcomeUnknown),
     }
+}
+
+pub(super) struct NewEntry<'a> {
+    pub commands: &'a [&'a CommandBatch],
+    pub own_count: usize,
+    /// If the caller has taken it already. It ends once Raft has the entry.
+    pub lease_turn: Option<LeaseTurn<'a>>,
 }
 
 /// Writes one log entry. `own_count` of its commands, the first ones, are this member's.
 pub(super) async fn write_entry(
     ops: &Ops,
     lane: Lane,
-    commands: &[&CommandBatch],
-    own_count: usize,
+    NewEntry { commands, own_count, lease_turn }: NewEntry<'_>,
     term: u64,
     deadlines: WriteDeadlines,
 ) -> Answer {
@@ -266,7 +273,7 @@ pub(super) async fn write_entry(
     let entry = CommandBatch::concat(&stamped, commands.iter().copied());
     let writing = async {
         let started = rt::now();
-        let submitted = rt::timeout(deadlines.propose_by.remaining(), submit(ops, entry, term)).await;
+        let submitted = rt::timeout(deadlines.propose_by.remaining(), submit(ops, entry, term, lease_turn)).await;
         let committed = submitted.map_err(|_elapsed| OpsError::DeadlineExceeded)??;
         let _slot = match committed.await {
             Ok(_index) => {
@@ -287,8 +294,13 @@ async fn submit(
     ops: &Ops,
     entry: CommandBatch,
     term: u64,
-) -> Result<impl Future<Output = Result<u64, WriteError>>, WriteError> {
+    lease_turn: Option<LeaseTurn<'_>>,
+) -> Result<impl Future<Output = Result<u64, WriteError>> + use<>, WriteError> {
     let leases = if entry.is_keys_only { Vec::new() } else { changed_leases(entry.encoded.clone()) };
+    let _lease_turn = match lease_turn {
+        None if !leases.is_empty() => Some(ops.inner.lease_writes.wait_for_turn().await),
+        turn => turn,
+    };
     let is_tracked = !leases.is_empty() && !mutant_active!(RenewalMissesRevocation);
     let write = is_tracked.then(|| ops.inner.lease_writes.begin(term, leases, ops.replica().applied().index));
     let committed = ops.replica().submit(EncodedBatch(entry.encoded), term).await?;

@@ -2,7 +2,11 @@
 //!
 //! After a crash, the state is that of its last flush, which may be hours old. Reads would go back in time, new watches
 //! would get old events, and revoked permissions would be valid again.
+//!
+//! Damage, a full disk or a lost commit index can end the replay early. So changes of users and permissions are also
+//! flushed about a second after their apply, or once there is space for that.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,6 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The wait of later requests. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
+/// Each flush writes new files, so a script that adds many users shares them.
+const AUTH_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct LogReplay {
     /// The end of the log at the start.
@@ -64,5 +70,30 @@ impl Ops {
     pub(super) fn is_apply_blocked(&self) -> bool {
         let is_damaged = !self.inner.corrupt_entries.is_empty() || self.store().damage().is_some();
         is_damaged || self.inner.apply_needs_space.load(Ordering::Relaxed)
+    }
+}
+
+/// Flushes the state after changes of users, roles or the auth status. Runs as long as the node.
+pub async fn run_auth_flush(ops: Ops) {
+    let (mut flushed_changes, mut is_reported) = (0, false);
+    loop {
+        rt::sleep(AUTH_FLUSH_INTERVAL).await;
+        let (changes, store) = (ops.auth_cache().changes(), Arc::clone(ops.store()));
+        if changes == flushed_changes {
+            continue;
+        }
+        let auth = if ops.auth_cache().is_enabled() { "enabled" } else { "disabled" };
+        match rt::spawn_blocking(move || store.flush_if_space()).await.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(()) => {
+                (flushed_changes, is_reported) = (changes, false);
+                tracing::info!(auth, "users and roles flushed");
+            }
+            Err(_) if is_reported => {}
+            Err(error) => {
+                is_reported = true;
+                let doc = "docs/OPERATIONS.md#member-lagging";
+                tracing::warn!(%error, doc, "users and roles not flushed, retrying");
+            }
+        }
     }
 }

@@ -20,7 +20,7 @@ pub use self::purge_plan::LogSizeLimits;
 use super::file_digests::FileDigests;
 use super::peers::PeerPool;
 use super::receivers::Receivers;
-use super::snapshot::SnapshotFiles;
+use super::snapshot::{RateLimit, SnapshotFiles};
 use super::snapshot_fallback::SnapshotFallback;
 use super::types::{SnapshotMeta, StoredMembership, TypeConfig};
 use super::{ReplicaDeps, convert};
@@ -63,6 +63,7 @@ struct Inner {
     log_size: LogSizeLimits,
     retention: RetentionState,
     receivers: Receivers,
+    rate_limit: RateLimit,
     /// Each further reference keeps the log: see [`Checkpoints::keep_log`].
     log_keepers: Arc<()>,
     /// Locked while a checkpoint is made or a snapshot installed, so that the newest checkpoint never goes back.
@@ -124,6 +125,7 @@ impl Checkpoints {
             log_size: deps.timing.log_size,
             retention: RetentionState::default(),
             receivers: Receivers::default(),
+            rate_limit: RateLimit::new(deps.timing.snapshot_bytes_per_s_max),
             log_keepers: Arc::default(),
             changing: Mutex::default(),
             list: Mutex::default(),
@@ -136,6 +138,10 @@ impl Checkpoints {
     /// The members that receive one of these checkpoints.
     pub fn receivers(&self) -> Receivers {
         self.inner.receivers.clone()
+    }
+
+    pub fn rate_limit(&self) -> RateLimit {
+        self.inner.rate_limit.clone()
     }
 
     pub fn store(&self) -> &Arc<Store> {
@@ -485,6 +491,7 @@ mod tests {
             log_size: LogSizeLimits::default(),
             retention: RetentionState::default(),
             receivers: Receivers::default(),
+            rate_limit: RateLimit::default(),
             changing: Mutex::default(),
             list: Mutex::default(),
             verifying: Arc::default(),

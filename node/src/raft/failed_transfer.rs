@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
-use openraft::raft::VoteRequest;
 
 use super::Raft;
 use super::candidacy::Candidacy;
 use super::peers::PeerPool;
-use super::types::{OpenraftVote, TypeConfig};
+use super::step_down::vote_for;
+use super::types::TypeConfig;
 use crate::env::{Halt, sometimes};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
@@ -91,8 +91,6 @@ async fn end_of_leadership(raft: &Raft, term: u64) {
     }
 }
 
-/// Gives this member's vote in the next term to the target, as if the target had requested it. openraft has no other
-/// way to end its leadership without a candidacy. The target does not learn of the vote, so it does not count it.
 async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
     // With a hung disk, Raft may only be late in processing the messages of the new leader.
     if !peers.has_led_after(transfer.to.0, transfer.term) {
@@ -109,11 +107,5 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
             "leader stepping down"
         );
     }
-    let last_log_id = raft.data_metrics().borrow_watched().last_log;
-    let mut request = VoteRequest::new(OpenraftVote::new(transfer.term + 1, transfer.to.0), last_log_id);
-    // Otherwise a leader that still hears from its followers rejects it.
-    request.leadership_transfer_from = Some(OpenraftVote::new_committed(transfer.term, peers.member_id().0));
-    if let Err(error) = raft.vote(request).await {
-        tracing::debug!(%error, "raft stopped during a leadership transfer");
-    }
+    vote_for(raft, transfer.to, transfer.term).await;
 }

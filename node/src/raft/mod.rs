@@ -58,6 +58,7 @@ mod start;
 mod state_machine;
 mod state_merge;
 mod state_repair;
+mod step_down;
 mod types;
 mod witness_log;
 
@@ -119,6 +120,8 @@ pub struct Timing {
     /// Entries kept behind a snapshot for slightly slower followers.
     pub catch_up_entries: u64,
     pub log_size: LogSizeLimits,
+    /// For each snapshot that this member sends as the leader. 0: no limit.
+    pub snapshot_bytes_per_s_max: u64,
 }
 
 impl Default for Timing {
@@ -129,6 +132,7 @@ impl Default for Timing {
             snapshot_entries: 10_000,
             catch_up_entries: 5_000,
             log_size: LogSizeLimits::default(),
+            snapshot_bytes_per_s_max: 0,
         }
     }
 }

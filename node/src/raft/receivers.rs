@@ -85,12 +85,11 @@ impl Receivers {
         self.members.lock().iter().filter_map(of_member).collect()
     }
 
-    /// Whether any member needs entries that are purged after the next checkpoint, which keeps those from `kept_from`
-    /// on. `acknowledged` returns the last entry that a member has.
-    pub fn need_log(&self, kept_from: u64, acknowledged: impl Fn(u64) -> u64) -> bool {
+    /// Forgets members that have reached the entry `kept_from`, or make no progress. `acknowledged` returns the last
+    /// entry that a member has.
+    pub fn forget_finished(&self, kept_from: u64, acknowledged: impl Fn(u64) -> u64) {
         let now = rt::now();
-        let mut members = self.members.lock();
-        members.retain(|member, state| {
+        self.members.lock().retain(|member, state| {
             let ReceiverState::CatchingUp { last, since } = state else { return true };
             let acknowledged = acknowledged(*member);
             if acknowledged > *last {
@@ -98,7 +97,6 @@ impl Receivers {
             }
             acknowledged < kept_from && now - *since < PROGRESS_TIMEOUT
         });
-        members.values().any(|state| !matches!(state, ReceiverState::Silent))
     }
 }
 
@@ -127,6 +125,13 @@ impl Drop for Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Receivers {
+        fn need_log(&self, kept_from: u64, acknowledged: impl Fn(u64) -> u64) -> bool {
+            self.forget_finished(kept_from, acknowledged);
+            self.is_any_active()
+        }
+    }
 
     #[test]
     fn log_is_kept_until_the_receiver_has_caught_up() {

@@ -128,6 +128,10 @@ impl View for CheckedView<'_> {
         self.damage.check(self.view.get(column, key))
     }
 
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<bytes::Bytes>>, EngineError> {
+        self.damage.check(self.view.multi_get(column, keys))
+    }
+
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {
         self.damage.check(self.view.get_cached(column, key))
     }

@@ -107,6 +107,11 @@ impl Scan<'_> {
 pub trait View {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
+    /// The result of [`View::get`] for each key, in their order. An engine may be faster with all of them at once.
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        keys.iter().map(|key| self.get(column, key)).collect()
+    }
+
     /// Like [`View::get`], but fails with [`EngineError::NotCached`] instead of reading a file or waiting for a scan.
     fn get_cached(&self, _column: Column, _key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Err(EngineError::NotCached)

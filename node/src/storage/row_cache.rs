@@ -21,6 +21,8 @@ use super::{Batch, BatchOp, Change, Column, EngineError, Scan, ScanStep, View};
 const COLUMN: Column = Column::Current;
 /// Approximate overhead per row.
 const ROW_BYTES: usize = 48;
+/// Bounds the reads that are wasted if the caller stops early.
+const EXPECTED_KEYS_MAX: usize = 2048;
 
 /// The cached rows.
 #[derive(Debug)]
@@ -77,14 +79,21 @@ impl RowCache {
         Self { generations: Mutex::default(), hasher: RandomState::new(), bytes_max: bytes_max / 2 }
     }
 
-    /// Makes the next reads of these keys from [`RowCache::view`] faster.
-    pub fn prefetch<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) {
-        let hashes: Vec<_> = keys.into_iter().map(|key| self.hasher.hash_one(key)).collect();
+    /// Makes the next lookups of these keys faster. Returns those that are not cached, sorted.
+    fn prefetch<'k>(&self, keys: Vec<&'k [u8]>) -> Vec<&'k [u8]> {
+        let hashes: Vec<_> = keys.iter().map(|key| self.hasher.hash_one(key)).collect();
         let generations = self.generations.lock();
-        for Generation { data, columns, .. } in [&generations.current, &generations.previous] {
+        let generations = [&generations.current, &generations.previous];
+        for Generation { data, columns, .. } in generations {
             let whole = |row: &Row| &data[row.key_start as usize..row.value_end.unwrap_or(row.key_end) as usize];
             prefetch(&columns[COLUMN as usize], &hashes, whole);
         }
+        let is_missing =
+            |(key, hash): &(&[u8], u64)| generations.iter().all(|it| it.find(COLUMN, *hash, key).is_none());
+        let mut missing: Vec<_> = keys.into_iter().zip(hashes).filter(is_missing).map(|(key, _)| key).collect();
+        missing.sort_unstable();
+        missing.dedup();
+        missing
     }
 
     /// Call it after the batch was written.
@@ -105,9 +114,13 @@ impl RowCache {
         *self.generations.lock() = Generations::default();
     }
 
-    /// The newest state, read from the cache first.
-    pub fn view<'a>(&'a self, base: &'a dyn View) -> impl View + 'a {
-        CachedView { cache: self, base }
+    /// The newest state, read from the cache first. Of the `expected` keys, it reads those together that the cache
+    /// lacks.
+    pub fn view<'a>(&'a self, base: &'a dyn View, expected: impl Iterator<Item = &'a [u8]>) -> impl View + 'a {
+        let missing = self.prefetch(expected.take(EXPECTED_KEYS_MAX).collect());
+        // After an error the rows are read one by one, because the caller may not need the one that fails.
+        let rows = if missing.len() > 1 { base.multi_get(COLUMN, &missing).unwrap_or_default() } else { Vec::new() };
+        CachedView { cache: self, fetched: missing.into_iter().zip(rows).collect(), base }
     }
 
     /// `None` if the row is not cached.
@@ -140,8 +153,12 @@ impl Generation {
         self.data.len() + self.row_count * ROW_BYTES
     }
 
+    fn find(&self, column: Column, hash: u64, key: &[u8]) -> Option<&Row> {
+        self.columns[column as usize].find(hash, |row| row.key(&self.data) == key)
+    }
+
     fn get(&self, column: Column, hash: u64, key: &[u8]) -> Option<Change> {
-        let row = self.columns[column as usize].find(hash, |row| row.key(&self.data) == key)?;
+        let row = self.find(column, hash, key)?;
         Some(row.value().map(|value| Bytes::copy_from_slice(&self.data[value])))
     }
 
@@ -162,14 +179,19 @@ impl Generation {
 
 struct CachedView<'a> {
     cache: &'a RowCache,
+    /// Rows of `base`, sorted by key.
+    fetched: Vec<(&'a [u8], Change)>,
     base: &'a dyn View,
 }
 
 impl View for CachedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match if column == COLUMN { self.cache.get(COLUMN, key) } else { None } {
-            Some(row) => Ok(row),
-            None => self.base.get(column, key),
+        if column != COLUMN {
+            return self.base.get(column, key);
+        }
+        match self.fetched.binary_search_by_key(&key, |(key, _)| key) {
+            Ok(at) => Ok(self.fetched[at].1.clone()),
+            Err(_) => self.cache.get(column, key).map_or_else(|| self.base.get(column, key), Ok),
         }
     }
 
@@ -246,5 +268,48 @@ mod tests {
         cache.insert(CachedRows::from_batch(&batch));
         drop(batch);
         assert!(cache.get(COLUMN, &[1; 3]).is_some() && event.is_unique());
+    }
+
+    /// Each row has its key as its value. Records the keys of each read.
+    #[derive(Default)]
+    struct EchoView(Mutex<Vec<String>>);
+
+    impl View for EchoView {
+        fn get(&self, column: Column, key: &[u8]) -> Result<Change, EngineError> {
+            Ok(self.multi_get(column, &[key])?.remove(0))
+        }
+
+        fn multi_get(&self, _: Column, keys: &[&[u8]]) -> Result<Vec<Change>, EngineError> {
+            self.0.lock().push(keys.concat().escape_ascii().to_string());
+            let read = |key: &&[u8]| match *key {
+                b"!" => Err(EngineError::Corrupt { detail: String::new() }),
+                _ => Ok(Some(Bytes::copy_from_slice(key))),
+            };
+            keys.iter().map(read).collect()
+        }
+
+        fn seek_scan(
+            &self,
+            _: Column,
+            _: Scan<'_>,
+            _: &mut dyn FnMut(&[u8], &[u8]) -> ScanStep,
+        ) -> Result<(), EngineError> {
+            unreachable!("the test only looks keys up")
+        }
+    }
+
+    #[test]
+    fn expected_rows_are_read_together_and_a_corrupt_one_fails_alone() {
+        let cache = RowCache::new(1024);
+        cache.insert(CachedRows::from_batch(&batch(&[("b", Some("b"))])));
+        for (expected, reads) in [("cbac", "ac d !"), ("c!a", "!ac a c d !")] {
+            let base = EchoView::default();
+            let view = cache.view(&base, expected.as_bytes().chunks(1));
+            for key in b"abcd".chunks(1) {
+                assert_eq!(view.get(COLUMN, key).unwrap().unwrap(), key);
+            }
+            view.get(COLUMN, b"!").unwrap_err();
+            assert_eq!(base.0.lock().join(" "), reads);
+        }
     }
 }

@@ -61,6 +61,40 @@ pub async fn deaf_leader(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// The same during a rolling change of the election timeout: the followers wait longer than the leader pauses.
+pub async fn deaf_leader_with_shorter_timeout(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, followers) = start(&trace, &mut acked).await;
+    for node in followers {
+        cluster.kill(node);
+        cluster.change_settings(node, |settings| settings.timing.election_ms *= 5);
+        cluster.restart(node);
+        sleep(ELECTIONS_TIME).await;
+    }
+    assert_eq!(cluster.leader(), Some(leader));
+    for node in followers {
+        NetSim::current().clog_link(cluster.machine_id(node), cluster.machine_id(leader));
+    }
+    timeout(6 * ELECTIONS_TIME, cluster.wait_leader(Some(leader))).await.expect("the deaf leader is not replaced");
+    put_without(&cluster, leader, 5..10, &mut acked).await;
+    cluster.reconnect(leader);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// An isolated leader steps down, which raises its term. On its return it must not depose its successor.
+pub async fn returning_leader(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, [follower, _]) = start(&trace, &mut acked).await;
+    let leadership = |node| cluster.server(node).expect("it runs").ops().replica().leadership();
+    cluster.isolate(leader);
+    wait_for(&cluster, "the end of its leadership", |_| !leadership(leader).is_leader).await;
+    let before = leadership(follower);
+    cluster.reconnect(leader);
+    sleep(ELECTIONS_TIME).await;
+    assert_eq!((leadership(follower), leadership(leader).leader), (before, before.leader));
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// Followers whose disks hang do not count toward the quorum, although heartbeats need no disk.
 pub async fn hung_followers(trace: Trace) {
     let mut acked = Acked::new();

@@ -52,7 +52,10 @@ pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
-pub use leaders::{automatic_transfers, deaf_leader, hung_followers, lost_transfer, returning_follower};
+pub use leaders::{
+    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, hung_followers, lost_transfer,
+    returning_follower, returning_leader,
+};
 pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
 pub use overload::{
     Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
@@ -63,8 +66,8 @@ pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use snapshots::{
-    checkpoint_across_repair, rejected_snapshot, slow_snapshot_install, snapshot_without_quorum,
-    state_recovery_on_full_disk,
+    checkpoint_across_repair, damaged_leader_without_quorum, rejected_snapshot, slow_snapshot_install,
+    snapshot_without_quorum, state_recovery_on_full_disk, stop_during_snapshot_install,
 };
 pub use testbed::SimTestbed;
 pub use trace::Trace;

@@ -105,6 +105,29 @@ pub async fn slow_snapshot_install(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// Raft stops just before or during the install of a snapshot. The member must not halt.
+pub async fn stop_during_snapshot_install(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    leave_behind(&cluster, leader, follower, &mut acked).await;
+    nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+    cluster.restart(follower);
+    let incoming = || cluster.disk(follower).list(Path::new("/data/incoming")).unwrap_or_default();
+    let has_offer = |cluster: &SimCluster| cluster.server(follower).is_some() && !incoming().is_empty();
+    wait_for(&cluster, "an offer", has_offer).await;
+    // The install waits for the disk for longer than the stop takes, and later calls overtake it.
+    nemesis::set_disk_latency(cluster.machine_id(follower), 25 * DISK_LATENCY);
+    wait_for(&cluster, "a whole snapshot", |_| incoming().iter().any(|name| name.starts_with("installing"))).await;
+    sleep(DISK_LATENCY).await;
+    nemesis::set_disk_latency(cluster.machine_id(follower), Duration::ZERO);
+    cluster.on_node(follower, Duration::from_secs(5), |node| async move { node.stop().await }).await.expect("a stop");
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(cluster.take_halted(follower), None);
+    cluster.kill(follower);
+    cluster.restart(follower);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// A follower has no space for the snapshot that it needs. It answers heartbeats, but must not count as up.
 pub async fn rejected_snapshot(trace: Trace) {
     let mut acked = Acked::new();
@@ -138,6 +161,24 @@ pub async fn snapshot_without_quorum(trace: Trace) {
     wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
     nemesis::set_link_faults(Default::default(), [].into());
     cluster.restart(third);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A damaged leader has no quorum for long. It must stay, because only it can bring a returning voter up to date.
+pub async fn damaged_leader_without_quorum(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    cluster.kill(follower);
+    put_without(&cluster, follower, 1000..1003, &mut acked).await;
+    cluster.kill((leader + 2) % 3);
+    let store = cluster.server(leader).expect("it runs").ops().store().clone();
+    store.record_damage("damaged by the test");
+    sleep(Duration::from_secs(30)).await;
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.restart(follower);
+    sleep(Duration::from_secs(20)).await;
+    wait_for(&cluster, "a repair", |_| store.damage().is_none()).await;
+    cluster.restart((leader + 2) % 3);
     check_everything(&cluster, &trace, &acked).await;
 }
 

@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::time::Duration;
 
-use futures::StreamExt as _;
-use holdfast_client::Update;
+use futures::{FutureExt as _, StreamExt as _};
 use holdfast_client::proto::etcdserverpb::RangeRequest;
+use holdfast_client::{Priority, Update};
 use holdfast_jepsen::testbed::process::{expect_status, until};
 
 use super::{HungDisk, LIMIT, replace_other};
@@ -46,15 +47,29 @@ impl HungDisk {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_member_serves_no_data_from_before_authentication_was_enabled() {
-    const NO_USER: &str = "user name is empty";
+    let mut disk = HungDisk::start_flushed().await;
+    disk.enable_auth().await;
+    until(LIMIT, "a flush", || async {
+        let is_flush = |line: &str| line.contains("users and roles flushed") && line.contains("enabled");
+        if disk.cluster.log_text(0).lines().any(is_flush) { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
+    // Without the commit index and a leader, there is no replay.
+    (0..3).for_each(|member| disk.cluster.kill9(member));
+    fs::remove_file(disk.cluster.data_dir(0).join("wal/committed")).unwrap();
+    disk.cluster.spawn(0);
+    disk.wait_for_answer("user name is empty").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_member_without_peers_serves_no_data_during_its_replay() {
     let mut disk = HungDisk::start_flushed().await;
     replace_other(disk.connect()).await;
-    disk.enable_auth().await;
-    disk.wait_for_answer(NO_USER).await;
+    disk.cluster.wait_equal_hashes().await;
     // Member 0 acknowledges the second write only after it has stored the commit index of the entries above.
     disk.cluster.kill9(if disk.leader == 1 { 2 } else { 1 });
     for _ in 0..2 {
-        disk.login("root").put("0", "").await.unwrap();
+        disk.connect().put("0", "").await.unwrap();
     }
     [0, if disk.leader == 1 { 1 } else { 2 }].into_iter().for_each(|member| disk.cluster.kill9(member));
 
@@ -62,7 +77,7 @@ async fn killed_member_serves_no_data_from_before_authentication_was_enabled() {
     disk.cluster.spawn(0);
     disk.wait_for_answer("this member is replaying its log").await;
     fs::remove_file(&disk.marker).unwrap();
-    disk.wait_for_answer(NO_USER).await;
+    disk.wait_for_answer("new").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,4 +122,31 @@ async fn stall_of_all_members_is_reported_and_a_thawed_one_gets_no_duties() {
     write.abort();
     fs::remove_file(&disk.marker).unwrap();
     disk.cluster.wait_for_log(disk.leader, "apply request took too long").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expiry_does_not_end_a_new_lease_with_the_same_id() {
+    const TTL: Duration = Duration::from_secs(4);
+    let disk = HungDisk::start_flushed().await;
+    let client = disk.connect().with_priority(Priority::P0);
+    let id = client.lease_grant(TTL.as_secs() as i64).await.unwrap().id;
+    disk.hang_only_apply();
+    let index = async || disk.cluster.status(disk.leader).await.unwrap().raft_index;
+    let first = index().await;
+    let committed = |entries| {
+        until(LIMIT, "a commit", move || async move {
+            (index().await >= first + entries).then_some(()).ok_or(String::new())
+        })
+    };
+    let (_, revoked, granted, ()) = tokio::join!(
+        replace_other(disk.connect()),
+        committed(1).then(|()| client.lease_revoke(id)),
+        committed(2).then(|()| client.lease_grant_with_id(id, 600)),
+        committed(3).then(|()| tokio::time::sleep(TTL + TTL / 8)).map(|()| {
+            assert!(disk.hung_reads() >= 3, "apply did not hang");
+            fs::remove_file(&disk.marker).unwrap();
+        }),
+    );
+    revoked.and(granted).unwrap();
+    assert_eq!(client.lease_keep_alive_once(id).await.unwrap().ttl, 600);
 }

@@ -292,12 +292,16 @@ impl Ops {
     }
 
     async fn change_space_alarm(&self, change: RequestedChange, unconfirmed: &mut UnconfirmedChanges) {
-        unconfirmed.remove(change.member);
         let action = if change.cause.is_some() { AlarmAction::Activate } else { AlarmAction::Deactivate };
         let (member_id, alarm) = (change.member.0, AlarmType::Nospace as i32);
         let request = AlarmRequest { action: action as i32, member_id, alarm };
         let deadline = Deadline::after_ms(CHANGE_TIMEOUT_MS);
-        match self.propose(command::alarm_of_member(request), deadline).await {
+        let result = self.propose(command::alarm_of_member(request), deadline).await;
+        // An earlier change may still be applied if this one was not proposed.
+        if result.as_ref().err().is_none_or(|error| error.is_outcome_unknown()) {
+            unconfirmed.remove(change.member);
+        }
+        match result {
             Ok(_) => self.log_alarm_change(change),
             Err(error) => {
                 let action = if change.cause.is_some() { "raise" } else { "disarm" };

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::purge_plan::{FREE_BYTES_MIN, LogPositions, PurgePlan};
 use super::{Checkpoints, Inner};
 use crate::env::sometimes;
+use crate::raft::snapshot::SenderStatus;
 use crate::raft::{MemberEntry, MemberList, RaftStatus, Replica};
 use crate::rt;
 use crate::state;
@@ -35,7 +36,9 @@ pub(super) struct RetentionState {
 
 impl Replica {
     /// Purges after each checkpoint, and when the log is too large. Runs as long as the node.
-    pub async fn run_log_retention(self) {
+    ///
+    /// Also suspends the rate limit of snapshots: see [`SenderStatus::problem`].
+    pub async fn run_log_retention(self, sender_problem: impl Fn() -> Option<&'static str>) {
         let (inner, mut checkpoint) = (&self.checkpoints.inner, self.raft.watch_snapshot_progress());
         let mut leader_since = None;
         loop {
@@ -45,6 +48,7 @@ impl Replica {
             }
             // The status follows a moment later.
             let status = RaftStatus { snapshot_index: checkpoint.get().map_or(0, |last| last.index), ..self.status() };
+            inner.forget_finished_receivers();
             let may_purge = self.has_old_segments() || inner.first_within_count(&status) > inner.first_kept(&status);
             // The known positions of the members may be old until a heartbeat of the leader has brought them. A witness
             // waits for that, because it cannot replace purged entries by a snapshot.
@@ -57,13 +61,15 @@ impl Replica {
                 let Ok(plan) = rt::spawn_blocking(move || inner.plan_purge(&status, &answering)).await else { return };
                 plan
             } else {
-                // Forgets receivers that have caught up. Their next outage would otherwise hold the log.
-                if inner.receivers.is_any_active() {
-                    let inner = Arc::clone(inner);
-                    let _reason = rt::spawn_blocking(move || inner.hold_reason(None)).await;
-                }
                 PurgePlan::default()
             };
+            let sender = inner.receivers.is_any_active().then(|| SenderStatus {
+                committed_index: status.committed_index,
+                last_index: status.last_log_index,
+                half_full_from: plan.half_full_from,
+                problem: sender_problem(),
+            });
+            inner.rate_limit.update(sender, rt::now());
             inner.retention.is_due.store(plan.needs_checkpoint, Ordering::SeqCst);
             self.purge_entries(inner.first_kept(&status)..plan.kept_from).await;
             if plan.needs_checkpoint {
@@ -203,15 +209,27 @@ impl Inner {
         members.voters().filter(|voter| !voter.is_witness() && voter.id != self.peers.member_id()).any(is_behind)
     }
 
-    /// Why entries are needed that would be purged after the next checkpoint.
-    fn hold_reason(&self, members: Option<&MemberList>) -> Option<&'static str> {
+    /// The first entry that stays after the next checkpoint, unless there is a hold. `None` if the log is empty.
+    fn first_kept_after_checkpoint(&self) -> Option<u64> {
         let by_count = self.log.last()?.index.saturating_sub(self.catch_up_entries);
         let by_target = self.log.first_within(self.log_size.target_bytes).unwrap_or(self.log.first()?.index);
-        let kept_from = by_count.max(by_target);
+        Some(by_count.max(by_target))
+    }
+
+    /// Their next outage would otherwise hold the log.
+    fn forget_finished_receivers(&self) {
         let acknowledged = |member| self.peers.acknowledged().of(member).and_then(|record| record.last);
+        if let Some(kept_from) = self.first_kept_after_checkpoint() {
+            self.receivers.forget_finished(kept_from, |member| acknowledged(member).map_or(0, |last| last.index));
+        }
+    }
+
+    /// Why entries are needed that would be purged after the next checkpoint.
+    fn hold_reason(&self, members: Option<&MemberList>) -> Option<&'static str> {
+        let kept_from = self.first_kept_after_checkpoint()?;
         if Arc::strong_count(&self.log_keepers) > 1 {
             Some("the state is being rebuilt")
-        } else if self.receivers.need_log(kept_from, |member| acknowledged(member).map_or(0, |last| last.index)) {
+        } else if self.receivers.is_any_active() {
             Some("a member receives a snapshot")
         } else if self.peers.is_witness() && self.is_data_voter_behind(members, kept_from) {
             // A witness cannot send a snapshot. If the leader fails, only its log can bring that member up to date.
@@ -266,6 +284,7 @@ mod tests {
         let inner = with_short_log();
         assert_eq!(inner.hold_reason(None), None);
         inner.receivers.begin(2).answered(100, 100);
+        inner.forget_finished_receivers();
         assert_eq!(inner.hold_reason(None), Some("a member receives a snapshot"));
     }
 

@@ -71,6 +71,8 @@ pub(super) struct PurgePlan {
     /// The checkpoint covers all earlier entries.
     pub kept_from: u64,
     pub needs_checkpoint: bool,
+    /// The entries from here on have half of the size at which a hold ends.
+    pub half_full_from: u64,
     pub is_above_maximum: bool,
     /// The maximum is lower than configured.
     pub is_limited_by_disk: bool,
@@ -97,6 +99,7 @@ impl PurgePlan {
             kept_from: wanted.min(at.first_uncovered).max(at.first),
             // Also while a member needs the log. The receiver of an old checkpoint would soon exceed the maximum.
             needs_checkpoint: by_maximum.max(by_target) > at.first_uncovered,
+            half_full_from: within(bytes_max / 2),
             is_above_maximum: by_maximum > at.first,
             is_limited_by_disk: limits.bytes_max < configured.bytes_max,
         }
@@ -115,10 +118,11 @@ mod tests {
 
     /// Ten segments have eight entries each. The target begins at entry 64, and the maximum at 32.
     fn plan(at: LogPositions) -> (u64, bool) {
-        plan_within(u64::MAX, at)
+        let plan = plan_within(u64::MAX, at);
+        (plan.kept_from, plan.needs_checkpoint)
     }
 
-    fn plan_within(space_bytes: u64, at: LogPositions) -> (u64, bool) {
+    fn plan_within(space_bytes: u64, at: LogPositions) -> PurgePlan {
         let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
         let options = WalOptions { slots: 8, data_bytes: 4096, ..WalOptions::default() };
         let log = Wal::open(Arc::new(FaultyDisk::new(1)), Path::new("/log"), options, identity).unwrap().0;
@@ -126,9 +130,7 @@ mod tests {
         log.append(&Vec::from_iter((0..80).map(entry))).unwrap();
         log.sync().unwrap();
         let file = log.file_bytes() / 10;
-        let plan =
-            PurgePlan::new(&log, LogSizeLimits { target_bytes: 2 * file, bytes_max: 6 * file }, space_bytes, &at);
-        (plan.kept_from, plan.needs_checkpoint)
+        PurgePlan::new(&log, LogSizeLimits { target_bytes: 2 * file, bytes_max: 6 * file }, space_bytes, &at)
     }
 
     fn from(first: u64, first_uncovered: u64) -> LogPositions {
@@ -151,7 +153,7 @@ mod tests {
     #[test]
     fn small_disk_keeps_more_than_the_target_only_for_running_members() {
         let behind = |next| LogPositions { first_needed: Some(next), ..from(24, 70) };
-        let kept_from = |at| plan_within(FREE_BYTES_MIN, at).0;
+        let kept_from = |at| plan_within(FREE_BYTES_MIN, at).kept_from;
         assert_eq!(kept_from(behind(50)), 64);
         assert_eq!(kept_from(LogPositions { first_replicated: Some(50), ..behind(50) }), 48);
         assert_eq!(kept_from(LogPositions { first_replicated: Some(30), ..behind(30) }), 32);
@@ -186,5 +188,10 @@ mod tests {
         assert_eq!(plan(LogPositions { first_replicated: Some(50), ..behind(50) }), (48, false));
         assert_eq!(plan(LogPositions { first_replicated: Some(30), ..behind(30) }), (32, false));
         assert_eq!(plan(LogPositions { is_held: true, ..behind(50) }), (32, false));
+    }
+
+    #[test]
+    fn half_of_the_maximum_is_three_segments() {
+        assert_eq!(plan_within(u64::MAX, from(0, 70)).half_full_from, 56);
     }
 }

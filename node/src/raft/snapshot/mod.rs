@@ -13,6 +13,7 @@
 mod abandoned;
 mod attempts;
 mod fetch;
+mod rate_limit;
 mod receive;
 mod send;
 
@@ -31,6 +32,7 @@ use crate::storage::{CheckpointFile, Store};
 pub use abandoned::remove_abandoned;
 pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
+pub use rate_limit::{RateLimit, SenderStatus};
 pub use receive::{IncomingSnapshot, SnapshotReceiver, SpaceShortage};
 pub use send::{SnapshotTarget, send_to};
 

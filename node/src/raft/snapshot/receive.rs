@@ -327,6 +327,7 @@ impl SnapshotReceiver {
         if crc32fast::hash(&chunk.data) != chunk.crc32 {
             return Err(invalid(format!("snapshot chunk checksum mismatch: {}, offset {}", chunk.name, chunk.offset)));
         }
+        self.check_not_replaced(transfer)?;
         let path = transfer.dir.join(&file.name);
         self.verified.lock().remove(&path);
         let mode = if self.disk.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
@@ -340,6 +341,14 @@ impl SnapshotReceiver {
         open.start_writeback();
         let is_complete = chunk.offset + chunk.data.len() as u64 == file.length;
         if is_complete { self.verify(&path, file) } else { Ok(()) }
+    }
+
+    /// The sender would otherwise report missing files, as if this member's disk had failed.
+    fn check_not_replaced(&self, transfer: &IncomingSnapshot) -> io::Result<()> {
+        match self.disk.exists(&transfer.dir.join(OFFER))? {
+            true => Ok(()),
+            false => Err(io::Error::new(io::ErrorKind::ResourceBusy, "snapshot replaced by a newer offer, or removed")),
+        }
     }
 
     /// After a failed sync, only the page cache may have the data. Its digest would match and the next sync would
@@ -369,6 +378,7 @@ impl SnapshotReceiver {
     /// Verifies the files that were here before this run. A complete snapshot moves to where later offers do not remove
     /// it before it is installed.
     pub fn finish(&self, transfer: &IncomingSnapshot) -> io::Result<SnapshotFiles> {
+        self.check_not_replaced(transfer)?;
         for file in &transfer.files {
             let path = transfer.dir.join(&file.name);
             let length = self.length_of(&path)?;
@@ -665,5 +675,15 @@ mod tests {
         let path = snapshot_receiver.finish(&transfer).unwrap().dir.join("state");
         disk.crash(CrashPolicy::LoseUnsynced);
         assert_eq!(disk.contents(&path).unwrap(), b"data");
+    }
+
+    #[test]
+    fn error_of_a_replaced_snapshot_names_the_cause() {
+        let receiver = SnapshotReceiver::open(Arc::new(FaultyDisk::new(1)), "/incoming".into()).unwrap();
+        let old = receiver.accept_offer(offer(10, b"first"), None).unwrap();
+        receiver.accept_offer(offer(20, b"second"), None).unwrap();
+        for result in [receiver.write(&old, &chunk_of(&old, "state", b"first")), receiver.finish(&old).map(drop)] {
+            assert!(result.unwrap_err().to_string().contains("replaced by a newer offer"));
+        }
     }
 }

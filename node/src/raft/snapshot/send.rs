@@ -21,7 +21,6 @@ use super::super::checkpoints::Checkpoints;
 use super::super::convert;
 use super::super::peers::PeerPool;
 use super::super::reachability::PeerReachability;
-use super::super::receivers::Transfer;
 use super::super::types::{OpenraftVote, SnapshotMeta, TypeConfig};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer};
 use crate::env::{Disk, OpenMode};
@@ -59,7 +58,7 @@ pub async fn send_to(
         return Err(Status::failed_precondition("an earlier version would take the snapshot of a witness for data"));
     }
     let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-    let send = |snapshot| Box::pin(send(&target, vote, snapshot, checkpoints.receivers().begin(target.member)));
+    let send = |snapshot| Box::pin(send(&target, vote, snapshot, checkpoints));
     if let Some(response) = send(snapshot).await? {
         return Ok(response);
     }
@@ -72,8 +71,9 @@ async fn send(
     target: &SnapshotTarget<'_>,
     vote: OpenraftVote,
     snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
-    transfer: Transfer,
+    checkpoints: &Checkpoints,
 ) -> Result<Option<SnapshotResponse<TypeConfig>>, Status> {
+    let transfer = checkpoints.receivers().begin(target.member);
     let (mut client, envelope) = (target.client.clone(), target.peers.envelope(target.member));
     let data = snapshot.snapshot;
     data.check_whole()?;
@@ -104,7 +104,9 @@ async fn send(
     let (peer_id, transfer_id, started) = (MemberId(envelope.to_member), missing.transfer_id.clone(), rt::now());
     let peer_name = target.peers.name_of(peer_id);
     target.log.snapshot_started(peer_id, &peer_name, &transfer_id, bytes);
-    let sending = client.send_snapshot(chunks(envelope, data.clone(), missing, Arc::clone(&left)));
+    let chunks = chunks(envelope, data.clone(), missing, Arc::clone(&left));
+    let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+    let sending = client.send_snapshot(checkpoints.rate_limit().pace(index, chunks));
     let timeouts = Timeouts { stall: STALL_TIMEOUT, install: INSTALL_TIMEOUT + reading };
     let installed = match await_with_progress(sending, &left, timeouts).await? {
         Ok(installed) => installed.into_inner(),

@@ -121,6 +121,9 @@ fn compare_some(all: &Engines, rng: &mut StdRng, step_name: &str) {
         let column = column(rng);
         let (from, end) = (key(rng), key(rng));
         equal(&views, &format!("{step_name}: get {from:x?}"), |view| view.get(column, &from).unwrap());
+        let keys: Vec<_> = (0..rng.random_range(0..70)).map(|_| key(rng)).collect();
+        let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
+        equal(&views, &format!("{step_name}: get {keys:x?}"), |view| view.multi_get(column, &keys).unwrap());
         let to = rng.random_bool(0.7).then_some(end.as_slice());
         let scan = Scan { from: &from, to, backwards: rng.random() };
         let limit = rng.random_range(1..30);

@@ -1,5 +1,6 @@
 //! Needs RocksDB's own interface: the cost of deletions for scans, caches, files, and newer column families.
 
+use std::fs;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -87,7 +88,7 @@ fn state_with_a_column_of_a_newer_version_opens() {
 /// RocksDB logs under the lock that views need, so its log must not be on a disk that can hang.
 #[test]
 fn engine_writes_no_log_file() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = TempDir::new().unwrap();
     let engine = open(dir.path());
     engine.flush().unwrap();
     let names = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -302,4 +303,18 @@ fn memtable_of_a_large_state_takes_more_rows_but_no_more_data() {
         let found = open(dir.path()).view().get(Column::Versions, b"key").unwrap();
         assert_eq!(found.is_some(), is_flushed, "{column_bytes} and {value_bytes} bytes");
     }
+}
+
+#[test]
+fn multi_get_does_not_take_rows_of_a_corrupt_file_for_missing() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(dir.path());
+    (0..2).for_each(|key| flush_row(&*engine, Column::Current, key));
+    let mut files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let table = files.find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[3] ^= 0xff;
+    fs::write(table, bytes).unwrap();
+    let read = engine.view().multi_get(Column::Current, &[&[0], &[1], &[2]]);
+    assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
 }

@@ -6,6 +6,9 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier, Snapshot};
 use super::RocksEngine;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View};
 
+/// RocksDB's own batches have this size. More keys would only pin more blocks.
+const MULTI_GET_KEYS_MAX: usize = 32;
+
 /// A view at one sequence number.
 pub(super) struct RocksView<'a> {
     engine: &'a RocksEngine,
@@ -28,6 +31,15 @@ impl View for RocksView<'_> {
         let found = self.engine.db.get_pinned_cf_opt(self.engine.family(column), key, &self.read);
         let found = found.map_err(|error| self.engine.error(error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// RocksDB then searches the filter of each file for many keys together, so their cache misses overlap.
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        let (db, family) = (&self.engine.db, self.engine.family(column));
+        let read = |keys| db.batched_multi_get_cf_opt(family, keys, false, &self.read);
+        let rows = keys.chunks(MULTI_GET_KEYS_MAX).flat_map(read);
+        rows.map(|row| Ok(row.map_err(|error| self.engine.error(error))?.as_deref().map(Bytes::copy_from_slice)))
+            .collect()
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::memtable::{Memtable, MemtableCursor};
-use crate::storage::{ChangeCursor, Column, EngineError, MetaRows, Scan, ScanStep, View, merged_scan};
+use crate::storage::{Change, ChangeCursor, Column, EngineError, MetaRows, Scan, ScanStep, View, merged_scan};
 
 /// A memtable as of one batch.
 pub(super) struct MemtableView {
@@ -48,8 +48,8 @@ enum Lookup {
 }
 
 impl BufferedView<'_> {
-    /// Reads from the engine below if no memtable has the row, or has cached it.
-    fn look_up(&self, column: Column, key: &[u8], mode: Lookup) -> Result<Option<Bytes>, EngineError> {
+    /// `None` if the engine below decides.
+    fn look_up_in_memtables(&self, column: Column, key: &[u8], mode: Lookup) -> Result<Option<Change>, EngineError> {
         let is_resident = self.resident.contains(&column);
         for MemtableView { table, batch } in std::iter::once(&self.active).chain(&self.frozen) {
             let found = match mode {
@@ -60,12 +60,17 @@ impl BufferedView<'_> {
                 Lookup::NonBlocking => table.try_get(column, key, *batch)?,
                 Lookup::Blocking => table.get(column, key, *batch),
             };
-            if let Some(change) = found {
-                return Ok(change);
+            if found.is_some() {
+                return Ok(found);
             }
         }
-        if is_resident {
-            return Ok(None);
+        Ok(is_resident.then_some(None))
+    }
+
+    /// Reads from the engine below if no memtable has the row, or has cached it.
+    fn look_up(&self, column: Column, key: &[u8], mode: Lookup) -> Result<Option<Bytes>, EngineError> {
+        if let Some(change) = self.look_up_in_memtables(column, key, mode)? {
+            return Ok(change);
         }
         let get_from_base = || match mode {
             Lookup::Blocking => self.base.get(column, key),
@@ -89,6 +94,14 @@ impl BufferedView<'_> {
 impl View for BufferedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.look_up(column, key, Lookup::Blocking)
+    }
+
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        let buffered = keys.iter().map(|key| self.look_up_in_memtables(column, key, Lookup::Blocking));
+        let buffered = buffered.collect::<Result<Vec<_>, _>>()?;
+        let others: Vec<_> = keys.iter().zip(&buffered).filter(|(_, row)| row.is_none()).map(|(key, _)| *key).collect();
+        let mut stored = self.base.multi_get(column, &others)?.into_iter();
+        Ok(buffered.into_iter().map(|row| row.or_else(|| stored.next()).expect("a result for each key")).collect())
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
