@@ -120,6 +120,11 @@ fn damaged_leader_without_quorum_under_many_seeds() {
 }
 
 #[test]
+fn lease_across_quorum_loss_under_many_seeds() {
+    under_many_seeds(sim::lease_across_quorum_loss);
+}
+
+#[test]
 fn returning_leader_under_many_seeds() {
     under_many_seeds(sim::returning_leader);
 }

@@ -90,7 +90,7 @@ async fn rate_limit_is_suspended_when_the_quorum_needs_the_receiver() {
     cluster.spawn((leader + 1) % 3);
     cluster.wait_for_log(leader, "snapshot transfer started").await;
     cluster.kill9((leader + 2) % 3);
+    cluster.wait_for_log(leader, "writes wait for a quorum").await;
     let client = cluster.client_of(leader, WAIT_TIMEOUT);
     until(WAIT_TIMEOUT, "a write", || async { client.put("key", "y").await.map_err(|error| error.to_string()) }).await;
-    cluster.wait_for_log(leader, "writes wait for a quorum").await;
 }

@@ -282,7 +282,10 @@ fn timing(reader: &FlagReader<'_>) -> Result<Timing, ConfigError> {
 
 /// With less than a MiB a second, a transfer could be taken for stalled.
 fn snapshot_rate(text: &str) -> Result<u64, values::InvalidValue> {
-    values::bytes(text, 0, 0).or_else(|_| values::bytes(text, 1024 * 1024, u64::MAX))
+    match values::bytes(text, 0, u64::MAX)? {
+        rate if rate > 0 && rate < 1024 * 1024 => values::expected("at least 1MiB, or 0 for no limit"),
+        rate => Ok(rate),
+    }
 }
 
 fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {

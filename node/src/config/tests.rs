@@ -367,3 +367,10 @@ fn inconsistent_tls_settings_are_rejected() {
     assert_eq!(config.settings.tls.cipher_suites, ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     assert!(config.warnings[0].contains("TLS_RSA_WITH_RC4_128_SHA"), "{:?}", config.warnings);
 }
+
+#[test]
+fn snapshot_rate_is_unlimited_or_at_least_a_mebibyte() {
+    let rate = |text| with(&[("max-snapshot-rate", text)]).settings.timing.snapshot_bytes_per_s_max;
+    assert_eq!(["0", "1MiB"].map(rate), [0, 1 << 20]);
+    assert!(rejection(&[("max-snapshot-rate", "32")]).contains("at least 1MiB, or 0"));
+}

@@ -108,6 +108,14 @@ impl LeaseTable {
         }
     }
 
+    /// Like [`LeaseTable::promote`], for a leader whose quorum has returned. Leases in flight stay as they are.
+    pub fn restart_active(&mut self, now: Duration, extend: Duration) {
+        let active = self.leases.iter().filter(|(_, lease)| matches!(lease.state, LeaseState::Active(_)));
+        for id in active.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.set_deadline(id, extend, now);
+        }
+    }
+
     /// Takes over the leases of a new state. On a leader they restart, except those whose expiry is proposed already.
     pub fn replace(&mut self, loaded: Self, now: Duration) {
         if !self.is_promoted {
@@ -362,6 +370,7 @@ mod tests {
         for end_attempt in [LeaseTable::retry_revoking, LeaseTable::restore_revoking, LeaseTable::restore_revoking] {
             assert_eq!(table.take_expired(now, 1, |_| true), [id]);
             end_attempt(&mut table, &[id]);
+            table.restart_active(now, Duration::ZERO);
             assert_eq!(table.renew(id, now), None);
         }
         table.take_expired(now, 1, |_| true);

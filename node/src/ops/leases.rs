@@ -3,8 +3,11 @@
 //! Only the leader has deadlines, in memory. A new leader restarts all leases with their full TTL, so they never expire
 //! early, but may live longer. A deposed leader must neither extend nor end a lease: renewals require confirmed
 //! leadership, and expiry is a logged command with the leader's term.
+//!
+//! Clients cannot renew without a quorum, so a leader also restarts the leases when its own has returned.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_proto::log::{Outcome, outcome};
@@ -45,6 +48,8 @@ pub struct LeaseTtl {
 #[derive(Debug, Default)]
 pub struct LeasePromotion {
     promoted_in: Mutex<Option<u64>>,
+    /// Since the leases were last restarted.
+    has_lost_quorum: AtomicBool,
     /// Notified when pending expiries are applied or failed, and when leadership is lost.
     expiries_finished: Notify,
 }
@@ -185,7 +190,15 @@ impl Ops {
         if *promoted_in < Some(term) {
             self.inner.leases.lock().promote(self.lease_now(), self.inner.timing.election_max());
             *promoted_in = Some(term);
+            self.inner.lease_promotion.has_lost_quorum.store(false, Ordering::Relaxed);
         }
+    }
+
+    /// Whether this member leads with a quorum. Records if it does not.
+    fn check_lease_quorum(&self) -> bool {
+        let has_quorum = self.replica().is_live_leader();
+        self.inner.lease_promotion.has_lost_quorum.fetch_or(!has_quorum, Ordering::Relaxed);
+        has_quorum
     }
 
     fn demote(&self) {
@@ -224,6 +237,17 @@ fn whole_seconds(duration: Duration) -> i64 {
 
 /// Expires leases while this member leads.
 pub async fn run(ops: Ops) {
+    // Beside the expiries, because one of them may wait for as long as the quorum is lost.
+    let check_quorum = async {
+        loop {
+            rt::sleep(EXPIRY_TICK).await;
+            ops.check_lease_quorum();
+        }
+    };
+    futures::future::join(check_quorum, run_expiries(&ops)).await;
+}
+
+async fn run_expiries(ops: &Ops) {
     loop {
         rt::sleep(EXPIRY_TICK).await;
         if !ops.replica().is_leader() {
@@ -232,7 +256,7 @@ pub async fn run(ops: Ops) {
         }
         let promoted_in = *ops.inner.lease_promotion.promoted_in.lock();
         match promoted_in {
-            Some(term) if term == ops.replica().term() => while expire(&ops, term).await == Expiry::HasBacklog {},
+            Some(term) if term == ops.replica().term() => while expire(ops, term).await == Expiry::HasBacklog {},
             _ => {
                 // Nothing expires until leadership is confirmed.
                 if let Err(error) = ops.confirm_leadership(&[], Deadline::after(EXPIRE_DEADLINE)).await {
@@ -279,6 +303,12 @@ enum Expiry {
 async fn expire(ops: &Ops, term: u64) -> Expiry {
     let writes = &ops.inner.lease_writes;
     let turn = writes.wait_for_turn().await;
+    if !ops.check_lease_quorum() {
+        return Expiry::Done;
+    }
+    if ops.inner.lease_promotion.has_lost_quorum.swap(false, Ordering::Relaxed) {
+        ops.inner.leases.lock().restart_active(ops.lease_now(), ops.timing().election_max());
+    }
     let (now, applied, mut budget) = (ops.lease_now(), ops.replica().applied().index, KeyBudget::default());
     let fits = |id| !writes.may_be_granted_again(id, applied) && budget.admit(ops.key_counts().of_lease(id));
     let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX, fits);

@@ -6,12 +6,15 @@
 //! Damage, a full disk or a lost commit index can end the replay early. So changes of users and permissions are also
 //! flushed about a second after their apply, or once there is space for that.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Deadline, Ops};
+use crate::auth::AuthState;
 use crate::rt;
+use crate::storage::Store;
 use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -82,11 +85,11 @@ pub async fn run_auth_flush(ops: Ops) {
         if changes == flushed_changes {
             continue;
         }
-        let auth = if ops.auth_cache().is_enabled() { "enabled" } else { "disabled" };
-        match rt::spawn_blocking(move || store.flush_if_space()).await.unwrap_or_else(|panic| Err(panic.into())) {
-            Ok(()) => {
+        match rt::spawn_blocking(move || flush_auth(&store)).await.and_then(|flushed| flushed) {
+            Ok(AuthState { is_enabled, revision: auth_revision, .. }) => {
+                let auth = if is_enabled { "enabled" } else { "disabled" };
                 (flushed_changes, is_reported) = (changes, false);
-                tracing::info!(auth, "users and roles flushed");
+                tracing::info!(auth, auth_revision, "users and roles flushed");
             }
             Err(_) if is_reported => {}
             Err(error) => {
@@ -96,4 +99,11 @@ pub async fn run_auth_flush(ops: Ops) {
             }
         }
     }
+}
+
+/// Returns a state that is durable now.
+fn flush_auth(store: &Store) -> io::Result<AuthState> {
+    let auth = AuthState::load(store.engine().view().as_ref()).map_err(io::Error::other)?;
+    store.flush_if_space().map_err(io::Error::other)?;
+    Ok(auth)
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use holdfast_node::ops::TransferReason;
 use holdfast_node::rt::nemesis;
+use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::etcdserverpb::{MoveLeaderRequest, PutRequest};
+use holdfast_proto::etcdserverpb::{LeaseGrantRequest, MoveLeaderRequest, PutRequest};
 use madsim::net::NetSim;
 use madsim::time::{sleep, timeout};
 
@@ -92,6 +93,25 @@ pub async fn returning_leader(trace: Trace) {
     cluster.reconnect(leader);
     sleep(ELECTIONS_TIME).await;
     assert_eq!((leadership(follower), leadership(leader).leader), (before, before.leader));
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The quorum is lost for longer than a TTL, and returns to the same leader. Clients must get the time to renew.
+pub async fn lease_across_quorum_loss(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, followers) = start(&trace, &mut acked).await;
+    let request = LeaseGrantRequest { id: 7, ttl: 6 };
+    let granting = async move { LeaseClient::new(SimCluster::channel(leader)).lease_grant(request).await };
+    cluster.client().spawn(granting).await.expect("the client runs").expect("a lease");
+    followers.into_iter().for_each(|node| cluster.kill(node));
+    sleep(Duration::from_secs(8)).await;
+    cluster.restart(followers[0]);
+    let ops = cluster.server(leader).expect("it runs").ops().clone();
+    wait_for(&cluster, "a quorum", |_| ops.replica().live_leader().is_some()).await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(ops.lease_count(), 1);
+    wait_for(&cluster, "an expiry", |_| ops.lease_count() == 0).await;
+    cluster.restart(followers[1]);
     check_everything(&cluster, &trace, &acked).await;
 }
 

@@ -176,8 +176,9 @@ pub async fn damaged_leader_without_quorum(trace: Trace) {
     sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.leader(), Some(leader));
     cluster.restart(follower);
-    sleep(Duration::from_secs(20)).await;
-    wait_for(&cluster, "a repair", |_| store.damage().is_none()).await;
+    // A merge that began without peers may first wait for three of its timeouts.
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!(store.damage(), None);
     cluster.restart((leader + 2) % 3);
     check_everything(&cluster, &trace, &acked).await;
 }

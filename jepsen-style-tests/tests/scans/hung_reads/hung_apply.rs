@@ -49,7 +49,7 @@ impl HungDisk {
 async fn killed_member_serves_no_data_from_before_authentication_was_enabled() {
     let mut disk = HungDisk::start_flushed().await;
     disk.enable_auth().await;
-    until(LIMIT, "a flush", || async {
+    until(LIMIT, "flush", || async {
         let is_flush = |line: &str| line.contains("users and roles flushed") && line.contains("enabled");
         if disk.cluster.log_text(0).lines().any(is_flush) { Ok(()) } else { Err(String::new()) }
     })
@@ -133,11 +133,12 @@ async fn expiry_does_not_end_a_new_lease_with_the_same_id() {
     disk.hang_only_apply();
     let index = async || disk.cluster.status(disk.leader).await.unwrap().raft_index;
     let first = index().await;
-    let committed = |entries| {
-        until(LIMIT, "a commit", move || async move {
-            (index().await >= first + entries).then_some(()).ok_or(String::new())
-        })
-    };
+    let committed =
+        |entries| {
+            until(LIMIT, "commit", move || async move {
+                (index().await >= first + entries).then_some(()).ok_or(String::new())
+            })
+        };
     let (_, revoked, granted, ()) = tokio::join!(
         replace_other(disk.connect()),
         committed(1).then(|()| client.lease_revoke(id)),

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use super::purge_plan::{FREE_BYTES_MIN, LogPositions, PurgePlan};
 use super::{Checkpoints, Inner};
 use crate::env::sometimes;
+use crate::raft::leadership::is_quorum;
 use crate::raft::snapshot::SenderStatus;
 use crate::raft::{MemberEntry, MemberList, RaftStatus, Replica};
 use crate::rt;
@@ -66,6 +67,7 @@ impl Replica {
             let sender = inner.receivers.is_any_active().then(|| SenderStatus {
                 committed_index: status.committed_index,
                 last_index: status.last_log_index,
+                needs_receiver: self.quorum_needs_receiver(),
                 half_full_from: plan.half_full_from,
                 problem: sender_problem(),
             });
@@ -77,6 +79,12 @@ impl Replica {
                 let _stopped = self.trigger_snapshot().await;
             }
         }
+    }
+
+    fn quorum_needs_receiver(&self) -> bool {
+        let (mut others, transfers) = (Vec::from_iter(self.started()), self.snapshot_transfers());
+        others.retain(|id| transfers.iter().all(|transfer| transfer.member_id != id.0));
+        !transfers.is_empty() && !is_quorum(&others, &self.voter_sets())
     }
 
     /// For a short disk, also during a hold: makes a checkpoint, and with the next call purges the log up to it. A

@@ -29,6 +29,8 @@ pub struct RateLimit {
 pub struct SenderStatus {
     pub committed_index: u64,
     pub last_index: u64,
+    /// The members that answer are no quorum without the receivers.
+    pub needs_receiver: bool,
     /// The entries from here on have half of the size at which the log is no longer kept for a receiver.
     pub half_full_from: u64,
     /// A problem of the leader that may end with the transfer.
@@ -60,7 +62,8 @@ impl RateLimit {
         let is_waiting =
             |(index, _): &(u64, rt::Instant)| status.committed_index < *index && *index <= status.last_index;
         state.uncommitted = state.uncommitted.into_iter().chain([(status.last_index, now)]).find(is_waiting);
-        state.suspended_because = if state.uncommitted.is_some_and(|(_, since)| now - since >= COMMIT_WAIT_MAX) {
+        let is_stalled = state.uncommitted.is_some_and(|(_, since)| now - since >= COMMIT_WAIT_MAX);
+        state.suspended_because = if is_stalled || status.needs_receiver {
             Some("writes wait for a quorum")
         } else if state.first_snapshot_index.is_some_and(|index| index < status.half_full_from) {
             Some("raft log half full")
@@ -80,7 +83,7 @@ impl RateLimit {
             for await chunk in chunks {
                 if let Some(reason) = self.record_chunk(index) {
                     if logged.insert(reason) {
-                        tracing::info!(event = "member", reason, "snapshot rate limit suspended");
+                        tracing::info!(event = "repair", reason, "snapshot rate limit suspended");
                     }
                 } else {
                     if let Some(wait) = bucket.time_to_token(rt::now()) {
@@ -137,7 +140,8 @@ mod tests {
             [(1, None, true), (2, None, true), (2, None, false), (3, None, true), (4, Some("low-space"), false)]
         {
             now += COMMIT_WAIT_MAX;
-            let status = SenderStatus { committed_index, last_index: committed_index + 1, half_full_from: 0, problem };
+            let status =
+                SenderStatus { committed_index, last_index: committed_index + 1, problem, ..Default::default() };
             limit.update(Some(status), now);
             assert_eq!(is_delayed(&limit, 1), expected, "{status:?}");
         }
