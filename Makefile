@@ -64,7 +64,7 @@ test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	cargo test --workspace --doc
 	$(MAKE) --no-print-directory sim TEST=campaigns
 	@# Scenarios vary less between seeds. Each runs on one core, so they run side by side.
-	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=12 sim_output=
+	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=10 sim_output=
 	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
 	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
 

@@ -127,6 +127,7 @@ fn lease_across_quorum_loss_under_many_seeds() {
 #[test]
 fn returning_leader_under_many_seeds() {
     under_many_seeds(sim::returning_leader);
+    under_many_seeds(sim::leader_that_outlasts_its_successor);
 }
 
 #[test]

@@ -17,6 +17,8 @@ use crate::types::MemberId;
 /// Many, because a link may be too slow for a new election, but still carry a snapshot. They are counted, so that a
 /// process that was paused starts no new term when it wakes up.
 const ELECTION_TIMEOUTS_MAX: u32 = 40;
+/// A leader without a quorum knows of no member that follows it.
+const NO_MEMBER: MemberId = MemberId(0);
 
 impl Replica {
     /// Runs as long as the node.
@@ -31,10 +33,7 @@ impl Replica {
                 continue;
             }
             timeouts += 1;
-            if timeouts >= ELECTION_TIMEOUTS_MAX
-                && let Some(&successor) = self.other_voters().first()
-                && vote_for(&self.raft, MemberId(successor), term).await
-            {
+            if timeouts >= ELECTION_TIMEOUTS_MAX && vote_for(&self.raft, NO_MEMBER, term).await {
                 let (reason, doc) = ("no quorum", "docs/OPERATIONS.md#quorum-loss");
                 tracing::warn!(event = "leader", term, reason, doc, "leader stepping down");
             }
@@ -44,22 +43,20 @@ impl Replica {
     /// The receiver of a snapshot may restore the quorum. A damaged member may not be elected again, and its longer
     /// log would keep a returning voter from being elected.
     fn must_keep_leading(&self) -> bool {
-        let voters = self.other_voters();
-        self.snapshot_transfers().iter().any(|transfer| voters.contains(&transfer.member_id))
+        let voters = self.voter_sets();
+        self.snapshot_transfers()
+            .iter()
+            .any(|transfer| voters.iter().any(|set| set.contains(&MemberId(transfer.member_id))))
             || self.checkpoints.store().damage().is_some()
             || !self.raft.runtime_config().is_elect_enabled()
-    }
-
-    fn other_voters(&self) -> Vec<u64> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().voter_ids().filter(|id| *id != metrics.id).collect()
     }
 }
 
 /// Ends the leadership of `term`, by a vote in the next one as if `successor` had requested it. openraft has no other
 /// way without a candidacy. The successor does not count this vote. False if the term or the log has changed, or if
 /// Raft has stopped.
+///
+/// A successor must have followed this leader. One that leads an earlier term would adopt the vote, and go on leading.
 pub(super) async fn vote_for(raft: &Raft, successor: MemberId, term: u64) -> bool {
     let own_id = raft.server_metrics().borrow_watched().id;
     let last_log_id = raft.data_metrics().borrow_watched().last_log;

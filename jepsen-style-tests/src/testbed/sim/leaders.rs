@@ -96,6 +96,28 @@ pub async fn returning_leader(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// A leader wakes up after its successor has stepped down, and learns of the vote with which it did so.
+pub async fn leader_that_outlasts_its_successor(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, first, _) = start(&trace, &mut acked).await;
+    cluster.isolate(first);
+    cluster.pause(first);
+    let second = cluster.wait_leader(Some(first)).await;
+    let third = 3 - first - second;
+    cluster.kill(third);
+    wait_for(&cluster, "the end of its leadership", |cluster| cluster.leader() == Some(first)).await;
+    // Only the response to a heartbeat brings that vote.
+    cluster.server(second).expect("it runs").ops().replica().disable_elections();
+    cluster.reconnect(first);
+    cluster.resume(first);
+    sleep(ELECTIONS_TIME).await;
+    assert_eq!(cluster.take_halted(first), None);
+    cluster.kill(second);
+    [second, third].into_iter().for_each(|node| cluster.restart(node));
+    put_many(&cluster, 5..10, &mut acked).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// The quorum is lost for longer than a TTL, and returns to the same leader. Clients must get the time to renew.
 pub async fn lease_across_quorum_loss(trace: Trace) {
     let mut acked = Acked::new();

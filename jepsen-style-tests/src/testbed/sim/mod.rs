@@ -53,8 +53,8 @@ pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_tar
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
 pub use leaders::{
-    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, hung_followers, lease_across_quorum_loss,
-    lost_transfer, returning_follower, returning_leader,
+    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, hung_followers,
+    leader_that_outlasts_its_successor, lease_across_quorum_loss, lost_transfer, returning_follower, returning_leader,
 };
 pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
 pub use overload::{
