@@ -13,7 +13,7 @@ use openraft::metrics::RaftServerMetrics;
 use super::Raft;
 use super::candidacy::Candidacy;
 use super::peers::PeerPool;
-use super::step_down::vote_for;
+use super::step_down::{NO_MEMBER, vote_for};
 use super::types::TypeConfig;
 use crate::env::{Halt, sometimes};
 use crate::rt;
@@ -107,5 +107,6 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
             "leader stepping down"
         );
     }
-    vote_for(raft, transfer.to, transfer.term).await;
+    let has_followed = peers.acknowledged().of(transfer.to.0).is_some_and(|record| record.term >= transfer.term);
+    vote_for(raft, if has_followed { transfer.to } else { NO_MEMBER }, transfer.term).await;
 }

@@ -17,8 +17,8 @@ use crate::types::MemberId;
 /// Many, because a link may be too slow for a new election, but still carry a snapshot. They are counted, so that a
 /// process that was paused starts no new term when it wakes up.
 const ELECTION_TIMEOUTS_MAX: u32 = 40;
-/// A leader without a quorum knows of no member that follows it.
-const NO_MEMBER: MemberId = MemberId(0);
+/// In place of a successor: see [`vote_for`].
+pub(super) const NO_MEMBER: MemberId = MemberId(0);
 
 impl Replica {
     /// Runs as long as the node.
