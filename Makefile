@@ -35,7 +35,8 @@ cargo_test := timeout --kill-after=10s 60m cargo test --no-fail-fast
 
 # Simulator builds have their own target folder, so that both builds stay cached. Slightly optimized, because a seed
 # takes seconds of CPU otherwise, and with debug assertions, because they find bugs.
-sim_env := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim CARGO_PROFILE_DEV_OPT_LEVEL=1
+sim_env := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim
+sim_profile := $(foreach crate,client jepsen node proto,--config profile.dev.package.holdfast-$(crate).opt-level=1)
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 
@@ -60,8 +61,9 @@ demo-restore: deps ## delete a prefix by mistake and bring it back; then lose th
 test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	@# With --tests, so that dependencies get the features of the tests, and are compiled once.
 	cargo build --workspace --bins --tests
-	$(run_tests) --workspace
-	cargo test --workspace --doc
+	@# Tests of processes mostly wait, so the simulator is built meanwhile. Its run below reports the errors of that.
+	$(sim_env) nice -n 19 $(sim_cargo) --test sim --no-run >target/sim-build.log 2>&1 & \
+	    trap 'kill $$(jobs -p) 2>/dev/null || true' EXIT; $(run_tests) --workspace; cargo test --workspace --doc; wait
 	$(MAKE) --no-print-directory sim TEST=campaigns
 	@# Scenarios vary less between seeds. Each runs on one core, so they run side by side.
 	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=10 sim_output=
@@ -82,7 +84,8 @@ fix: deps ## fix formatting and lints automatically
 	cargo fmt --all
 
 # Seeds run in parallel; tests run one after another and print their output. The feature alone plants no bug.
-sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test -p holdfast-jepsen --features mutants
+sim_cargo := timeout --kill-after=10s 60m cargo test $(sim_profile) -p holdfast-jepsen --features mutants
+sim_test := $(sim_env) $(sim_cargo)
 sim_output := --nocapture --test-threads=1
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
