@@ -9,9 +9,12 @@ use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::scan::{AsOf, scan_keys};
 use super::select::{KeySelector, MatchingKey, SelectedKeys};
-use super::value::read_value;
+use super::value::{read_value, read_values};
 use crate::storage::View;
 use crate::types::{KeyRange, Revision};
+
+/// Fewer values are read one by one, which needs no allocations and uses the cache of rows.
+const BATCHED_VALUES_MIN: usize = 16;
 
 /// Sets only the revision in the header. Reads values only for the returned keys, and only if requested.
 pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
@@ -62,7 +65,10 @@ pub(super) fn select(
     request: &RangeRequest,
     keys_max: i64,
 ) -> Result<RangeResponse, ReadError> {
-    let selected = select_keys(view, bounds.resolve(Revision(request.revision))?, request, keys_max)?;
+    let mut selected = select_keys(view, bounds.resolve(Revision(request.revision))?, request, keys_max)?;
+    if !request.keys_only && selected.keys.len() >= BATCHED_VALUES_MIN {
+        read_values(view, &mut selected.keys)?;
+    }
     let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate)).collect::<Result<_, _>>()?;
     Ok(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 })
 }

@@ -19,7 +19,7 @@ use crate::storage::View;
 pub(super) struct MatchingKey {
     pub key: Bytes,
     pub meta: KeyMeta,
-    /// Set if sorting by value.
+    /// Set if it was read already, as for sorting by value.
     pub value: Option<Bytes>,
 }
 

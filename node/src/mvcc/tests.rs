@@ -7,7 +7,7 @@ mod pages;
 mod past;
 mod salvage;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -54,11 +54,13 @@ pub(crate) struct CountingView<'v> {
     pub rows: Cell<usize>,
     /// Scans started, and seeks within them.
     pub seeks: Cell<usize>,
+    /// The keys of each `multi_get`.
+    batches: RefCell<Vec<Vec<Vec<u8>>>>,
 }
 
 impl<'v> CountingView<'v> {
     pub fn new(base: &'v dyn View) -> Self {
-        Self { base, gets: Default::default(), rows: Cell::new(0), seeks: Cell::new(0) }
+        Self { base, gets: Default::default(), rows: Cell::new(0), seeks: Cell::new(0), batches: RefCell::default() }
     }
 
     pub fn gets_of(&self, column: Column) -> usize {
@@ -78,6 +80,11 @@ impl View for CountingView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         count(&self.gets[column as usize]);
         self.base.get(column, key)
+    }
+
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        self.batches.borrow_mut().push(keys.iter().map(|key| key.to_vec()).collect());
+        keys.iter().map(|key| self.get(column, key)).collect()
     }
 
     fn seek_scan(

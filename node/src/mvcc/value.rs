@@ -10,8 +10,14 @@ use super::event::Event;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, HistoryRow, KeyMeta, corrupt_row};
 use super::scan::{AsOf, scan_keys};
+use super::select::MatchingKey;
 use crate::storage::{Column, View};
 use crate::types::{KeyRange, RangeEnd, Revision, value_checksum};
+
+/// A client's read can pause or stop only between two batches of values. So a batch has about this size, if its rows
+/// are like those of the last one.
+const BATCH_BYTES: usize = 256 * 1024;
+const BATCH_ROWS_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedValue {
@@ -21,10 +27,31 @@ pub struct VerifiedValue {
 
 /// The version must exist.
 pub fn read_value(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<VerifiedValue, ReadError> {
-    let rev = meta.mod_rev;
-    let Some(encoded) = view.get(Column::History, &rev.encode())? else {
-        return Err(corrupt_row(Column::History, &rev.encode()).into());
-    };
+    verify_value(key, meta.mod_rev, view.get(Column::History, &meta.mod_rev.encode())?)
+}
+
+/// Sets the missing values. Reads them in the order of the files, so that each block is read once.
+pub(super) fn read_values(view: &dyn View, keys: &mut [MatchingKey]) -> Result<(), ReadError> {
+    let missing = keys.iter_mut().filter(|key| key.value.is_none());
+    let mut by_revision: Vec<_> = missing.map(|key| (key.meta.mod_rev, key)).collect();
+    by_revision.sort_unstable_by_key(|(rev, _)| *rev);
+    let (mut rest, mut batch_rows) = (by_revision.as_mut_slice(), 1);
+    while !rest.is_empty() {
+        let batch;
+        (batch, rest) = rest.split_at_mut(batch_rows.min(rest.len()));
+        let row_keys: Vec<_> = batch.iter().map(|(rev, _)| rev.encode()).collect();
+        let rows = view.multi_get(Column::History, &row_keys.iter().map(|key| &key[..]).collect::<Vec<_>>())?;
+        let largest_bytes = rows.iter().flatten().map(Bytes::len).fold(1, usize::max);
+        batch_rows = (BATCH_BYTES / largest_bytes).clamp(1, BATCH_ROWS_MAX.min(2 * batch_rows));
+        for ((rev, key), row) in batch.iter_mut().zip(rows) {
+            key.value = Some(verify_value(&key.key, *rev, row)?.value);
+        }
+    }
+    Ok(())
+}
+
+fn verify_value(key: &[u8], rev: EventRevision, row: Option<Bytes>) -> Result<VerifiedValue, ReadError> {
+    let encoded = row.ok_or_else(|| corrupt_row(Column::History, &rev.encode()))?;
     let row = decode_verified(rev, &encoded)?;
     if row.key != key || row.kind != EventKind::Put {
         return Err(ReadError::ChecksumMismatch { key: Bytes::copy_from_slice(key), rev });

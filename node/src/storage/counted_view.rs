@@ -69,6 +69,12 @@ impl View for CountedView<'_> {
         Ok(found)
     }
 
+    fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
+        let rows = self.view.multi_get(column, keys)?;
+        rows.iter().try_for_each(|row| self.count(LOOKUP_ROWS, row.as_ref().map_or(0, Bytes::len)))?;
+        Ok(rows)
+    }
+
     fn seek_scan(
         &self,
         column: Column,

@@ -8,7 +8,7 @@ use crate::storage::{Engine, View};
 use crate::types::Revision;
 
 /// Writes one revision per change.
-fn fill(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'static str>)>) -> Revision {
+fn fill<'v>(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'v str>)>) -> Revision {
     let view = engine.view();
     let mut overlay = Overlay::new(&*view);
     let mut newest = Revision(0);
@@ -81,4 +81,20 @@ fn single_key_history_reads_no_other_keys() {
     let read = mvcc::history_of_key(&counting, b"rare", &|_| true, Revision(1), newest, usize::MAX).unwrap();
     assert_eq!((read.events.len(), read.next), (5, newest.next()));
     assert_eq!(counting.rows.get(), 5);
+}
+
+#[test]
+fn values_of_a_range_are_read_in_the_order_of_their_revisions_and_in_batches_of_limited_size() {
+    for (value_bytes, largest_batch) in [(10, 32), (60_000, 4)] {
+        let engine = engine();
+        let values: Vec<_> = (0..100).map(|number| format!("{number:02}").repeat(value_bytes / 2)).collect();
+        fill(&*engine, (0..100).map(|step| step * 37 % 100).map(|at| (format!("k{at:02}"), Some(&*values[at]))));
+        let view = engine.view();
+        let counting = CountingView::new(&*view);
+        let request = RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() };
+        assert!(mvcc::range(&counting, &request).unwrap().kvs.iter().map(|kv| &kv.value).eq(&values));
+        let batches = counting.batches.take();
+        assert_eq!(batches.iter().map(Vec::len).max(), Some(largest_batch));
+        assert!(batches.concat().is_sorted());
+    }
 }

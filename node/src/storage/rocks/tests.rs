@@ -1,7 +1,7 @@
 //! Needs RocksDB's own interface: the cost of deletions for scans, caches, files, and newer column families.
 
 use std::fs;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -15,8 +15,8 @@ use super::options::DELETIONS_WINDOW;
 use super::{MANY_ROWS_BYTES, RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
 use crate::rt::TestRng;
 use crate::storage::{
-    Batch, BufferedEngineFactory, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan,
-    is_no_space,
+    Batch, BufferedEngineFactory, Change, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus,
+    Scan, View, is_no_space,
 };
 
 const KEYS: usize = 20_000;
@@ -307,14 +307,59 @@ fn memtable_of_a_large_state_takes_more_rows_but_no_more_data() {
 
 #[test]
 fn multi_get_does_not_take_rows_of_a_corrupt_file_for_missing() {
-    let dir = TempDir::new().unwrap();
+    for column in [Column::Current, Column::History] {
+        let dir = TempDir::new().unwrap();
+        let engine = open(dir.path());
+        [0..8, 8..16].into_iter().for_each(|revisions| flush_events(&*engine, column, revisions, Some("value")));
+        let files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+        let table = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).max().unwrap();
+        let mut bytes = fs::read(&table).unwrap();
+        bytes[3] ^= 0xff;
+        fs::write(table, bytes).unwrap();
+        let read = read_events(&*engine.view(), column, 0..16);
+        assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
+    }
+}
+
+/// Writes a row for each revision, or deletes it.
+fn flush_events(engine: &dyn Engine, column: Column, revisions: Range<u64>, value: Option<&'static str>) {
+    let mut batch = Batch::default();
+    for key in revisions.map(|revision| revision.to_be_bytes().to_vec()) {
+        match value {
+            Some(value) => batch.put(column, key, value),
+            None => batch.delete(column, key),
+        }
+    }
+    engine.write(batch).and_then(|()| engine.flush()).unwrap();
+}
+
+fn read_events(
+    view: &dyn View,
+    column: Column,
+    revisions: impl IntoIterator<Item = u64>,
+) -> Result<Vec<Change>, EngineError> {
+    let keys: Vec<_> = revisions.into_iter().map(u64::to_be_bytes).collect();
+    view.multi_get(column, &keys.iter().map(|key| &key[..]).collect::<Vec<_>>())
+}
+
+#[test]
+fn multi_get_of_neighbors_in_the_history_equals_single_lookups() {
+    let (dir, mut rng) = (TempDir::new().unwrap(), TestRng::new(1));
     let engine = open(dir.path());
-    (0..2).for_each(|key| flush_row(&*engine, Column::Current, key));
-    let mut files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-    let table = files.find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
-    let mut bytes = fs::read(&table).unwrap();
-    bytes[3] ^= 0xff;
-    fs::write(table, bytes).unwrap();
-    let read = engine.view().multi_get(Column::Current, &[&[0], &[1], &[2]]);
-    assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
+    for (revisions, value) in [(0..200, Some("a")), (40..50, Some("b")), (80..81, None), (120..135, None)] {
+        flush_events(&*engine, Column::History, revisions, value);
+    }
+    let view = engine.view();
+    flush_events(&*engine, Column::History, 0..250, Some("after the view"));
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    for first in 0..200 {
+        let mut revisions: Vec<_> = (first..first + 40).filter(|_| !rng.one_in(4)).collect();
+        if rng.one_in(4) {
+            revisions[5] = revisions[2];
+        }
+        let get = |revision: &u64| view.get(Column::History, &revision.to_be_bytes()).unwrap();
+        let expected: Vec<_> = revisions.iter().map(get).collect();
+        assert_eq!(read_events(&*view, Column::History, revisions).unwrap(), expected, "from {first}");
+    }
+    assert!(PerfContext::default().metric(PerfMetric::IterReadBytes) > 0, "no iterator was used");
 }
