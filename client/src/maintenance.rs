@@ -73,9 +73,13 @@ impl Client {
     /// # Errors
     /// Rejected if `target` cannot lead; [`Error::Unavailable`] without a leader, or if no endpoint is the leader's.
     pub async fn move_leader(&self, target: u64) -> Result<MoveLeaderResponse, Error> {
-        self.find_leader().await;
+        let leader_id = self.find_leader().await;
         let Some(leader) = self.leader_endpoint() else {
-            let message = format!("no leader endpoint given at {:?}; add the leader's endpoint", self.endpoints());
+            let endpoints = self.endpoints().join(", ");
+            let message = match leader_id {
+                Some(id) => format!("leader {id:x} not found at {endpoints}; add its endpoint"),
+                None => format!("no leader known to {endpoints}"),
+            };
             return Err(Error::Unavailable { code: tonic::Code::Unavailable, message });
         };
         let send = |channel, request| async move { MaintenanceClient::new(channel).move_leader(request).await };

@@ -125,6 +125,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("renewal-misses-revocation") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_beside_slow_apply))
             }
+            Some("expiry-repeated-after-repair") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::lease_across_repair))
+            }
             Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::overload)),
             Some("unsent-response-not-counted") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::unread_responses))

@@ -125,6 +125,21 @@ fn lease_across_quorum_loss_under_many_seeds() {
 }
 
 #[test]
+fn lease_across_repair_under_many_seeds() {
+    under_many_seeds(sim::lease_across_repair);
+}
+
+#[test]
+fn failed_transfer_on_hung_disk_under_many_seeds() {
+    under_many_seeds(sim::failed_transfer_on_hung_disk);
+}
+
+#[test]
+fn blocked_leader_under_many_seeds() {
+    under_many_seeds(sim::blocked_leader_with_lagging_follower);
+}
+
+#[test]
 fn returning_leader_under_many_seeds() {
     under_many_seeds(sim::returning_leader);
     under_many_seeds(sim::leader_that_outlasts_its_successor);

@@ -66,6 +66,8 @@ pub enum Fault {
     SlowDisk { node: NodeIndex, longest: Duration },
     /// Disk operations block.
     HungDisk { node: NodeIndex },
+    /// The thread that applies entries does not run. The log works.
+    HungApply { node: NodeIndex },
     /// Writes fail with EIO. End: a stopped node is restarted.
     FailWrites { node: NodeIndex },
     /// Syncs fail with EIO, and their data is lost. End: a stopped node is restarted.
@@ -120,10 +122,11 @@ pub enum FaultClass {
     MoveLeader,
     RollingRestart,
     Corruption,
+    HungApply,
 }
 
 impl FaultClass {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::Isolate,
         Self::OneWay,
         Self::Sides,
@@ -155,6 +158,7 @@ impl FaultClass {
         Self::MoveLeader,
         Self::RollingRestart,
         Self::Corruption,
+        Self::HungApply,
     ];
 
     /// In reports and on the command line.
@@ -191,6 +195,7 @@ impl FaultClass {
             Self::MoveLeader => "move-leader",
             Self::RollingRestart => "rolling-restart",
             Self::Corruption => "corruption",
+            Self::HungApply => "hung-apply",
         }
     }
 
@@ -227,6 +232,7 @@ impl fmt::Display for Fault {
             Self::ClockJump { node, ms } => write!(out, "wall clock of {} jumps by {ms} ms", name(*node)),
             Self::SlowDisk { node, longest } => write!(out, "disk of {} takes up to {longest:?}", name(*node)),
             Self::HungDisk { node } => write!(out, "disk of {} hangs", name(*node)),
+            Self::HungApply { node } => write!(out, "apply of {} hangs", name(*node)),
             Self::FailWrites { node } => write!(out, "disk of {} fails writes", name(*node)),
             Self::FailSync { node, when } => write!(out, "disk of {} fails to sync, {when:?}", name(*node)),
             Self::FullDisk { node } => write!(out, "disk of {} is full", name(*node)),

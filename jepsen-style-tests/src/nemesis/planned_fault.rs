@@ -68,6 +68,7 @@ impl PlannedFault {
             }
             FaultClass::SlowDisk => Some(Fault::SlowDisk { node, longest: rng.between_ms(10, 1_500) }),
             FaultClass::HungDisk => Some(Fault::HungDisk { node }),
+            FaultClass::HungApply => Some(Fault::HungApply { node }),
             FaultClass::FailWrites => Some(Fault::FailWrites { node }),
             FaultClass::FailSync => {
                 let when = if rng.one_in(2) { SyncFailure::Once } else { SyncFailure::Always };

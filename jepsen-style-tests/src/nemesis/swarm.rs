@@ -74,7 +74,10 @@ const SPARSENESS: [u64; 4] = [2, 4, 8, 12];
 const TIGHT_SPARSENESS: u64 = 3;
 const TIGHT_SNAPSHOT_ENTRIES: u64 = 10;
 const TRUNCATION_CRASH_SPARSENESS: u64 = 4;
-const CORRUPTION_SPARSENESS: u64 = 5;
+/// Classes with a generator of their own, and its salt. So the seeds without them keep the plans that found bugs.
+const SEPARATE_CLASSES: [(FaultClass, u64); 2] =
+    [(FaultClass::Corruption, 0x726f_7400), (FaultClass::HungApply, 0x6170_706c)];
+const SEPARATE_SPARSENESS: u64 = 5;
 
 impl FaultPlan {
     pub fn draw(seed: u64, scope: &Scope) -> Self {
@@ -82,21 +85,20 @@ impl FaultPlan {
         let mut rng = TestRng::new(seed ^ 0x706c_616e);
         let mut cluster = draw_cluster(&mut rng, scope);
         let sparseness = rng.pick(&SPARSENESS);
-        let usual: Vec<FaultClass> =
-            scope.classes.iter().copied().filter(|class| *class != FaultClass::Corruption).collect();
+        let is_usual = |class: &FaultClass| SEPARATE_CLASSES.iter().all(|(separate, _)| separate != class);
+        let usual: Vec<FaultClass> = scope.classes.iter().copied().filter(is_usual).collect();
         let mut classes: Vec<FaultClass> = usual.iter().copied().filter(|_| rng.one_in(sparseness)).collect();
         if classes.is_empty() && !usual.is_empty() {
             classes.push(rng.pick(&usual));
         }
         let mut planned_faults: Vec<PlannedFault> =
             classes.iter().flat_map(|class| schedule(*class, scope.faults, &mut rng)).collect();
-        // Separate, so that seeds without corruption keep their plans.
-        let mut corruption_rng = TestRng::new(seed ^ 0x726f_7400);
-        if scope.classes.contains(&FaultClass::Corruption)
-            && (usual.is_empty() || corruption_rng.one_in(CORRUPTION_SPARSENESS))
-        {
-            classes.push(FaultClass::Corruption);
-            planned_faults.extend(schedule(FaultClass::Corruption, scope.faults, &mut corruption_rng));
+        for (class, salt) in SEPARATE_CLASSES {
+            let mut rng = TestRng::new(seed ^ salt);
+            if scope.classes.contains(&class) && (usual.is_empty() || rng.one_in(SEPARATE_SPARSENESS)) {
+                classes.push(class);
+                planned_faults.extend(schedule(class, scope.faults, &mut rng));
+            }
         }
         if TestRng::new(seed ^ 0x7469_6768).one_in(TIGHT_SPARSENESS) {
             cluster.snapshot_entries = TIGHT_SNAPSHOT_ENTRIES;

@@ -1,5 +1,5 @@
 //! Leases: granted, attached to a key, renewed for a while, then left to expire or revoked, and checked all the time.
-//! Some are granted in groups, each renewed at about its expiry.
+//! Some are granted in groups, each renewed at about its expiry. Some get the ID of one that is just ending.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,8 @@ const VISITS_MAX: u64 = 20;
 /// Leaders check for expired leases every 100 ms.
 const LATE_MS_MAX: u64 = 150;
 const NEAR_EXPIRY_LEASES: u64 = 10;
+/// Grants of an ID whose lease is about to end.
+const REUSE_ATTEMPTS: u64 = 20;
 /// Time for an election, and the next check for expired leases.
 const GRACE: Duration = Duration::from_secs(15);
 
@@ -106,8 +108,9 @@ struct Holder {
 impl Holder {
     async fn run(mut self) {
         while !self.client.context().is_over() {
-            let lease_histories = match self.client.below(3) {
-                0 => self.renew_near_expiry().await,
+            let lease_histories = match self.client.below(6) {
+                0 | 1 => self.renew_near_expiry().await,
+                2 => self.reuse_id().await,
                 _ => self.one_lease().await.into_iter().collect(),
             };
             self.record.lock().leases.extend(lease_histories);
@@ -147,6 +150,34 @@ impl Holder {
         lease_histories
     }
 
+    /// Grants an ID again as soon as its lease has ended. An expiry of the old lease must not end the new one. Only the
+    /// new one has a key, and a history.
+    async fn reuse_id(&mut self) -> Vec<LeaseHistory> {
+        let Some(mut old) = self.grant(TTL_LEAST).await else { return Vec::new() };
+        rt::sleep(Duration::from_secs(TTL_LEAST) - Duration::from_millis(self.client.below(LATE_MS_MAX))).await;
+        // A revocation or a grant with an unknown outcome could take effect at any later time.
+        if self.client.below(2) == 0 && self.revoke(&mut old).await == Completion::Unknown {
+            return Vec::new();
+        }
+        for _ in 0..REUSE_ATTEMPTS {
+            match self.grant_id(old.id, TTL_LEAST).await {
+                Ok(mut new) => {
+                    if self.attach(&mut new).await {
+                        rt::sleep(Duration::from_millis(self.client.below(1500))).await;
+                        self.renew(&mut new).await;
+                        rt::sleep(Duration::from_secs(1)).await;
+                        self.observe(&mut new).await;
+                    }
+                    return vec![new];
+                }
+                Err(Completion::Failed) if !self.client.context().is_over() => {}
+                Err(_) => break,
+            }
+            rt::sleep(Duration::from_millis(self.client.below(50))).await;
+        }
+        Vec::new()
+    }
+
     fn log(&self, what: impl Into<String>) -> Duration {
         self.client.context().timeline.record(&format!("{NAME} {}", self.client.process.0), what)
     }
@@ -184,15 +215,20 @@ impl Holder {
 
     /// `None` if it was not granted, or the outcome is unknown.
     async fn grant(&mut self, ttl: u64) -> Option<LeaseHistory> {
+        self.grant_id(0, ttl).await.ok()
+    }
+
+    /// With 0, the server chooses the ID.
+    async fn grant_id(&mut self, id: i64, ttl: u64) -> Result<LeaseHistory, Completion> {
         let requested = self.log(format!("grant {ttl} s ..."));
-        let grant = LeaseGrantRequest { ttl: i64::try_from(ttl).expect("small"), id: 0 };
+        let grant = LeaseGrantRequest { ttl: i64::try_from(ttl).expect("small"), id };
         let granted = await_response(LeaseClient::new(self.client.random_channel()).lease_grant(grant)).await;
         self.count(completion_of(&granted));
-        let granted = granted.ok()?;
+        let CallResult::Ok(granted) = granted else { return Err(completion_of(&granted)) };
         let answered = self.log(format!("granted {:x} for {} s", granted.id, granted.ttl));
         let grant = TtlGrant { requested_at: requested, answered_at: answered, ttl: seconds(granted.ttl) };
         let wanted = Duration::from_secs(ttl);
-        Some(LeaseHistory { id: granted.id, requested_ttl: wanted, grants: vec![grant], ..LeaseHistory::default() })
+        Ok(LeaseHistory { id: granted.id, requested_ttl: wanted, grants: vec![grant], ..LeaseHistory::default() })
     }
 
     /// Returns whether the key has the lease.
@@ -249,13 +285,14 @@ impl Holder {
         answer.ttl > 0
     }
 
-    async fn revoke(&mut self, lease_history: &mut LeaseHistory) {
+    async fn revoke(&mut self, lease_history: &mut LeaseHistory) -> Completion {
         lease_history.revoked = Some(self.log(format!("revoke {:x} ...", lease_history.id)));
         let answer = await_response(
             LeaseClient::new(self.client.random_channel()).lease_revoke(LeaseRevokeRequest { id: lease_history.id }),
         )
         .await;
         self.count(completion_of(&answer));
+        completion_of(&answer)
     }
 
     async fn observe(&mut self, lease_history: &mut LeaseHistory) -> Option<bool> {

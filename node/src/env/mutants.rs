@@ -129,6 +129,8 @@ mutants! {
         "the leader proposes a forwarded write after its deadline" "scenario"
     RenewalMissesRevocation "renewal-misses-revocation"
         "the leader renews a lease whose revocation is committed, but not applied there" "scenario"
+    ExpiryRepeatedAfterRepair "expiry-repeated-after-repair"
+        "the leader proposes an expiry again after a repair has skipped its entry" "scenario"
     PriorityIgnored "priority-ignored"
         "locks wait in the queue of ordinary writes" "scenario"
     UnsentResponseNotCounted "unsent-response-not-counted"

@@ -50,6 +50,7 @@ probes! {
     PreVoteRejected "a pre-vote was rejected"
     TransferAccepted "leadership was transferred"
     TransferRejected "a leadership transfer was rejected"
+    StepDownRepeated "a leader repeated the vote that ends a failed transfer"
     TransferFailed "a leadership transfer did not happen, and the leader stepped down"
     SnapshotOffered "a snapshot was offered"
     SnapshotResumed "a snapshot's transfer went on where it had stopped"
@@ -98,6 +99,7 @@ probes! {
     ExpiryOfOldTerm "an expiry of an earlier term was ignored"
     ExpiryRepeated "an expiry of unknown outcome was proposed again"
     ExpiryReverted "an expiry that was not proposed gave its leases back"
+    LeaseInDoubtRestarted "a lease outlived an expiry that a repair had skipped"
     RenewalTooLate "a lease was not renewed because its end is under way"
     // ---- watch ----
     WatcherFellBehind "a watcher's queue was full, and it reads history"

@@ -15,6 +15,9 @@
 //! A lease in flight cannot be renewed, because its deletion may be committed already. It becomes active again
 //! ([`LeaseTable::restore_revoking`]) only if none of its entries will ever be applied. If that is unknown, it is
 //! proposed again ([`LeaseTable::retry_revoking`]).
+//!
+//! A repair of the leader's state may skip the expiry of a lease in flight, and the grant of another with its ID.
+//! Such a lease is *in doubt*: it is neither renewed nor proposed again until [`LeaseTable::restart_in_doubt`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -44,6 +47,8 @@ pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
     /// Exactly the leases in state [`LeaseState::Active`] or [`LeaseState::RevokeUnknown`].
     deadlines: BTreeSet<(Duration, LeaseId)>,
+    /// Has at least the leases in state [`LeaseState::InDoubt`].
+    in_doubt: BTreeSet<LeaseId>,
     is_promoted: bool,
 }
 
@@ -64,6 +69,8 @@ enum LeaseState {
     Revoking { deadline: Duration, is_retry: bool },
     /// In flight, to be proposed again.
     RevokeUnknown(Duration),
+    /// Either in flight, or a new lease with the same ID.
+    InDoubt,
 }
 
 impl LeaseTable {
@@ -116,7 +123,7 @@ impl LeaseTable {
         }
     }
 
-    /// Takes over the leases of a new state. On a leader they restart, except those whose expiry is proposed already.
+    /// Takes over the leases of a new state. On a leader they restart, except those in flight, which are then in doubt.
     pub fn replace(&mut self, loaded: Self, now: Duration) {
         if !self.is_promoted {
             *self = loaded;
@@ -129,7 +136,26 @@ impl LeaseTable {
         let changes: Vec<_> = revoked.chain(granted).collect();
         self.apply_changes(&changes, now);
         for id in loaded.ids() {
-            self.renew(id, now);
+            if !self.is_expiring(id) {
+                self.set_deadline(id, Duration::ZERO, now);
+            } else if !mutant_active!(ExpiryRepeatedAfterRepair) {
+                self.set_state(id, LeaseState::InDoubt);
+                self.in_doubt.insert(id);
+            }
+        }
+    }
+
+    pub fn has_leases_in_doubt(&self) -> bool {
+        !self.in_doubt.is_empty()
+    }
+
+    /// Call it when all proposed expiries are applied. The leases in doubt that still exist get their full TTL.
+    pub fn restart_in_doubt(&mut self, now: Duration) {
+        for id in std::mem::take(&mut self.in_doubt) {
+            if self.leases.get(&id).is_some_and(|lease| lease.state == LeaseState::InDoubt) {
+                sometimes!(LeaseInDoubtRestarted);
+                self.set_deadline(id, Duration::ZERO, now);
+            }
         }
     }
 
@@ -137,6 +163,7 @@ impl LeaseTable {
     pub fn demote(&mut self) {
         self.is_promoted = false;
         self.deadlines.clear();
+        self.in_doubt.clear();
         for lease in self.leases.values_mut() {
             lease.state = LeaseState::Unknown;
         }
@@ -153,7 +180,7 @@ impl LeaseTable {
             LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) if mutant_active!(ExpiredLeaseRevived) => {
                 Some(self.set_deadline(id, Duration::ZERO, now))
             }
-            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) => {
+            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) | LeaseState::InDoubt => {
                 sometimes!(RenewalTooLate);
                 None
             }
@@ -164,7 +191,7 @@ impl LeaseTable {
     /// Whether the lease is being deleted, so that its existence is uncertain.
     pub fn is_expiring(&self, id: LeaseId) -> bool {
         let state = self.leases.get(&id).map(|lease| lease.state);
-        matches!(state, Some(LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_)))
+        matches!(state, Some(LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) | LeaseState::InDoubt))
     }
 
     /// Takes up to `max` expired leases, oldest first, and passes over those for which `fits` is false. They are in
@@ -211,10 +238,11 @@ impl LeaseTable {
         }
     }
 
-    /// Zero when overdue. `None` if the lease does not exist or this table is not promoted.
+    /// Zero when overdue or in doubt. `None` if the lease does not exist or this table is not promoted.
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<Duration> {
         match self.leases.get(&id)?.state {
             LeaseState::Unknown => None,
+            LeaseState::InDoubt => Some(Duration::ZERO),
             LeaseState::Active(deadline)
             | LeaseState::Revoking { deadline, .. }
             | LeaseState::RevokeUnknown(deadline) => Some(deadline.saturating_sub(now)),
@@ -240,13 +268,17 @@ impl LeaseTable {
     }
 
     fn set_deadline(&mut self, id: LeaseId, extend: Duration, now: Duration) -> Duration {
-        let lease = self.leases.get_mut(&id).expect("the caller found it");
-        let deadline = now + lease.ttl + extend;
-        let old = std::mem::replace(&mut lease.state, LeaseState::Active(deadline));
-        let ttl = lease.ttl;
-        self.remove_deadline(id, old);
+        let ttl = self.granted_ttl(id).expect("the caller found it");
+        let deadline = now + ttl + extend;
+        self.set_state(id, LeaseState::Active(deadline));
         self.deadlines.insert((deadline, id));
         ttl
+    }
+
+    /// Removes the deadline of the old state.
+    fn set_state(&mut self, id: LeaseId, state: LeaseState) {
+        let old = std::mem::replace(&mut self.leases.get_mut(&id).expect("the caller found it").state, state);
+        self.remove_deadline(id, old);
     }
 
     fn remove(&mut self, id: LeaseId) {
@@ -376,5 +408,25 @@ mod tests {
         table.take_expired(now, 1, |_| true);
         table.restore_rejected(&[id]);
         assert!(table.renew(id, now).is_some());
+    }
+
+    #[test]
+    fn lease_in_flight_during_a_repair_waits_for_the_outcome_of_its_expiry() {
+        for is_unknown_before in [false, true] {
+            let mut table = leader();
+            assert_eq!(table.take_expired(at(20), 9, |_| true), [A, B]);
+            if is_unknown_before {
+                table.retry_revoking(&[A, B]);
+            }
+            table.replace(leader(), at(21));
+            table.retry_revoking(&[A, B]);
+            table.restart_active(at(21), at(0));
+            assert_eq!(table.take_expired(at(40), 9, |_| true), [], "they may be new leases");
+            assert_eq!(table.renew(A, at(40)), None, "its expiry may follow");
+            table.apply_changes(&[LeaseChange::Revoked { id: B }], at(40));
+            table.restart_in_doubt(at(40));
+            assert!(!table.has_leases_in_doubt());
+            assert_eq!([A, B].map(|id| table.remaining(id, at(40))), [Some(at(10)), None]);
+        }
     }
 }

@@ -23,7 +23,8 @@ const NEW_LEADER_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(super) struct ApplyLag {
     ticks: AtomicU64,
-    missing_entries: AtomicU64,
+    /// The entry that a lagging log must reach, otherwise 0.
+    needed_index: AtomicU64,
 }
 
 impl ApplyLag {
@@ -46,7 +47,11 @@ impl Ops {
 
     /// Entries that the log needs before it can acknowledge new ones, if it has lacked some for a second.
     pub fn missing_entries(&self) -> u64 {
-        self.inner.apply_lag.missing_entries.load(Ordering::Relaxed)
+        // With the present end of the log, because a snapshot may have been installed since the last tick.
+        match self.inner.apply_lag.needed_index.load(Ordering::Relaxed) {
+            0 => 0,
+            needed => needed.saturating_sub(self.status().last_log_index),
+        }
     }
 }
 
@@ -109,8 +114,7 @@ async fn measure(ops: &Ops, new_leader: &Mutex<NewLeader>) {
         let committed = status.committed_index.max(status.leader_committed_index).max(leader.applied_index);
         let needed = committed.max(leader.last_index);
         let is_log_lagging = log_backlog.tick(needed, status.last_log_index) >= LAGGING_TICKS;
-        let missing = if is_log_lagging { needed.saturating_sub(status.last_log_index) } else { 0 };
-        lag.missing_entries.store(missing, Ordering::Relaxed);
+        lag.needed_index.store(if is_log_lagging { needed } else { 0 }, Ordering::Relaxed);
         // Raft learns of no commit while it waits for a vote to reach the disk.
         let is_disk_waiting = ops.replica().fsync_monitor().current_wait(rt::now()) >= TICK;
         disk_ticks = if is_disk_waiting { disk_ticks + 1 } else { 0 };

@@ -26,9 +26,16 @@ pub struct LeaderLog {
     /// Since when the newest term has had no leader.
     election_since: Option<rt::Instant>,
     is_lost: bool,
+    /// Only the vote from before this member's start names the leader.
+    is_unconfirmed: bool,
 }
 
 impl LeaderLog {
+    /// The leader of the `stored` vote may be long gone, so it counts as elected only once it is in touch.
+    pub fn new(stored: Option<(u64, MemberId)>, now: rt::Instant) -> Self {
+        Self { elected: stored.map(|stored| (stored, now)), is_unconfirmed: true, ..Self::default() }
+    }
+
     /// `elected` is the newest leader with its term, `is_in_touch` whether it was heard recently. A new leader has
     /// `timeout` to be heard for the first time, and an election a quarter of it.
     pub fn update(
@@ -40,10 +47,10 @@ impl LeaderLog {
     ) -> Option<LeaderEvent> {
         self.election_since = self.election_since.filter(|_| elected.is_none());
         if let Some((term, leader)) = elected
-            && self.elected.is_none_or(|(known, _)| known != (term, leader))
+            && self.elected.is_none_or(|(known, _)| known != (term, leader) || (self.is_unconfirmed && is_in_touch))
         {
             self.elected = Some(((term, leader), now));
-            self.is_lost = false;
+            (self.is_lost, self.is_unconfirmed) = (false, false);
             return Some(LeaderEvent::Elected(leader));
         }
         let (_, since) = self.elected?;
@@ -94,5 +101,15 @@ mod tests {
         assert_eq!(update(None, false, 7000), Some(LeaderEvent::Election));
         assert_eq!(update(None, false, 7300), Some(LeaderEvent::Lost), "the election takes too long");
         assert_eq!(update(None, false, 7600), None);
+    }
+
+    #[test]
+    fn leader_from_before_a_restart_is_logged_only_once_it_is_in_touch() {
+        let (stored, start) = (Some((1, MemberId(2))), rt::now());
+        let mut log = LeaderLog::new(stored, start);
+        assert_eq!(log.update(stored, false, start, TIMEOUT), None);
+        assert_eq!(log.update(stored, false, start + TIMEOUT, TIMEOUT), Some(LeaderEvent::Lost));
+        assert_eq!(log.update(stored, true, start + TIMEOUT, TIMEOUT), Some(LeaderEvent::Elected(MemberId(2))));
+        assert_eq!(log.update(stored, true, start + TIMEOUT, TIMEOUT), None);
     }
 }

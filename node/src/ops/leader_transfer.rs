@@ -262,6 +262,11 @@ impl Ops {
         if reason == TransferReason::ApplyStalled {
             candidates.retain(|candidate| !self.shares_lag(candidate.applied_index));
         }
+        // After a failed transfer, this member needs a repair to lead again, and its log may keep the target from being
+        // elected. So the target's state must be recent enough for that repair.
+        if !self.replica().can_apply() {
+            candidates.retain(|candidate| candidate.applied_index >= self.replica().applied().index);
+        }
         let successor = successor(&candidates, self.required_index())?;
         self.transfer_automatically(successor, reason).await;
         Some(successor)

@@ -312,7 +312,8 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
     let (now, applied, mut budget) = (ops.lease_now(), ops.replica().applied().index, KeyBudget::default());
     let fits = |id| !writes.may_be_granted_again(id, applied) && budget.admit(ops.key_counts().of_lease(id));
     let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX, fits);
-    if expired.is_empty() {
+    // An empty command shows when all earlier ones are applied.
+    if expired.is_empty() && !ops.inner.leases.lock().has_leases_in_doubt() {
         return Expiry::Done;
     }
     let mut expiry = Expiry::Done;
@@ -320,14 +321,21 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
     let deadlines = Deadline::after(EXPIRE_DEADLINE).into();
     let entry = NewEntry { commands: &[&commands], own_count: commands.count, lease_turn: Some(turn) };
     let result = write_entry(ops, Lane::Urgent, entry, term, deadlines).await;
+    // A damaged leader gets outcomes from its peers. Its own table may then lack the effects of earlier expiries.
+    let is_applied_here = result.as_ref().is_ok_and(|entry| ops.replica().applied().index >= entry.index);
+    if is_applied_here {
+        ops.inner.leases.lock().restart_in_doubt(ops.lease_now());
+    }
     match result {
+        _ if expired.is_empty() => {}
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             tracing::warn!(
                 leases = expired.len(),
                 doc = "docs/OPERATIONS.md#not-ready",
                 "lease expiry blocked by alarm"
             );
-            ops.inner.leases.lock().restore_rejected(&expired);
+            let restore = if is_applied_here { LeaseTable::restore_rejected } else { LeaseTable::restore_revoking };
+            restore(&mut ops.inner.leases.lock(), &expired);
         }
         Ok(_) => {
             tracing::info!(leases = expired.len(), "leases expired");

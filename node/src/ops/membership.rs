@@ -212,7 +212,8 @@ impl Ops {
 pub async fn run_status_log(ops: Ops) {
     let mut status_watcher = ops.replica().watch_status();
     let mut logged = Vec::new();
-    let (mut leader_log, mut logged_members) = (LeaderLog::default(), ops.members());
+    let mut leader_log = LeaderLog::new(ops.replica().elected_leader(), rt::now());
+    let mut logged_members = ops.members();
     let leader_timeout = ops.timing().election_max() * 2;
     loop {
         let members = ops.members();

@@ -50,6 +50,7 @@ mod read_index;
 mod reads;
 mod removal;
 mod replaying;
+mod settings;
 mod standby;
 mod topology;
 mod upstreams;
@@ -84,6 +85,7 @@ pub use problem::{Problem, Remedy};
 pub use proposal_queue::CommandBatch;
 pub use propose::NO_SPACE;
 pub use reads::{ReadKind, range_kind, read_kind};
+pub use settings::{AutoCompaction, LearnerPromotion, Placement};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
 use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};
@@ -100,43 +102,6 @@ use crate::rt;
 use crate::storage::{EngineError, Store, Usage};
 use crate::types::{Limits, LogId, MemberId, Revision};
 use crate::watch::WatchHub;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AutoCompaction {
-    Off,
-    /// Keeps history younger than this.
-    Periodic {
-        keep_ms: u64,
-    },
-    /// Keeps this many revisions.
-    Revisions {
-        keep: i64,
-    },
-}
-
-/// What happens to learners in sync.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum LearnerPromotion {
-    /// Promotion is manual.
-    #[default]
-    Stay,
-    BecomeVoters,
-}
-
-/// How the leader reacts to zones and to lost voters.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placement {
-    /// Best first. Empty: any zone.
-    pub leader_zones: Vec<String>,
-    /// How long a voter must be down before a standby replaces it.
-    pub standby_delay: Duration,
-}
-
-impl Default for Placement {
-    fn default() -> Self {
-        Self { leader_zones: Vec::new(), standby_delay: Duration::from_secs(600) }
-    }
-}
 
 pub struct OpsDeps {
     pub replica: Replica,

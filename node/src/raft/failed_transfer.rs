@@ -21,6 +21,7 @@ use crate::rt::watch::WatchReceiver as _;
 use crate::types::MemberId;
 
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const VOTE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Transfer {
@@ -108,5 +109,12 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
         );
     }
     let has_followed = peers.acknowledged().of(transfer.to.0).is_some_and(|record| record.term >= transfer.term);
-    vote_for(raft, if has_followed { transfer.to } else { NO_MEMBER }, transfer.term).await;
+    let successor = if has_followed { transfer.to } else { NO_MEMBER };
+    // Raft rejects the vote if an append was waiting for the disk before it.
+    while !vote_for(raft, successor, transfer.term).await {
+        if rt::timeout(VOTE_RETRY_INTERVAL, end_of_leadership(raft, transfer.term)).await.is_ok() {
+            return;
+        }
+        sometimes!(StepDownRepeated);
+    }
 }

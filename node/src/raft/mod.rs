@@ -388,6 +388,11 @@ impl Replica {
         Ok(())
     }
 
+    /// False while damage stops apply. This member then does not campaign.
+    pub fn can_apply(&self) -> bool {
+        self.candidacy.can_apply()
+    }
+
     /// Makes a snapshot now, whatever the policy.
     pub async fn trigger_snapshot(&self) -> Result<(), RaftStopped> {
         self.raft.trigger().snapshot().await.map_err(|error| RaftStopped(error.to_string()))

@@ -46,6 +46,7 @@ pub mod nemesis {
     pub use super::net::{ClosedWindow, LinkFaults, set_link_faults};
     pub use super::sim::{
         bump_wall, set_clock_rate, set_disk_latency, set_disk_stalled, set_response_bytes_max, set_row_read_time,
+        set_stalled_thread,
     };
 }
 

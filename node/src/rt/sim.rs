@@ -11,6 +11,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::ops::ControlFlow;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -28,8 +29,8 @@ pub use madsim::time::Sleep;
 const TRUE_RATE_PPM: u64 = 1_000_000;
 /// Clock reads per simulated second, over all nodes. Normal runs need some ten thousand; a livelock exceeds any limit.
 const CLOCK_READS_PER_SECOND_MAX: u64 = 3_000_000;
-/// How often blocked work checks whether the disk still hangs.
-const STALLED_DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often blocked work checks whether its disk or thread is still stalled.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Conditions that differ between nodes.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,8 @@ struct NodeConditions {
     disk_latency_max: Duration,
     /// Blocking work does not start.
     is_disk_stalled: bool,
+    /// The name of a thread that does not run.
+    stalled_thread: Option<&'static str>,
     /// What each row costs a read of a client. `None`: reads take no time, and have no queues.
     row_read_time: Option<Duration>,
     /// `None`: as on a real node.
@@ -61,6 +64,7 @@ impl Default for NodeConditions {
             wall_offset_ms: 0,
             disk_latency_max: Duration::from_micros(1500),
             is_disk_stalled: false,
+            stalled_thread: None,
             row_read_time: None,
             response_bytes_max: None,
         }
@@ -144,6 +148,11 @@ pub(super) fn response_bytes_max() -> Option<usize> {
 /// Stops or resumes blocking work on `node`, mainly disk access.
 pub fn set_disk_stalled(node: NodeId, hangs: bool) {
     update_conditions(node, |s| s.is_disk_stalled = hangs);
+}
+
+/// Stops the thread with this name on `node`, or resumes it with `None`. All other work goes on.
+pub fn set_stalled_thread(node: NodeId, name: Option<&'static str>) {
+    update_conditions(node, |s| s.stalled_thread = name);
 }
 
 pub fn wall_unix_ms() -> u64 {
@@ -292,11 +301,20 @@ where
 pub const HAS_THREADS: bool = false;
 
 /// See [`HAS_THREADS`].
-pub fn spawn_thread<F>(_name: &str, work: F) -> io::Result<()>
+pub fn spawn_thread<F>(name: &str, work: F) -> io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    spawn(work);
+    let (name, mut work) = (name.to_owned(), Box::pin(work));
+    let mut run_until_stalled = move |context: &mut Context<'_>| match current_conditions().stalled_thread {
+        Some(stalled) if stalled == name => Poll::Ready(ControlFlow::Continue(())),
+        _ => work.as_mut().poll(context).map(ControlFlow::Break),
+    };
+    spawn(async move {
+        while std::future::poll_fn(&mut run_until_stalled).await.is_continue() {
+            sleep(STALL_POLL_INTERVAL).await;
+        }
+    });
     Ok(())
 }
 
@@ -321,7 +339,7 @@ async fn simulate_disk_latency() {
     let pause_us = madsim::rand::thread_rng().gen_range(longest_us / 5..=longest_us);
     sleep(Duration::from_micros(pause_us)).await;
     while current_conditions().is_disk_stalled {
-        sleep(STALLED_DISK_POLL_INTERVAL).await;
+        sleep(STALL_POLL_INTERVAL).await;
     }
 }
 

@@ -86,7 +86,9 @@ async fn fetch(session: &Session, from: u64, to: Option<u64>) -> Result<EventsRe
 fn merged(events: Vec<Event>) -> Vec<Event> {
     let mut merged: Vec<Event> = Vec::new();
     for event in events {
-        let mut recent = merged.iter_mut().rev().take_while(|other| other.unix_ms + SAME_EVENT_MS >= event.unix_ms);
+        let is_recent =
+            |other: &&mut Event| other.unix_ms + SAME_EVENT_MS >= event.unix_ms && !changes_peer(&event, other);
+        let mut recent = merged.iter_mut().rev().take_while(is_recent);
         let is_alike = |other: &&mut Event| other.message == event.message && other.fields == event.fields;
         match recent.find(is_alike).filter(|other| other.member.split(',').all(|name| name != event.member)) {
             Some(other) => other.member = format!("{},{}", other.member, event.member),
@@ -94,6 +96,12 @@ fn merged(events: Vec<Event>) -> Vec<Event> {
         }
     }
     merged
+}
+
+/// Whether `event` reports another state of the same peer. It must stay behind `earlier`, or an outage would seem over.
+fn changes_peer(event: &Event, earlier: &Event) -> bool {
+    let peer = event.fields.iter().find(|field| field.name == "peer_id");
+    event.kind == earlier.kind && event.message != earlier.message && peer.is_some_and(|id| earlier.fields.contains(id))
 }
 
 pub(crate) async fn events(session: &Session, args: EventsArgs) -> Result<(), Failure> {
@@ -131,6 +139,8 @@ pub(crate) async fn incident(session: &Session, args: IncidentArgs) -> Result<()
 
 #[cfg(test)]
 mod tests {
+    use holdfast_client::proto::v1::EventField;
+
     use super::*;
 
     #[test]
@@ -144,5 +154,14 @@ mod tests {
         });
         let members: Vec<String> = merged(events.to_vec()).into_iter().map(|event| event.member).collect();
         assert_eq!(members, ["n1,n2", "n2", "n1", "n3"]);
+    }
+
+    #[test]
+    fn second_outage_of_a_peer_is_not_merged_into_the_first() {
+        let fields = vec![EventField { name: "peer_id".to_owned(), value: "3".to_owned() }];
+        let events = [("n1", "unreachable"), ("n2", "reachable"), ("n2", "unreachable")].map(|(member, message)| {
+            Event { member: member.to_owned(), message: message.to_owned(), fields: fields.clone(), ..Event::default() }
+        });
+        assert_eq!(merged(events.to_vec()), events);
     }
 }

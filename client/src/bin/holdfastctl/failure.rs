@@ -163,6 +163,10 @@ fn hint(error: &Error) -> Option<&'static str> {
     let message = error.message();
     let known = [
         (
+            "lacks free bytes or files",
+            "that member must write files first: use another one, enlarge its disk, or remove other files from it",
+        ),
+        (
             "database space exceeded",
             "`topology` shows the cause: start members that are down, free full disks, or delete keys and run \
              `compaction` and `defrag`",

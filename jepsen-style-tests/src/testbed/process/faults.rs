@@ -111,13 +111,13 @@ impl FaultableCluster {
                 self.restart_all(*settings).await;
                 return FaultResult::Injected;
             }
-            // TCP delivers each byte once and in order; clock faults and corruption of Holdfast's files exist only in
-            // the simulator.
+            // TCP delivers each byte once and in order; the other faults here exist only in the simulator.
             Fault::Duplicate { .. }
             | Fault::Reorder { .. }
             | Fault::ClockRate { .. }
             | Fault::ClockJump { .. }
             | Fault::FailSync { .. }
+            | Fault::HungApply { .. }
             | Fault::Corruption { .. } => false,
         };
         if is_done {

@@ -84,6 +84,7 @@ impl ProcessTestbed {
             FaultClass::ClockRate,
             FaultClass::ClockJump,
             FaultClass::FailSync,
+            FaultClass::HungApply,
         ];
         FaultClass::ALL.into_iter().filter(|class| !never.contains(class)).collect()
     }

@@ -34,14 +34,23 @@ pub(super) async fn add_voter(cluster: &mut SimCluster, trace: &Trace) -> NodeIn
     cluster.join("d")
 }
 
-pub(super) async fn wait_for(cluster: &SimCluster, what: &str, mut is_so: impl FnMut(&SimCluster) -> bool) {
+pub(super) async fn wait_for(cluster: &SimCluster, what: &str, is_so: impl FnMut(&SimCluster) -> bool) {
+    wait_within(LIMIT, cluster, what, is_so).await;
+}
+
+pub(super) async fn wait_within(
+    limit: Duration,
+    cluster: &SimCluster,
+    what: &str,
+    mut is_so: impl FnMut(&SimCluster) -> bool,
+) {
     let waiting = async {
         while !is_so(cluster) {
             madsim::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let in_time = madsim::time::timeout(LIMIT, waiting).await;
-    assert!(in_time.is_ok(), "{what} within {LIMIT:?}");
+    let in_time = madsim::time::timeout(limit, waiting).await;
+    assert!(in_time.is_ok(), "{what} within {limit:?}");
 }
 
 pub(super) fn has_stable_voters(members: &MemberList, voters: usize) -> bool {

@@ -12,7 +12,7 @@ use madsim::time::{sleep, timeout};
 
 use super::changes::wait_for;
 use super::scenarios::{Acked, check_everything, put_many, put_without};
-use super::{ClusterOptions, SimCluster, Trace};
+use super::{ClusterOptions, SimCluster, Trace, members};
 use crate::testbed::NodeIndex;
 
 /// Enough for several elections.
@@ -20,7 +20,15 @@ const ELECTIONS_TIME: Duration = Duration::from_secs(5);
 
 /// Returns an idle cluster, its leader and the followers.
 async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, [NodeIndex; 2]) {
-    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    start_with(&ClusterOptions::default(), trace, acked).await
+}
+
+async fn start_with(
+    options: &ClusterOptions,
+    trace: &Trace,
+    acked: &mut Acked,
+) -> (SimCluster, NodeIndex, [NodeIndex; 2]) {
+    let cluster = SimCluster::start(options, trace.clone());
     put_many(&cluster, 0..5, acked).await;
     // Until the members have written their own first entries.
     sleep(Duration::from_secs(3)).await;
@@ -118,13 +126,45 @@ pub async fn leader_that_outlasts_its_successor(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// Always the same ID, for six seconds.
+async fn grant_lease(node: NodeIndex) -> Result<(), tonic::Status> {
+    LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { id: 7, ttl: 6 }).await.map(drop)
+}
+
+/// A repair of the leader's state skips an expiry, and a new grant of that ID. The new lease must get its whole TTL.
+pub async fn lease_across_repair(trace: Trace) {
+    // The only voter cannot transfer its leadership.
+    let cluster = SimCluster::start(&ClusterOptions { zones: vec!["a".into()], ..ClusterOptions::default() }, trace);
+    let leader = cluster.wait_leader(None).await;
+    assert!(members::add(&cluster, vec![leader], 1, true).await, "a learner");
+    let learner = cluster.join("b");
+    sleep(Duration::from_secs(3)).await;
+    let [ops, source] = [leader, learner].map(|node| cluster.server(node).expect("it runs").ops().clone());
+    cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
+    sleep(Duration::from_millis(5800)).await;
+
+    nemesis::set_stalled_thread(cluster.machine_id(leader), Some("apply"));
+    wait_for(&cluster, "an expiry", |_| source.lease_count() == 0).await;
+    let _unknown_outcome = cluster.client().spawn(grant_lease(leader));
+    wait_for(&cluster, "a new lease", |_| source.lease_count() == 1).await;
+    if madsim::rand::random() {
+        // Until the leader has given up waiting for the outcome of the expiry.
+        sleep(Duration::from_secs(6)).await;
+    }
+    ops.store().record_difference("damaged by the test", vec![source.member_id().0]);
+    wait_for(&cluster, "a repair", |_| ops.store().damage().is_none()).await;
+    nemesis::set_stalled_thread(cluster.machine_id(leader), None);
+
+    sleep(Duration::from_millis(5800)).await;
+    assert_eq!(ops.lease_count(), 1, "the new lease ended early");
+    wait_for(&cluster, "its expiry", |_| ops.lease_count() == 0).await;
+}
+
 /// The quorum is lost for longer than a TTL, and returns to the same leader. Clients must get the time to renew.
 pub async fn lease_across_quorum_loss(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, followers) = start(&trace, &mut acked).await;
-    let request = LeaseGrantRequest { id: 7, ttl: 6 };
-    let granting = async move { LeaseClient::new(SimCluster::channel(leader)).lease_grant(request).await };
-    cluster.client().spawn(granting).await.expect("the client runs").expect("a lease");
+    cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
     followers.into_iter().for_each(|node| cluster.kill(node));
     sleep(Duration::from_secs(8)).await;
     cluster.restart(followers[0]);
@@ -162,6 +202,28 @@ pub async fn lost_transfer(trace: Trace) {
     assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
     assert!(status.message().contains(&format!("n{} was elected instead", elected + 1)), "{status}");
     nemesis::set_disk_stalled(cluster.machine_id(target), false);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A transfer fails while appends wait for the leader's disk. The leader must step down when its disk returns.
+pub async fn failed_transfer_on_hung_disk(trace: Trace) {
+    let (mut acked, mut options) = (Acked::new(), ClusterOptions::default());
+    options.log.pending_bytes_max = 4096;
+    let (cluster, leader, followers) = start_with(&options, &trace, &mut acked).await;
+    nemesis::set_disk_stalled(cluster.machine_id(leader), true);
+    for _ in 0..2 {
+        let request = PutRequest { key: "waiting".into(), value: vec![0; 3000].into(), ..PutRequest::default() };
+        let _any_outcome = cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await });
+        sleep(Duration::from_millis(20)).await;
+    }
+    wait_for(&cluster, "a transfer", |_| trace.tail(10).contains("transfer starting")).await;
+    followers.into_iter().for_each(|node| cluster.kill(node));
+    sleep(ELECTIONS_TIME).await;
+    nemesis::set_disk_stalled(cluster.machine_id(leader), false);
+    sleep(Duration::from_secs(1)).await;
+    assert!(!cluster.server(leader).expect("it runs").ops().replica().is_leader());
+    followers.into_iter().for_each(|node| cluster.restart(node));
+    put_many(&cluster, 5..10, &mut acked).await;
     check_everything(&cluster, &trace, &acked).await;
 }
 

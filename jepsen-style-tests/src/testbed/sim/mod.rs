@@ -53,8 +53,9 @@ pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_tar
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
 pub use leaders::{
-    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, hung_followers,
-    leader_that_outlasts_its_successor, lease_across_quorum_loss, lost_transfer, returning_follower, returning_leader,
+    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, failed_transfer_on_hung_disk, hung_followers,
+    leader_that_outlasts_its_successor, lease_across_quorum_loss, lease_across_repair, lost_transfer,
+    returning_follower, returning_leader,
 };
 pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
 pub use overload::{
@@ -66,8 +67,8 @@ pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use snapshots::{
-    checkpoint_across_repair, damaged_leader_without_quorum, rejected_snapshot, slow_snapshot_install,
-    snapshot_without_quorum, state_recovery_on_full_disk, stop_during_snapshot_install,
+    blocked_leader_with_lagging_follower, checkpoint_across_repair, damaged_leader_without_quorum, rejected_snapshot,
+    slow_snapshot_install, snapshot_without_quorum, state_recovery_on_full_disk, stop_during_snapshot_install,
 };
 pub use testbed::SimTestbed;
 pub use trace::Trace;

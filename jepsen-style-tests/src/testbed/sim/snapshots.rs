@@ -6,10 +6,12 @@ use std::time::Duration;
 use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
+use holdfast_node::storage::{Batch, Column};
+use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::net::NetSim;
 use madsim::time::sleep;
 
-use super::changes::wait_for;
+use super::changes::{wait_for, wait_within};
 use super::corruption::{STATE_DIR, put_until_purged};
 use super::scenarios::{Acked, check_everything, put_without};
 use super::{ClusterOptions, SimCluster, Trace};
@@ -17,6 +19,8 @@ use crate::testbed::NodeIndex;
 
 /// Slow enough for a scenario to act between two disk calls.
 const DISK_LATENCY: Duration = Duration::from_millis(20);
+/// From the return of a peer: the timeouts of an attempt without it, the longest backoff, and the next attempt.
+const REPAIR_TIME_MAX: Duration = Duration::from_secs(40);
 const ENOSPC: i32 = 28;
 
 /// Returns a cluster with purged logs, its leader and a follower.
@@ -176,10 +180,32 @@ pub async fn damaged_leader_without_quorum(trace: Trace) {
     sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.leader(), Some(leader));
     cluster.restart(follower);
-    // A merge that began without peers may first wait for three of its timeouts.
-    sleep(Duration::from_secs(120)).await;
-    assert_eq!(store.damage(), None);
+    wait_within(REPAIR_TIME_MAX, &cluster, "a repair", |_| store.damage().is_none()).await;
     cluster.restart((leader + 2) % 3);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// Damage stops the leader's apply. It must not transfer to a member from whose state it could not repair its own.
+pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    cluster.kill((leader + 2) % 3);
+    nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
+    let put = |key: &'static str| {
+        let request = PutRequest { key: key.into(), ..PutRequest::default() };
+        cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await })
+    };
+    put("whole").await.expect("the client runs").expect("a quorum");
+    let (ops, mut batch) = (cluster.server(leader).expect("it runs").ops().clone(), Batch::default());
+    batch.put(Column::Current, "damaged", "no row");
+    ops.store().engine().write(batch).expect("a write");
+    let _any_outcome = put("damaged");
+    wait_for(&cluster, "damage", |_| !ops.replica().can_apply()).await;
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.leader(), Some(leader));
+    nemesis::set_stalled_thread(cluster.machine_id(follower), None);
+    cluster.restart((leader + 2) % 3);
+    wait_within(REPAIR_TIME_MAX, &cluster, "a repair", |_| ops.store().damage().is_none()).await;
     check_everything(&cluster, &trace, &acked).await;
 }
 

@@ -175,6 +175,8 @@ impl SimTestbed {
             rt::nemesis::set_clock_rate(id, active.clock_ppm(node).unwrap_or(TRUE_RATE_PPM));
             rt::nemesis::set_disk_latency(id, active.slow_disk(node).unwrap_or(DEFAULT_DISK_LATENCY));
             rt::nemesis::set_disk_stalled(id, active.faults().contains(&Fault::HungDisk { node }));
+            let is_apply_hung = active.faults().contains(&Fault::HungApply { node });
+            rt::nemesis::set_stalled_thread(id, is_apply_hung.then_some("apply"));
             let machine = &mut machines[node];
             let faults = DiskFaults::of(active, node);
             if machine.disk != faults {

@@ -64,7 +64,8 @@ impl Replica {
             } else {
                 PurgePlan::default()
             };
-            let sender = inner.receivers.is_any_active().then(|| SenderStatus {
+            let is_limited = inner.rate_limit.is_set() && inner.receivers.is_any_active();
+            let sender = is_limited.then(|| SenderStatus {
                 committed_index: status.committed_index,
                 last_index: status.last_log_index,
                 needs_receiver: self.quorum_needs_receiver(),

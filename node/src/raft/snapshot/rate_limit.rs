@@ -52,10 +52,14 @@ impl RateLimit {
         Self { bytes_per_s, state: Arc::default() }
     }
 
-    /// Call it at least once a second; with `None` if no member receives a snapshot, or catches up after one.
+    pub fn is_set(&self) -> bool {
+        self.bytes_per_s > 0
+    }
+
+    /// Call it at least once a second; with `None` if no member receives a limited snapshot, or catches up after one.
     pub fn update(&self, status: Option<SenderStatus>, now: rt::Instant) {
         let mut state = self.state.lock();
-        let Some(status) = status.filter(|_| self.bytes_per_s > 0) else {
+        let Some(status) = status else {
             *state = State::default();
             return;
         };

@@ -1,20 +1,21 @@
 //! Both ends of `FetchRows`: reads the rows of this member or of a peer, as far as they are not damaged.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::peer::fetch_rows_request::Wanted;
 use holdfast_proto::peer::fetch_rows_response::Row;
-use holdfast_proto::peer::{FetchRowsRequest, FetchRowsResponse};
+use holdfast_proto::peer::{FetchRowsRequest, FetchRowsResponse, HelloRequest};
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::metrics::RepairMetrics;
 use crate::mvcc::{HistoryPoint, ReadError, VersionPage};
 use crate::raft::{PeerPool, Purpose};
 use crate::storage::{Column, Store, View};
-use crate::types::Revision;
+use crate::types::{MemberId, Revision};
 use crate::{rt, state};
 
 /// Rows that are read for one response.
@@ -23,6 +24,9 @@ const ROWS_MAX: usize = 2048;
 const BYTES_MAX: usize = 1024 * 1024;
 /// Time for a peer to read the rows from a failing disk and send them.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Meanwhile the peer is probed this often, and has this long to answer.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub async fn fetch_rows(
     peers: &PeerPool,
@@ -32,13 +36,31 @@ pub async fn fetch_rows(
 ) -> Result<FetchRowsResponse, Status> {
     let mut client = peers.raft(member, Purpose::Snapshot)?;
     let request = FetchRowsRequest { envelope: Some(peers.envelope(member)), wanted: Some(wanted) };
-    let response = rt::timeout(TIMEOUT, Box::pin(client.fetch_rows(request))).await;
+    let response = tokio::select! {
+        biased;
+        response = rt::timeout(TIMEOUT, Box::pin(client.fetch_rows(request))) => response,
+        Err(status) = probe_until_gone(peers, member) => return Err(status),
+    };
     let response = response.map_err(|_elapsed| Status::deadline_exceeded("rows timed out"))??.into_inner();
     metrics.received_bytes.inc_by(response.encoded_len() as u64);
     if response.checksum != checksum(&response) {
         return Err(Status::unavailable("rows damaged in transit"));
     }
     Ok(response)
+}
+
+/// Distinguishes a peer that is gone from one with a slow disk. A merge that waits for the first would delay the repair
+/// from a peer that has returned.
+async fn probe_until_gone(peers: &PeerPool, member: u64) -> Result<Infallible, Status> {
+    loop {
+        let mut client = peers.forwarding_client(MemberId(member))?;
+        let probe = HelloRequest { envelope: Some(peers.envelope(member)), ..HelloRequest::default() };
+        match rt::timeout(PROBE_TIMEOUT, Box::pin(client.hello(probe))).await {
+            Err(_elapsed) => return Err(Status::unavailable("probe timed out")),
+            Ok(Err(status)) if status.code() == Code::Unavailable => return Err(status),
+            Ok(_any_answer) => rt::sleep(PROBE_INTERVAL).await,
+        }
+    }
 }
 
 pub async fn read_rows(store: &Arc<Store>, wanted: Wanted) -> Result<FetchRowsResponse, Status> {
