@@ -65,8 +65,8 @@ test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	$(sim_env) nice -n 19 $(sim_cargo) --test sim --no-run >target/sim-build.log 2>&1 & \
 	    trap 'kill $$(jobs -p) 2>/dev/null || true' EXIT; $(run_tests) --workspace; cargo test --workspace --doc; wait
 	$(MAKE) --no-print-directory sim TEST=campaigns
-	@# Scenarios vary less between seeds. Each runs on one core, so they run side by side.
-	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=10 sim_output=
+	@# Scenarios vary less between seeds, and CI has one hour. Each runs on one core, so they run side by side.
+	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=5 sim_output=
 	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
 	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
 
@@ -76,7 +76,7 @@ check: deps ## formatting, lints, tidy rules and links in comments, required bef
 	cargo test --workspace --test tidy
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	@if cargo deny --version >/dev/null 2>&1; then cargo deny check; else echo "skipped: cargo-deny is not installed"; fi
-	@if command -v shellcheck >/dev/null; then shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* .ci/*; else echo "skipped: shellcheck is not installed"; fi
+	@if command -v shellcheck >/dev/null; then shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* .ci/* .cargo/cxx; else echo "skipped: shellcheck is not installed"; fi
 
 fix: deps ## fix formatting and lints automatically
 	cargo fmt --all
