@@ -6,12 +6,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT};
+use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+    WatchResponse,
 };
 use http_body_util::Full;
 use tonic::codec::CompressionEncoding;
@@ -19,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Streaming};
 use tower::{Service, ServiceExt};
 
-use crate::auth::{ANNS_PASSWORD, channel, set_up, token};
+use crate::auth::{ANNS_PASSWORD, channel, set_up};
 
 fn put_of(key: &str, value: impl Into<Bytes>) -> PutRequest {
     PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() }
@@ -138,7 +140,10 @@ pub async fn many_logins() {
     const LOGINS: usize = 400;
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--bcrypt-cost", "7")).await;
     set_up(&cluster).await;
-    let logins = join_all((0..LOGINS).map(|_| token(&cluster, 0, "ann", ANNS_PASSWORD))).await;
+    // Without a deadline, so that the server's default applies.
+    let request = AuthenticateRequest { name: "ann".to_owned(), password: ANNS_PASSWORD.to_owned() };
+    let login = async |_| AuthClient::new(channel(&cluster, 0).await).authenticate(request.clone()).await;
+    let logins = join_all((0..LOGINS).map(login)).await;
     let rejected: Vec<_> = logins.into_iter().filter_map(Result::err).collect();
     assert!(rejected.is_empty(), "{} of {LOGINS}: {}", rejected.len(), rejected[0]);
 }

@@ -1,6 +1,7 @@
 //! Many clients read all keys at once, while others write and keep leases alive.
 //!
 //! HOLDFAST_SCAN_CLIENTS and HOLDFAST_SCAN_KEYS set the numbers; the published results use 600 and 1,000,000.
+//! HOLDFAST_SCAN_TIMEOUT_S is the deadline of each scan.
 //! HOLDFAST_SCAN_BUSY_THREADS adds threads that compete with the members for the cores.
 
 #![cfg(not(madsim))]
@@ -28,9 +29,6 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-const SCANNING: Duration = Duration::from_secs(12);
-/// As etcdctl's default.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITERS: usize = 4;
 const TTL_S: i64 = 4;
 const PUT_P99_MAX: Duration = Duration::from_millis(1000);
@@ -41,6 +39,16 @@ fn number(variable: &str, default: usize) -> usize {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is {text:?}, not a number")),
         Err(_) => default,
     }
+}
+
+/// By default that of etcdctl. On a slow machine, a single scan of a million keys takes as long.
+fn scan_timeout() -> Duration {
+    Duration::from_secs(number("HOLDFAST_SCAN_TIMEOUT_S", 5) as u64)
+}
+
+/// Each client may time out twice.
+fn scanning_time() -> Duration {
+    2 * scan_timeout() + Duration::from_secs(2)
 }
 
 /// Sends a range request, and counts the bytes of the response without decoding them.
@@ -89,19 +97,19 @@ struct Scans {
 }
 
 impl Scans {
-    /// Blocks for [`SCANNING`].
+    /// Blocks for [`scanning_time`].
     fn run_clients(self: Arc<Self>, endpoints: Vec<String>, clients: usize) {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         for endpoint in endpoints.into_iter().cycle().take(clients) {
             runtime.spawn(Arc::clone(&self).run(endpoint));
         }
-        std::thread::sleep(SCANNING);
+        std::thread::sleep(scanning_time());
     }
 
     /// Like `etcdctl get --prefix ""` in a loop.
     async fn run(self: Arc<Self>, endpoint: String) {
         loop {
-            let counter = match tokio::time::timeout(SCAN_TIMEOUT, scan(&endpoint)).await {
+            let counter = match tokio::time::timeout(scan_timeout(), scan(&endpoint)).await {
                 Ok(Ok(_bytes)) => &self.answered,
                 Ok(Err(status)) if status.code() == Code::ResourceExhausted => &self.rejected,
                 Ok(Err(_)) | Err(_) => &self.timed_out,
@@ -118,7 +126,7 @@ async fn scan(endpoint: &str) -> Result<usize, Status> {
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     let everything = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..RangeRequest::default() };
     let mut request = Request::new(everything);
-    request.set_timeout(SCAN_TIMEOUT);
+    request.set_timeout(scan_timeout());
     let path = http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Range");
     client.unary(request, path, CountedRange).await.map(tonic::Response::into_inner)
 }
@@ -163,7 +171,7 @@ async fn scans_of_all_keys_cost_no_leadership_and_delay_no_writes() {
     // On a runtime of their own, so that the puts wait only for the members.
     let (all, endpoints) = (Arc::clone(&scans), (0..cluster.len()).map(|index| cluster.endpoint(index)).collect());
     let scanners = tokio::task::spawn_blocking(move || all.run_clients(endpoints, clients));
-    let end = Instant::now() + SCANNING;
+    let end = Instant::now() + scanning_time();
     for _ in 0..number("HOLDFAST_SCAN_BUSY_THREADS", 0) {
         std::thread::spawn(move || while Instant::now() < end {});
     }

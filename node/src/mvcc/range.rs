@@ -8,8 +8,8 @@ use holdfast_proto::mvccpb;
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::scan::{AsOf, scan_keys};
-use super::select::{KeySelector, MatchingKey, SelectedKeys};
-use super::value::{read_value, read_values};
+use super::select::{KeySelector, SelectedKeys};
+use super::value::{MatchingKey, read_value, read_values};
 use crate::storage::View;
 use crate::types::{KeyRange, Revision};
 

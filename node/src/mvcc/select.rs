@@ -13,15 +13,8 @@ use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::error::ReadError;
 use super::rows::KeyMeta;
-use super::value::read_value;
+use super::value::{MatchingKey, read_value};
 use crate::storage::View;
-
-pub(super) struct MatchingKey {
-    pub key: Bytes,
-    pub meta: KeyMeta,
-    /// Set if it was read already, as for sorting by value.
-    pub value: Option<Bytes>,
-}
 
 pub(super) struct KeySelector<'r> {
     request: &'r RangeRequest,

@@ -10,7 +10,6 @@ use super::event::Event;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, HistoryRow, KeyMeta, corrupt_row};
 use super::scan::{AsOf, scan_keys};
-use super::select::MatchingKey;
 use crate::storage::{Column, View};
 use crate::types::{KeyRange, RangeEnd, Revision, value_checksum};
 
@@ -23,6 +22,14 @@ const BATCH_ROWS_MAX: usize = 32;
 pub struct VerifiedValue {
     pub value: Bytes,
     pub checksum: u32,
+}
+
+/// A key of a range response.
+pub(super) struct MatchingKey {
+    pub key: Bytes,
+    pub meta: KeyMeta,
+    /// Set if it was read already, as for sorting by value.
+    pub value: Option<Bytes>,
 }
 
 /// The version must exist.

@@ -311,14 +311,48 @@ fn multi_get_does_not_take_rows_of_a_corrupt_file_for_missing() {
         let dir = TempDir::new().unwrap();
         let engine = open(dir.path());
         [0..8, 8..16].into_iter().for_each(|revisions| flush_events(&*engine, column, revisions, Some("value")));
-        let files = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
-        let table = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).max().unwrap();
-        let mut bytes = fs::read(&table).unwrap();
-        bytes[3] ^= 0xff;
-        fs::write(table, bytes).unwrap();
+        corrupt_newest_table(dir.path());
         let read = read_events(&*engine.view(), column, 0..16);
         assert!(matches!(read, Err(EngineError::Corrupt { .. })), "{read:?}");
     }
+}
+
+#[test]
+fn multi_get_beside_a_corrupt_file_fails_only_where_single_lookups_do() {
+    let mut successes = 0;
+    // In a small level 0, a lookup also reads files that begin after its key.
+    for (whole, corrupt) in [(0..8, 8..16), (8..16, 0..8)] {
+        let dir = TempDir::new().unwrap();
+        let engine = open(dir.path());
+        flush_events(&*engine, Column::History, whole.clone(), Some("value"));
+        flush_events(&*engine, Column::History, corrupt, Some("value"));
+        corrupt_newest_table(dir.path());
+        let view = engine.view();
+        let single = whole.clone().map(|revision| view.get(Column::History, &revision.to_be_bytes()).ok());
+        let single: Option<Vec<_>> = single.collect();
+        assert_eq!(read_events(&*view, Column::History, whole).ok(), single);
+        successes += usize::from(single.is_some());
+    }
+    assert!(successes > 0);
+}
+
+#[test]
+fn multi_get_finds_rows_that_hide_those_of_a_corrupt_file() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(dir.path());
+    flush_events(&*engine, Column::History, 0..8, Some("old"));
+    corrupt_newest_table(dir.path());
+    flush_events(&*engine, Column::History, 0..8, Some("new"));
+    // The iterator reads both files and fails, but lookups end at the newer one.
+    assert_eq!(read_events(&*engine.view(), Column::History, 0..8).unwrap(), vec![Some("new".into()); 8]);
+}
+
+fn corrupt_newest_table(dir: &Path) {
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let table = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).max().unwrap();
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[3] ^= 0xff;
+    fs::write(table, bytes).unwrap();
 }
 
 /// Writes a row for each revision, or deletes it.
