@@ -51,7 +51,7 @@ impl Client {
         }
     }
 
-    /// The last complete audit, as far as the leader knows.
+    /// The last complete audit, as far as the responding member knows: it may have been down, or have restarted since.
     pub async fn last_audit(&self) -> Result<LastAuditResponse, Error> {
         let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
         let route = Route { target: Target::Leader, ..Route::read() };

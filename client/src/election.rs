@@ -148,8 +148,7 @@ impl Leadership {
     /// Resigns.
     ///
     /// # Errors
-    /// If no server answered while the session was certain. The leadership then ends when one does, or with the
-    /// session.
+    /// As for [`Lock::unlock`](crate::Lock::unlock).
     pub async fn resign(self) -> Result<(), Error> {
         self.queued_key.leave().await
     }

@@ -97,7 +97,8 @@ impl Lock {
     /// Releases the lock.
     ///
     /// # Errors
-    /// If no server answered while the session was certain. The lock then ends when one does, or with the session.
+    /// If the release was rejected, or no server answered while the session was certain. The client then repeats it in
+    /// the background until the session ends. A lock with a session of its own ends with its TTL instead.
     pub async fn unlock(self) -> Result<(), Error> {
         self.queued_key.leave().await
     }

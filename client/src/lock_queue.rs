@@ -12,7 +12,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{FutureExt as _, StreamExt};
 use holdfast_proto::etcdserverpb::response_op::Response;
 use holdfast_proto::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
 use holdfast_proto::mvccpb::KeyValue;
@@ -25,6 +25,10 @@ use crate::{
 
 /// Interval between two attempts while no server answers. Each attempt has the timeout of a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause before rejected removals are repeated. A permission, a switch or an alarm must change first.
+const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// It doubles up to this.
+const REJECTED_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Whether only the key is deleted at the end, or the session too, because it was made for this key alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +53,8 @@ struct Orphans {
     waiting: BTreeSet<(Vec<u8>, Option<i64>)>,
     /// Their deletion may be executed at any time, so they must not hold a lock again.
     abandoned: BTreeSet<(Vec<u8>, i64)>,
+    /// The last pause before rejected removals were repeated. Zero once a removal has succeeded.
+    rejected_interval: Duration,
     is_task_running: bool,
     has_task_ever_run: bool,
 }
@@ -76,11 +82,17 @@ impl SessionKeys {
         *count == 0
     }
 
-    /// After `None`, the task that removes them must end.
+    /// After `None`, the next orphan starts a new task.
     fn next_orphan(&self) -> Option<(Vec<u8>, Option<i64>)> {
         let mut orphans = self.orphans.lock();
         orphans.is_task_running = !orphans.waiting.is_empty();
         orphans.waiting.pop_first()
+    }
+
+    fn next_rejected_interval(&self) -> Duration {
+        let interval = &mut self.orphans.lock().rejected_interval;
+        *interval = (*interval * 2).clamp(REJECTED_RETRY_INTERVAL, REJECTED_RETRY_INTERVAL_MAX);
+        *interval
     }
 
     fn end_deletion(&self, key: &[u8], created: i64) {
@@ -193,7 +205,7 @@ fn is_transient(error: &Error) -> bool {
     matches!(error, Error::OutcomeUnknown { .. } | Error::Unavailable { .. } | Error::ResponseLost { .. })
 }
 
-/// Deletes a key once the cluster answers again. A new leader restarts the TTL, so a session outlives an outage of any
+/// Deletes a key once the cluster accepts that. A new leader restarts the TTL, so a session outlives an outage of any
 /// length, and its key would block the queue. Without `created`, the key stays if it has a handle by then.
 fn remove_later(session: &Session, key: Vec<u8>, created: Option<i64>) {
     let mut orphans = session.keys().orphans.lock();
@@ -207,19 +219,34 @@ fn remove_later(session: &Session, key: Vec<u8>, created: Option<i64>) {
 
 /// Holds the session only during one request, so that its owner can still end it.
 async fn remove_orphans(session: impl Fn() -> Option<Session>) {
+    let mut rejected = BTreeSet::new();
     loop {
         rt::sleep(RETRY_INTERVAL).await;
         let Some(session) = session() else { return };
-        let Some((key, created)) = session.keys().next_orphan() else { return };
+        let Some((key, created)) = session.keys().next_orphan() else { break };
         let result = match created {
             Some(created) => delete_key(&session, &key, created).await,
             None => abandon_if_unused(&session, &key).await,
         };
         match result {
-            Ok(()) => {}
+            Ok(()) => session.keys().orphans.lock().rejected_interval = Duration::ZERO,
             Err(error) if is_transient(&error) => remove_later(&session, key, created),
-            Err(error) => tracing::debug!(%error, "lock key removal failed"),
+            Err(error) => {
+                if session.keys().orphans.lock().rejected_interval.is_zero() {
+                    tracing::warn!(%error, key = %key.escape_ascii(), "lock key removal rejected, retrying");
+                }
+                rejected.insert((key, created));
+            }
         }
+    }
+    if rejected.is_empty() {
+        return;
+    }
+    let Some(interval) = session().map(|session| session.keys().next_rejected_interval()) else { return };
+    rt::sleep(interval).await;
+    // The keys of a lost session end with its lease.
+    if let Some(session) = session().filter(|session| session.lost().now_or_never().is_none()) {
+        rejected.into_iter().for_each(|(key, created)| remove_later(&session, key, created));
     }
 }
 
@@ -366,7 +393,7 @@ impl Deletion {
             SessionOwner::Session => retry_within_session(session, || session.revoke()).await,
             SessionOwner::Key => retry_within_session(session, || delete_key(session, key, *created)).await,
         };
-        if deleted.as_ref().is_err_and(is_transient) {
+        if deleted.is_err() {
             remove_later(session, key.clone(), Some(*created));
         }
         deleted

@@ -128,6 +128,9 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             Some("expiry-repeated-after-repair") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::lease_across_repair))
             }
+            Some("lease-renewed-unproved") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::renewal_on_isolated_leader))
+            }
             Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::overload)),
             Some("unsent-response-not-counted") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, sim::unread_responses))

@@ -125,6 +125,11 @@ fn lease_across_quorum_loss_under_many_seeds() {
 }
 
 #[test]
+fn renewal_on_isolated_leader_under_many_seeds() {
+    under_many_seeds(sim::renewal_on_isolated_leader);
+}
+
+#[test]
 fn lease_across_repair_under_many_seeds() {
     under_many_seeds(sim::lease_across_repair);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use holdfast_client::{Client, Code, Error, Leadership, Lock};
+use holdfast_client::{Access, Client, Code, Error, Leadership, Lock, Login, Options, PermittedKeys};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use crate::stubs::{A_WHILE, LONG_TTL_S, Stubs, is_holdfast, lease, queue_of};
@@ -169,4 +169,34 @@ pub async fn lock_after_a_failed_unlock() {
     let lock =
         until(WAIT_TIMEOUT, "the lock", || async { session.lock("49").await.map_err(|error| error.to_string()) });
     assert!(lock.await.token() > token);
+}
+
+/// The session lives on, so its key would block the queue for ever.
+pub async fn key_after_a_rejected_unlock() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
+    let admin = cluster.client();
+    for name in ["root", "ann"] {
+        admin.role_add(name).await.expect("a role");
+        admin.user_add(name, Some(name)).await.expect("a user");
+        admin.user_grant_role(name, name).await.expect("a role of a user");
+    }
+    admin.auth_enable().await.expect("authentication");
+    let [root, ann] = ["root", "ann"].map(|name| {
+        let login = Some(Login { user: name.to_owned(), password: name.to_owned() });
+        Client::connect(cluster.endpoints(), Options { login, ..Options::default() }).expect("a client")
+    });
+    root.user_grant_role("ann", "root").await.expect("all permissions");
+    let session = ann.session(LONG_TTL_S).await.expect("a session");
+    let locks = [session.lock("a").await, session.lock("b").await];
+    root.user_revoke_role("ann", "root").await.expect("no permissions");
+    for lock in locks {
+        let unlocked = lock.expect("locked").unlock().await;
+        assert!(matches!(unlocked, Err(Error::Rejected { .. })), "{unlocked:?}");
+    }
+    // The client tries `a` first, so it has been rejected again when `b` is gone.
+    for name in ["b", "a"] {
+        queue_of(&root, name, 1).await;
+        root.role_grant_permission("ann", Access::Readwrite, PermittedKeys::prefix(name)).await.expect("a permission");
+        queue_of(&root, name, 0).await;
+    }
 }

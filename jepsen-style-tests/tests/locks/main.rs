@@ -104,6 +104,11 @@ async fn client_does_not_reuse_the_key_of_a_failed_unlock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn client_removes_the_key_of_a_rejected_unlock_once_it_may() {
+    client::key_after_a_rejected_unlock().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_election_reports_leader_to_observers() {
     client::elections().await;
 }

@@ -82,6 +82,10 @@ pub async fn wrong_value_is_found_and_repaired() {
     replace_value(cluster.data_dir(1), "value-17", "value-71");
     cluster.restart(1).await;
     cluster.wait_serving_locally(1, WAIT_TIMEOUT).await;
+    let last = ["--endpoints", &cluster.endpoint(1), "audit"].map(str::to_owned);
+    let ran = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &last, "", LIMIT));
+    assert_eq!(ran.code, Some(INCOMPLETE), "the result from before its start: {}", ran.combined_output());
+    assert!(ran.combined_output().contains("`audit --now` compares"));
     let read = || async {
         let found =
             cluster.client_of(1, LIMIT).get("key/17").serializable().await.map_err(|error| error.to_string())?;

@@ -342,6 +342,11 @@ async fn quorum_loss_and_silent_peer_are_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn former_leader_logs_the_return_of_a_peer() {
+    no_quorum::former_leader_logs_the_return().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn tools_report_a_lost_quorum() {
     no_quorum::tools_name_the_reason().await;
 }

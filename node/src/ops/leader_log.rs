@@ -11,6 +11,8 @@ use crate::types::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderEvent {
     Elected(MemberId),
+    /// The leader from before this member's start is in touch.
+    Confirmed(MemberId),
     /// The same leader in the same term is in touch again.
     Back(MemberId),
     /// A new term has no leader yet, as in a leadership transfer.
@@ -31,7 +33,7 @@ pub struct LeaderLog {
 }
 
 impl LeaderLog {
-    /// The leader of the `stored` vote may be long gone, so it counts as elected only once it is in touch.
+    /// The leader of the `stored` vote may be long gone, so it is logged only once it is in touch.
     pub fn new(stored: Option<(u64, MemberId)>, now: rt::Instant) -> Self {
         Self { elected: stored.map(|stored| (stored, now)), is_unconfirmed: true, ..Self::default() }
     }
@@ -49,9 +51,10 @@ impl LeaderLog {
         if let Some((term, leader)) = elected
             && self.elected.is_none_or(|(known, _)| known != (term, leader) || (self.is_unconfirmed && is_in_touch))
         {
-            self.elected = Some(((term, leader), now));
+            let is_known =
+                self.elected.replace(((term, leader), now)).is_some_and(|(known, _)| known == (term, leader));
             (self.is_lost, self.is_unconfirmed) = (false, false);
-            return Some(LeaderEvent::Elected(leader));
+            return Some(if is_known { LeaderEvent::Confirmed(leader) } else { LeaderEvent::Elected(leader) });
         }
         let (_, since) = self.elected?;
         let has_leader = elected.is_some() && (is_in_touch || now - since < timeout);
@@ -109,7 +112,7 @@ mod tests {
         let mut log = LeaderLog::new(stored, start);
         assert_eq!(log.update(stored, false, start, TIMEOUT), None);
         assert_eq!(log.update(stored, false, start + TIMEOUT, TIMEOUT), Some(LeaderEvent::Lost));
-        assert_eq!(log.update(stored, true, start + TIMEOUT, TIMEOUT), Some(LeaderEvent::Elected(MemberId(2))));
+        assert_eq!(log.update(stored, true, start + TIMEOUT, TIMEOUT), Some(LeaderEvent::Confirmed(MemberId(2))));
         assert_eq!(log.update(stored, true, start + TIMEOUT, TIMEOUT), None);
     }
 }

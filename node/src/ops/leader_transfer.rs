@@ -72,15 +72,25 @@ struct TransferCandidate {
 }
 
 impl TransferCandidate {
-    fn can_lead(&self, required_index: u64) -> bool {
-        LEADER_CAPABLE_STATES.contains(&self.state.as_str()) && self.last_index >= required_index
+    fn can_lead(&self, required: RequiredProgress) -> bool {
+        let has_progress = self.last_index >= required.last_index && self.applied_index >= required.applied_index;
+        LEADER_CAPABLE_STATES.contains(&self.state.as_str()) && has_progress
     }
+}
+
+/// The indexes that a target must have reached.
+#[derive(Clone, Copy, Debug)]
+struct RequiredProgress {
+    last_index: u64,
+    applied_index: u64,
 }
 
 /// For the log.
 fn describe(candidates: &[TransferCandidate]) -> String {
-    let describe_one = |TransferCandidate { name, state, last_index, disk_wait, .. }: &TransferCandidate| {
-        format!("{name}: {state}, last index {last_index}, disk wait {} ms", disk_wait.as_millis())
+    let describe_one = |one: &TransferCandidate| {
+        let TransferCandidate { name, state, last_index, applied_index, disk_wait, .. } = one;
+        let wait_ms = disk_wait.as_millis();
+        format!("{name}: {state}, last index {last_index}, applied index {applied_index}, disk wait {wait_ms} ms")
     };
     let all: Vec<String> = candidates.iter().map(describe_one).collect();
     if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
@@ -93,8 +103,8 @@ fn required_index(last_index: u64, is_witness: bool) -> u64 {
 }
 
 /// The most up-to-date candidate of the best zone that can lead. One with low disk space only if there is no other.
-fn successor(candidates: &[TransferCandidate], required_index: u64) -> Option<MemberId> {
-    let able = candidates.iter().filter(|candidate| candidate.can_lead(required_index));
+fn successor(candidates: &[TransferCandidate], required: RequiredProgress) -> Option<MemberId> {
+    let able = candidates.iter().filter(|candidate| candidate.can_lead(required));
     able.max_by_key(|candidate| (std::cmp::Reverse(candidate.space), candidate.priority, candidate.last_index))
         .map(|candidate| candidate.id)
 }
@@ -112,12 +122,13 @@ impl Ops {
         let last_index = self.status().last_log_index;
         // The target would return leadership at once.
         let is_shorter = candidates.iter().any(|candidate| candidate.space > self.space().level);
-        if is_shorter || successor(&candidates, self.required_index()) != Some(to) {
+        if is_shorter || successor(&candidates, self.required_progress()) != Some(to) {
             tracing::warn!(
                 target_id = %to,
                 peer_name = self.peers().name_of(to),
                 candidates = describe(&candidates),
                 last_index,
+                applied_index = self.replica().applied().index,
                 doc = "docs/OPERATIONS.md#moving-the-leader",
                 "leadership transfer rejected"
             );
@@ -126,8 +137,15 @@ impl Ops {
         self.transfer(to, TransferReason::Request, deadline).await
     }
 
-    fn required_index(&self) -> u64 {
-        required_index(self.status().last_log_index, self.is_witness())
+    /// After a failed transfer, a damaged member needs a repair to lead again, and its log may keep the target from
+    /// being elected. So the target's state must be recent enough for that repair. A member that stops loses its
+    /// leadership in any case, so it takes any target.
+    fn required_progress(&self) -> RequiredProgress {
+        let needs_repair = self.replica().needs_repair_to_campaign() && !self.halt().is_stopping();
+        RequiredProgress {
+            last_index: required_index(self.status().last_log_index, self.is_witness()),
+            applied_index: if needs_repair { self.replica().applied().index } else { 0 },
+        }
     }
 
     /// Well below the stall threshold, or leadership would soon come back.
@@ -199,7 +217,7 @@ impl Ops {
             return Ok(());
         }
         let candidates = self.first_candidates(&others).await;
-        match successor(&candidates, self.required_index()) {
+        match successor(&candidates, self.required_progress()) {
             Some(successor) => match self.transfer(successor, TransferReason::Shutdown, deadline).await {
                 Ok(_) | Err(OpsError::NotLeader { .. }) => Ok(()),
                 Err(error) => Err(error),
@@ -222,11 +240,11 @@ impl Ops {
         let all = self.candidates(&others, STALLED_STATUS_TIMEOUT_MS).await;
         let candidates: Vec<TransferCandidate> = all.iter().filter(|one| self.has_fast_disk(one)).cloned().collect();
         let last_index = self.status().last_log_index;
-        if let Some(successor) = successor(&candidates, self.required_index()) {
+        if let Some(successor) = successor(&candidates, self.required_progress()) {
             self.transfer_automatically(successor, TransferReason::DiskStall).await;
         } else {
             tracing::warn!(
-                reason = "all disks slow",
+                reason = if candidates.is_empty() { "all disks slow" } else { "no candidate" },
                 candidates = describe(&all),
                 last_index,
                 doc = "docs/OPERATIONS.md#disk-stall",
@@ -241,12 +259,12 @@ impl Ops {
         let all = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
         let with_space: Vec<TransferCandidate> =
             all.iter().filter(|one| one.space < self.space().level).cloned().collect();
-        match successor(&with_space, self.required_index()) {
+        match successor(&with_space, self.required_progress()) {
             Some(successor) => self.transfer_automatically(successor, TransferReason::DiskSpace).await,
             None if others.is_empty() => {}
             None if self.inner.space.record_no_successor() => {
                 tracing::warn!(
-                    reason = "all disks short",
+                    reason = if with_space.is_empty() { "all disks short" } else { "no candidate" },
                     candidates = describe(&all),
                     doc = "docs/OPERATIONS.md#disk-full",
                     "leadership transfer skipped"
@@ -262,12 +280,7 @@ impl Ops {
         if reason == TransferReason::ApplyStalled {
             candidates.retain(|candidate| !self.shares_lag(candidate.applied_index));
         }
-        // After a failed transfer, this member needs a repair to lead again, and its log may keep the target from being
-        // elected. So the target's state must be recent enough for that repair.
-        if !self.replica().can_apply() {
-            candidates.retain(|candidate| candidate.applied_index >= self.replica().applied().index);
-        }
-        let successor = successor(&candidates, self.required_index())?;
+        let successor = successor(&candidates, self.required_progress())?;
         self.transfer_automatically(successor, reason).await;
         Some(successor)
     }
@@ -279,7 +292,7 @@ impl Ops {
             let is_sound = one.is_connected && self.has_fast_disk(one);
             is_sound && one.space <= self.space().level && one.priority > self.inner.leader_priority
         });
-        successor(&candidates, self.required_index())
+        successor(&candidates, self.required_progress())
     }
 
     pub(super) fn other_voters(&self) -> Vec<MemberId> {
@@ -289,7 +302,7 @@ impl Ops {
     /// Transfers leadership to the best of these voters, which cannot reach this member's peer port.
     pub(super) async fn transfer_to_one_of(&self, ids: &[MemberId]) {
         let candidates = self.first_candidates(ids).await;
-        if let Some(successor) = successor(&candidates, self.required_index()) {
+        if let Some(successor) = successor(&candidates, self.required_progress()) {
             self.transfer_automatically(successor, TransferReason::PeerPortUnreachable).await;
         } else {
             tracing::warn!(
@@ -310,7 +323,7 @@ impl Ops {
     async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
         let is_good = |one: &TransferCandidate| {
             let is_sound = one.space == SpaceLevel::Enough && self.has_fast_disk(one);
-            is_sound && one.can_lead(self.required_index()) && !self.shares_lag(one.applied_index)
+            is_sound && one.can_lead(self.required_progress()) && !self.shares_lag(one.applied_index)
         };
         self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await
     }
@@ -374,6 +387,10 @@ mod tests {
         }
     }
 
+    fn log_up_to(last_index: u64) -> RequiredProgress {
+        RequiredProgress { last_index, applied_index: 0 }
+    }
+
     #[test]
     fn successor_is_healthy_and_up_to_date() {
         let corrupt = candidate(1, "log-corrupt", 5000);
@@ -381,18 +398,18 @@ mod tests {
         let closer = candidate(3, "no-space", 4995);
         let lagging = candidate(4, "ok", 3999);
         let all = [corrupt.clone(), close.clone(), closer, lagging.clone()];
-        assert_eq!(successor(&all, 4000), Some(MemberId(3)));
-        assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], 4000), Some(MemberId(2)));
-        assert_eq!(successor(&[corrupt, lagging], 4000), None);
+        assert_eq!(successor(&all, log_up_to(4000)), Some(MemberId(3)));
+        assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], log_up_to(4000)), Some(MemberId(2)));
+        assert_eq!(successor(&[corrupt, lagging], log_up_to(4000)), None);
         let short = TransferCandidate { space: SpaceLevel::Short, ..candidate(5, "low-space", 5000) };
-        assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], 4000), Some(MemberId(2)));
-        assert_eq!(successor(&[short], 4000), Some(MemberId(5)), "better than an election");
-        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], 4000), None);
+        assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], log_up_to(4000)), Some(MemberId(2)));
+        assert_eq!(successor(&[short], log_up_to(4000)), Some(MemberId(5)), "better than an election");
+        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], log_up_to(4000)), None);
     }
 
     #[test]
     fn only_a_witness_waits_for_its_last_entry() {
-        let found = |is_witness| successor(&[candidate(1, "ok", 4000)], required_index(5000, is_witness));
+        let found = |is_witness| successor(&[candidate(1, "ok", 4000)], log_up_to(required_index(5000, is_witness)));
         assert_eq!([false, true].map(found), [Some(MemberId(1)), None]);
     }
 }

@@ -280,9 +280,12 @@ fn log_member_changes(before: &MemberList, after: &MemberList) {
 
 fn log_leader_event(ops: &Ops, event: LeaderEvent) {
     let term = ops.replica().term();
+    // As in etcd, the first leader after a start counts too.
+    if matches!(event, LeaderEvent::Elected(_) | LeaderEvent::Confirmed(_)) {
+        ops.inner.metrics.leader_changes.inc();
+    }
     match event {
         LeaderEvent::Elected(leader) => {
-            ops.inner.metrics.leader_changes.inc();
             tracing::info!(
                 event = "leader",
                 leader_id = %leader,
@@ -291,7 +294,7 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
                 "leader elected"
             );
         }
-        LeaderEvent::Back(leader) => {
+        LeaderEvent::Confirmed(leader) | LeaderEvent::Back(leader) => {
             tracing::info!(
                 event = "leader",
                 leader_id = %leader,

@@ -55,15 +55,15 @@ impl Candidacy {
         self.corrupt_entries.is_empty() && (self.is_membership_outdated)()
     }
 
-    pub fn can_apply(&self) -> bool {
-        self.corrupt_entries.is_empty() && !self.is_apply_blocked.load(Ordering::SeqCst)
+    pub fn needs_repair(&self) -> bool {
+        !self.corrupt_entries.is_empty() || self.is_apply_blocked.load(Ordering::SeqCst)
     }
 
     /// Call after each change of `corrupt_entries`, `is_apply_blocked` or `admission`.
     pub fn update(&self) {
         let is_stopping = self.is_stopping.lock();
         let may_lead =
-            self.can_apply() && self.admission.mode() != AdmissionMode::Paused && !(self.is_membership_outdated)();
+            !self.needs_repair() && self.admission.mode() != AdmissionMode::Paused && !(self.is_membership_outdated)();
         (self.set_elections_enabled)(!*is_stopping && !self.is_transferring.load(Ordering::SeqCst) && may_lead);
     }
 

@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use holdfast_proto::peer::HelloRequest;
 
 use super::peers::{PeerPool, Purpose, REMOVED, WeakPeers, peer_client};
+use super::reachability::STARTING_STATE;
 use crate::rt;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(1000);
@@ -42,8 +43,11 @@ struct Probe {
     is_in_use: bool,
 }
 
-/// Runs as long as `peers` is used elsewhere.
-pub fn keep_connected(peers: &PeerPool) -> impl Future<Output = ()> + Send + use<> {
+/// Runs as long as `peers` is used elsewhere. Calls `on_answer` when a started member answers at its URL in use.
+pub fn keep_connected<F>(peers: &PeerPool, on_answer: F) -> impl Future<Output = ()> + Send + use<F>
+where
+    F: Fn(&PeerPool, u64) + Send + Sync,
+{
     let shared = peers.downgrade();
     async move {
         let mut removed_at = BTreeMap::new();
@@ -53,7 +57,7 @@ pub fn keep_connected(peers: &PeerPool) -> impl Future<Output = ()> + Send + use
             removed_at.retain(|_, at| rt::elapsed_since(*at) < REMOVED_INTERVAL);
             let due = peers.probes().into_iter().filter(|probe| !removed_at.contains_key(&probe.member));
             for probe in due.filter(|probe| running.insert(probe.clone())) {
-                results.push(run(shared.clone(), probe));
+                results.push(run(shared.clone(), probe, &on_answer));
             }
             drop(peers);
             let take_results = async {
@@ -74,7 +78,7 @@ pub fn keep_connected(peers: &PeerPool) -> impl Future<Output = ()> + Send + use
 }
 
 /// Holds no reference to the connections while it waits, so that they are closed with their last user.
-async fn run(shared: WeakPeers, probe: Probe) -> (Probe, ProbeResult) {
+async fn run(shared: WeakPeers, probe: Probe, on_answer: &impl Fn(&PeerPool, u64)) -> (Probe, ProbeResult) {
     let sent = shared.upgrade().and_then(|peers| {
         let channel = peers.channel(&probe.url, probe.purpose).ok()?;
         let question = HelloRequest { envelope: Some(peers.envelope(probe.member)), ..HelloRequest::default() };
@@ -90,6 +94,9 @@ async fn run(shared: WeakPeers, probe: Probe) -> (Probe, ProbeResult) {
     let result = match answer {
         Some(Ok(Ok(answer))) if answer.get_ref().member_id == probe.member => {
             peers.record_answer(probe.member, &probe.url);
+            if probe.is_in_use && answer.get_ref().state != STARTING_STATE {
+                on_answer(&peers, probe.member);
+            }
             ProbeResult::Answer
         }
         Some(Ok(Ok(_other_member))) => {
@@ -158,7 +165,7 @@ mod tests {
         let (url, taken) = member().await;
         let peers = PeerPool::in_memory();
         peers.set_addresses(BTreeMap::from([(1, vec!["http://127.0.0.1:1".to_owned()]), (2, vec![url])]));
-        let keeper = rt::spawn(keep_connected(&peers));
+        let keeper = rt::spawn(keep_connected(&peers, |_, _| {}));
         while taken.load(Ordering::Relaxed) < Purpose::KEPT_OPEN.len() {
             rt::sleep(Duration::from_millis(5)).await;
         }
@@ -172,9 +179,10 @@ mod tests {
         let peers = PeerPool::in_memory();
         // These ports are closed. Each failure switches to the next URL.
         let refused: Vec<String> = (1..=20).map(|port| format!("http://127.0.0.1:{port}")).collect();
-        let silent = vec![silent, "http://127.0.0.1:1".to_owned()];
+        // With only two URLs, a second failure could restore the first one between two polls.
+        let silent = [vec![silent], refused.clone()].concat();
         peers.set_addresses(BTreeMap::from([(2, silent.clone()), (3, refused.clone())]));
-        let _keeper = rt::spawn(keep_connected(&peers));
+        let _keeper = rt::spawn(keep_connected(&peers, |_, _| {}));
         while peers.url_of(2, Purpose::Vote).as_ref() == silent.first() {
             rt::sleep(Duration::from_millis(5)).await;
         }

@@ -85,7 +85,7 @@ pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use membership_reconciler::PendingMemberChange;
 pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
 pub use purge_hold::PurgeHold;
-pub use reachability::STARTING;
+pub use reachability::{STARTING, STARTING_STATE};
 pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
 pub use types::{EncodedBatch, Member};
@@ -388,9 +388,9 @@ impl Replica {
         Ok(())
     }
 
-    /// False while damage stops apply. This member then does not campaign.
-    pub fn can_apply(&self) -> bool {
-        self.candidacy.can_apply()
+    /// True while the log has corrupt entries, or a damaged state stops apply.
+    pub fn needs_repair_to_campaign(&self) -> bool {
+        self.candidacy.needs_repair()
     }
 
     /// Makes a snapshot now, whatever the policy.

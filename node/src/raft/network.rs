@@ -86,6 +86,10 @@ impl PeerNetwork {
         }
     }
 
+    pub(super) fn reachability(&self) -> PeerReachability {
+        self.reachability.clone()
+    }
+
     fn to(&self, target: u64, member: &Member, purpose: Purpose) -> PeerConnection {
         // openraft may know a member before `PeerPool` does.
         self.peers.set_address(target, &member.peer_urls);

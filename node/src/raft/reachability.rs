@@ -21,6 +21,8 @@ const REJECTION_GAP: Duration = Duration::from_secs(60);
 
 /// The end of the message with which a member rejects calls until its data is open.
 pub const STARTING: &str = "member is starting; see its log";
+/// Its state in answers to Hello meanwhile.
+pub const STARTING_STATE: &str = "starting";
 /// The start of the message with which a member rejects calls while it shuts down or halts.
 pub(super) const STOPPING: &str = "member stopping";
 
@@ -50,13 +52,13 @@ pub struct PeerReachability {
 }
 
 impl PeerReachability {
-    /// Logs the next failure of each member at once: a follower sends nothing, so it misses the end of an outage.
+    /// Logs the next failure of each member at once: a follower may have missed the end of an outage.
     pub fn begin_term(&self, term: u64) {
         self.term.store(term, Ordering::Relaxed);
         self.silent.lock().retain(|_, silence| *silence == Silence::Logged);
     }
 
-    /// Records that a member answered a call with entries.
+    /// Records that a member answered a call with entries, or a follower's probe.
     pub fn answered(&self, member: u64, peer_name: impl FnOnce() -> String) {
         let mut silent = self.silent.lock();
         silent.remove(&member);

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, ServerState, SnapshotPolicy};
 
 use super::candidacy::Candidacy;
 use super::checkpoints::{self, Checkpoints};
 use super::entry_admission::EntryAdmission;
 use super::log_store::LogStore;
 use super::network::PeerNetwork;
+use super::peers::PeerPool;
+use super::reachability::PeerReachability;
 use super::snapshot::{SnapshotReceiver, remove_abandoned};
 use super::snapshot_fallback::{SnapshotFallback, run_snapshot_fallback};
 use super::state_machine::StateMachineAdapter;
@@ -22,7 +24,7 @@ use crate::apply::{Applier, ApplyWorker, CommitIndex, CorruptEntries};
 use crate::env::Disk;
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
-use crate::types::MemberRole;
+use crate::types::{MemberId, MemberRole};
 use crate::wal::Wal;
 
 /// openraft's settings, and why they differ from the defaults.
@@ -133,6 +135,16 @@ async fn open_receiver(disk: Arc<dyn Disk>, incoming_dir: PathBuf) -> Result<Sna
         .map_err(|error| RaftStopped(format!("removal of received snapshots failed: {error}")))
 }
 
+/// Only a leader sends entries. So a former leader ends the outages that it has logged when a probe is answered.
+fn probe_peers(raft: &Raft, peers: &PeerPool, reachability: PeerReachability) -> impl Future<Output = ()> + use<> {
+    let metrics = raft.server_metrics();
+    keep_connected::keep_connected(peers, move |peers, member| {
+        if metrics.borrow_watched().state != ServerState::Leader {
+            reachability.answered(member, || peers.name_of(MemberId(member)));
+        }
+    })
+}
+
 impl Replica {
     pub async fn start(deps: ReplicaDeps) -> Result<Self, RaftStopped> {
         let corrupt_entries = deps.applier.corrupt_entries.clone();
@@ -147,7 +159,7 @@ impl Replica {
         let (raft_metrics, peer_metrics) = (deps.metrics.raft.clone(), deps.metrics.peers.clone());
         let (peers, fallback, backoff) = (deps.peers.clone(), snapshot_fallback.clone(), log.election_backoff());
         let network = PeerNetwork::new(peers, fallback, checkpoints.clone(), backoff, raft_metrics, peer_metrics);
-        let applier = Arc::clone(&deps.applier);
+        let (applier, reachability) = (Arc::clone(&deps.applier), network.reachability());
         let machine = StateMachineAdapter::new(applier, committed.clone(), checkpoints.clone(), deps.metrics.disk);
         let (halt, member_id) = (deps.halt, deps.peers.member_id().0);
         let raft = runtime::supervised(halt.clone(), Raft::new(member_id, Arc::new(config), network, log, machine))
@@ -156,7 +168,7 @@ impl Replica {
         checkpoints.set_started();
         let status_changes = core_monitor::start(&raft, &halt);
         if rt::KEEPS_CONNECTIONS {
-            halt.supervise_job("peer-connections", keep_connected::keep_connected(&deps.peers));
+            halt.supervise_job("peer-connections", probe_peers(&raft, &deps.peers, reachability));
         }
         let purging = run_snapshot_fallback(raft.clone(), status_changes.clone(), snapshot_fallback.clone(), witness);
         halt.supervise("unreadable-entries", purging);

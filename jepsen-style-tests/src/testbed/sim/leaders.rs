@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use holdfast_node::ops::TransferReason;
+use holdfast_node::ops::{Deadline, TransferReason};
 use holdfast_node::rt::nemesis;
+use holdfast_node::types::LeaseId;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{LeaseGrantRequest, MoveLeaderRequest, PutRequest};
@@ -17,6 +18,7 @@ use crate::testbed::NodeIndex;
 
 /// Enough for several elections.
 const ELECTIONS_TIME: Duration = Duration::from_secs(5);
+const LEASE: LeaseId = LeaseId(7);
 
 /// Returns an idle cluster, its leader and the followers.
 async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, [NodeIndex; 2]) {
@@ -128,7 +130,21 @@ pub async fn leader_that_outlasts_its_successor(trace: Trace) {
 
 /// Always the same ID, for six seconds.
 async fn grant_lease(node: NodeIndex) -> Result<(), tonic::Status> {
-    LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { id: 7, ttl: 6 }).await.map(drop)
+    LeaseClient::new(SimCluster::channel(node)).lease_grant(LeaseGrantRequest { id: LEASE.0, ttl: 6 }).await.map(drop)
+}
+
+/// A leader has just been cut off. It must not renew a lease, because its successor would not know of that.
+pub async fn renewal_on_isolated_leader(trace: Trace) {
+    let (cluster, leader, _) = start(&trace, &mut Acked::new()).await;
+    cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
+    let renew = || {
+        cluster.on_node(leader, ELECTIONS_TIME, |node| async move {
+            node.ops().renew_leases_as_leader(&[LEASE], Deadline::after_ms(1000)).await.ok()
+        })
+    };
+    assert_eq!(renew().await.expect("an answer"), Some(vec![6]));
+    cluster.isolate(leader);
+    assert_eq!(renew().await.expect("an answer"), None, "renewed without a quorum");
 }
 
 /// A repair of the leader's state skips an expiry, and a new grant of that ID. The new lease must get its whole TTL.
@@ -138,7 +154,8 @@ pub async fn lease_across_repair(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     assert!(members::add(&cluster, vec![leader], 1, true).await, "a learner");
     let learner = cluster.join("b");
-    sleep(Duration::from_secs(3)).await;
+    let has_joined = |cluster: &SimCluster| cluster.server(learner).is_some_and(|node| !node.ops().is_joining());
+    wait_for(&cluster, "the learner's start", has_joined).await;
     let [ops, source] = [leader, learner].map(|node| cluster.server(node).expect("it runs").ops().clone());
     cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
     sleep(Duration::from_millis(5800)).await;

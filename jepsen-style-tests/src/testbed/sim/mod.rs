@@ -55,7 +55,7 @@ pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_r
 pub use leaders::{
     automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, failed_transfer_on_hung_disk, hung_followers,
     leader_that_outlasts_its_successor, lease_across_quorum_loss, lease_across_repair, lost_transfer,
-    returning_follower, returning_leader,
+    renewal_on_isolated_leader, returning_follower, returning_leader,
 };
 pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
 pub use overload::{

@@ -7,7 +7,8 @@ use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
 use holdfast_node::storage::{Batch, Column};
-use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::etcdserverpb::{MoveLeaderRequest, PutRequest};
 use madsim::net::NetSim;
 use madsim::time::sleep;
 
@@ -200,7 +201,11 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
     batch.put(Column::Current, "damaged", "no row");
     ops.store().engine().write(batch).expect("a write");
     let _any_outcome = put("damaged");
-    wait_for(&cluster, "damage", |_| !ops.replica().can_apply()).await;
+    wait_for(&cluster, "damage", |_| ops.replica().needs_repair_to_campaign()).await;
+    let request = MoveLeaderRequest { target_id: cluster.server(follower).expect("it runs").ops().member_id().0 };
+    let moving = async move { MaintenanceClient::new(SimCluster::channel(leader)).move_leader(request).await };
+    let status = cluster.client().spawn(moving).await.expect("the client runs").expect_err("the target is behind");
+    assert!(status.message().contains("bad leader transferee"), "{status}");
     sleep(Duration::from_secs(3)).await;
     assert_eq!(cluster.leader(), Some(leader));
     nemesis::set_stalled_thread(cluster.machine_id(follower), None);

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use super::status::StartupStatus;
 use crate::gateway;
 use crate::node::identity::NodeIdentity;
-use crate::raft::{Acknowledged, BootstrapRecord, Incarnation};
+use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, STARTING_STATE};
 use crate::rt;
 use crate::types::MemberId;
 
@@ -105,7 +105,7 @@ impl Peer for BootstrapPeer {
         Ok(Response::new(peer::HelloResponse {
             cluster_id: self.identity.cluster.0,
             member_id: self.identity.member.0,
-            state: "starting".to_owned(),
+            state: STARTING_STATE.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_fresh: recorded.is_fresh,
             recorded_incarnation: recorded.incarnation.0,

@@ -3,6 +3,7 @@
 use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedMember, AuditedRange};
 
+use super::age::when;
 use super::json::{Json, Object};
 use super::table::Table;
 use super::{ByteStyle, Simple, Tabular, ToJson, go};
@@ -58,7 +59,8 @@ impl Simple for AuditOutcome {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
         let AuditResult { rows, bytes: size, started_unix_s, finished_unix_s, .. } = &self.result;
         let took = finished_unix_s - started_unix_s;
-        let mut text = format!("Compared {rows} versions of keys, {}, in {took} s.\n", go::size(*size));
+        let end = when(u64::try_from(*finished_unix_s).unwrap_or(0).saturating_mul(1000));
+        let mut text = format!("Compared {rows} versions of keys, {}, in {took} s. Finished {end}.\n", go::size(*size));
         text.extend(self.table(bytes).iter().flatten().map(Table::text));
         text.into_bytes()
     }
@@ -99,4 +101,16 @@ fn range(range: &AuditedRange) -> Object {
         .always("rows", range.rows)
         .always("bytes", range.bytes)
         .always("members", list(&range.members, member))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_result_has_its_date_and_age() {
+        let result = AuditResult { finished_unix_s: 86_400, ..AuditResult::default() };
+        let text = String::from_utf8(AuditOutcome { result, ranges: Vec::new() }.simple(ByteStyle::Raw)).unwrap();
+        assert!(text.contains("Finished 1970-01-02") && text.contains("days ago"), "{text}");
+    }
 }

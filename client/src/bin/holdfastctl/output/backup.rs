@@ -1,7 +1,5 @@
 //! Output of `backup`.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::{
@@ -9,6 +7,7 @@ use holdfast_client::proto::v1::{
     DrillRestore, PruneReport, RestorableRange, VerifyReport,
 };
 
+use super::age::when;
 use super::json::{Json, Object};
 use super::table::Table;
 use super::{ByteStyle, Simple, Tabular, ToJson, counted, go};
@@ -19,18 +18,6 @@ fn text(lines: Vec<String>) -> Vec<u8> {
 
 fn seconds(ms: u64) -> f64 {
     ms as f64 / 1000.0
-}
-
-/// The time, and how long ago that was.
-fn when(unix_ms: u64) -> String {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let age = match now_s.saturating_sub(unix_ms / 1000) {
-        age_s @ 0..120 => format!("{age_s} s"),
-        age_s @ 120..7200 => format!("{} min", age_s / 60),
-        age_s @ 7200..172_800 => format!("{} h", age_s / 3600),
-        age_s => format!("{} days", age_s / 86_400),
-    };
-    format!("{} ({age} ago)", utc_text(unix_ms))
 }
 
 fn totals(inspection: Option<ArchiveInspection>) -> String {

@@ -8,6 +8,7 @@
 //!
 //! A response implements [`Simple`], [`ToJson`] and [`Tabular`], each in the file of that name.
 
+mod age;
 mod audit;
 mod auth;
 mod backup;

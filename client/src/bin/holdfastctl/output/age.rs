@@ -1,0 +1,17 @@
+//! Times in the past.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use holdfast_client::proto::utc_text;
+
+/// The time, and how long ago that was.
+pub(super) fn when(unix_ms: u64) -> String {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let age = match now_s.saturating_sub(unix_ms / 1000) {
+        age_s @ 0..120 => format!("{age_s} s"),
+        age_s @ 120..7200 => format!("{} min", age_s / 60),
+        age_s @ 7200..172_800 => format!("{} h", age_s / 3600),
+        age_s => format!("{} days", age_s / 86_400),
+    };
+    format!("{} ({age} ago)", utc_text(unix_ms))
+}
