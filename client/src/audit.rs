@@ -51,7 +51,7 @@ impl Client {
         }
     }
 
-    /// The last complete audit, as far as the responding member knows: it may have been down, or have restarted since.
+    /// The last complete audit that any member knows of, except the `silent_members`. Members forget it at a restart.
     pub async fn last_audit(&self) -> Result<LastAuditResponse, Error> {
         let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
         let route = Route { target: Target::Leader, ..Route::read() };

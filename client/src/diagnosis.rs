@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::connect::{NO_LOGIN, reason, url_of};
 use crate::retry::{self, FailureKind, RequestKind};
-use crate::topology::{UNREACHABLE, best_view, removed, sees_working_leader, topology_at};
+use crate::topology::{OTHER_CLUSTER, UNREACHABLE, best_view, cluster_of, removed, sees_working_leader, topology_at};
 use crate::{Client, Error, rt};
 
 const TIME_MAX: Duration = Duration::from_millis(1800);
@@ -22,7 +22,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 12] = [
+const CAUSES: [[&str; 4]; 13] = [
+    [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
@@ -105,13 +106,14 @@ impl Client {
 
     async fn query_all_members(&self) -> Replies {
         let end = rt::Instant::now() + TIME_MAX;
-        let query = async |address: String| {
+        let query = async |address: String, cluster_id: Option<u64>| {
             let deadline = end.min(rt::Instant::now() + ANSWER_TIMEOUT);
-            let answer = topology_at(&self.core, &address, TopologyRequest { peer_wait_ms: PEER_WAIT_MS }, deadline);
+            let answer =
+                topology_at(&self.core, &address, cluster_id, TopologyRequest { peer_wait_ms: PEER_WAIT_MS }, deadline);
             (url_of(&address), answer.await)
         };
         let mut queried: BTreeSet<String> = self.endpoints().iter().map(|address| url_of(address)).collect();
-        let mut queries: FuturesUnordered<_> = self.endpoints().into_iter().map(query).collect();
+        let mut queries: FuturesUnordered<_> = self.endpoints().into_iter().map(|given| query(given, None)).collect();
         let mut replies = Replies::default();
         while let Some((url, result)) = queries.next().await {
             match result {
@@ -121,7 +123,7 @@ impl Client {
                     let new: Vec<String> = new.cloned().collect();
                     // A later query would take a slow member for a frozen one.
                     if rt::time_until(end) > Duration::from_millis(PEER_WAIT_MS.into()) {
-                        queries.extend(new.iter().cloned().map(query));
+                        queries.extend(new.iter().map(|url| query(url.clone(), cluster_of(&answer))));
                         queried.extend(new);
                     }
                     replies.answers.push(answer);
@@ -164,11 +166,9 @@ impl Replies {
 
     /// Endpoints that answer, but are no members of the cluster.
     fn strangers(&self, topology: &TopologyResponse) -> Vec<Problem> {
-        let cluster_of = |answer: &TopologyResponse| answer.header.map_or(0, |header| header.cluster_id);
-        let foreign = self.answers.iter().map(cluster_of).find(|cluster| *cluster != cluster_of(topology));
-        let foreign = foreign.map(|other| {
-            format!("endpoints of two clusters: this is {:x}, another is {other:x}", cluster_of(topology))
-        });
+        let own = cluster_of(topology).unwrap_or_default();
+        let foreign = self.answers.iter().filter_map(cluster_of).find(|cluster| *cluster != own);
+        let foreign = foreign.map(|other| format!("endpoints of two clusters: this is {own:x}, another is {other:x}"));
         let problem = |text| Problem {
             text,
             command: "holdfastctl endpoint status".to_owned(),

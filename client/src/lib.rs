@@ -218,6 +218,7 @@ mod range;
 mod read;
 mod restore;
 pub mod retry;
+mod retry_queue;
 mod rt;
 mod session;
 mod snapshot;

@@ -19,16 +19,15 @@ use holdfast_proto::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
+use crate::retry_queue::{RetryQueue, Schedule};
+use crate::rt::Instant;
 use crate::{
     Client, Compare, Delete, Error, ExecutionStatus, Get, Order, Priority, Put, Session, SortBy, Txn, Update, rt,
 };
 
-/// Interval between two attempts while no server answers. Each attempt has the timeout of a request.
+/// Interval between two attempts while no server answers, and between checks for due removals. Each attempt has the
+/// timeout of a request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause before rejected removals are repeated. A permission, a switch or an alarm must change first.
-const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// It doubles up to this.
-const REJECTED_RETRY_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Whether only the key is deleted at the end, or the session too, because it was made for this key alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +49,9 @@ pub(crate) struct SessionKeys {
 #[derive(Debug, Default)]
 struct Orphans {
     /// With the create revision, if it is known.
-    waiting: BTreeSet<(Vec<u8>, Option<i64>)>,
+    waiting: RetryQueue<(Vec<u8>, Option<i64>)>,
     /// Their deletion may be executed at any time, so they must not hold a lock again.
     abandoned: BTreeSet<(Vec<u8>, i64)>,
-    /// The last pause before rejected removals were repeated. Zero once a removal has succeeded.
-    rejected_interval: Duration,
     is_task_running: bool,
     has_task_ever_run: bool,
 }
@@ -82,17 +79,11 @@ impl SessionKeys {
         *count == 0
     }
 
-    /// After `None`, the next orphan starts a new task.
-    fn next_orphan(&self) -> Option<(Vec<u8>, Option<i64>)> {
+    /// Returns whether the task ends, because it has no orphans left. The next one then starts a new task.
+    fn end_task_if_idle(&self) -> bool {
         let mut orphans = self.orphans.lock();
         orphans.is_task_running = !orphans.waiting.is_empty();
-        orphans.waiting.pop_first()
-    }
-
-    fn next_rejected_interval(&self) -> Duration {
-        let interval = &mut self.orphans.lock().rejected_interval;
-        *interval = (*interval * 2).clamp(REJECTED_RETRY_INTERVAL, REJECTED_RETRY_INTERVAL_MAX);
-        *interval
+        !orphans.is_task_running
     }
 
     fn end_deletion(&self, key: &[u8], created: i64) {
@@ -210,7 +201,7 @@ fn is_transient(error: &Error) -> bool {
 fn remove_later(session: &Session, key: Vec<u8>, created: Option<i64>) {
     let mut orphans = session.keys().orphans.lock();
     orphans.abandoned.extend(created.map(|created| (key.clone(), created)));
-    orphans.waiting.insert((key, created));
+    orphans.waiting.push((key, created), Schedule::new(Instant::now()));
     if !std::mem::replace(&mut orphans.is_task_running, true) {
         orphans.has_task_ever_run = true;
         rt::spawn_detached(remove_orphans(session.downgrade()));
@@ -219,34 +210,31 @@ fn remove_later(session: &Session, key: Vec<u8>, created: Option<i64>) {
 
 /// Holds the session only during one request, so that its owner can still end it.
 async fn remove_orphans(session: impl Fn() -> Option<Session>) {
-    let mut rejected = BTreeSet::new();
     loop {
         rt::sleep(RETRY_INTERVAL).await;
         let Some(session) = session() else { return };
-        let Some((key, created)) = session.keys().next_orphan() else { break };
+        if session.keys().end_task_if_idle() {
+            return;
+        }
+        let orphans = &session.keys().orphans;
+        let Some(((key, created), schedule)) = orphans.lock().waiting.pop_due(Instant::now()) else { continue };
         let result = match created {
             Some(created) => delete_key(&session, &key, created).await,
             None => abandon_if_unused(&session, &key).await,
         };
-        match result {
-            Ok(()) => session.keys().orphans.lock().rejected_interval = Duration::ZERO,
-            Err(error) if is_transient(&error) => remove_later(&session, key, created),
+        let schedule = match result {
+            Ok(()) => continue,
+            Err(error) if is_transient(&error) => schedule.after_failure(Instant::now()),
+            // The keys of a lost session end with its lease.
+            Err(_) if session.lost().now_or_never().is_some() => continue,
             Err(error) => {
-                if session.keys().orphans.lock().rejected_interval.is_zero() {
+                if !schedule.was_rejected() {
                     tracing::warn!(%error, key = %key.escape_ascii(), "lock key removal rejected, retrying");
                 }
-                rejected.insert((key, created));
+                schedule.after_rejection(Instant::now())
             }
-        }
-    }
-    if rejected.is_empty() {
-        return;
-    }
-    let Some(interval) = session().map(|session| session.keys().next_rejected_interval()) else { return };
-    rt::sleep(interval).await;
-    // The keys of a lost session end with its lease.
-    if let Some(session) = session().filter(|session| session.lost().now_or_never().is_none()) {
-        rejected.into_iter().for_each(|(key, created)| remove_later(&session, key, created));
+        };
+        orphans.lock().waiting.push((key, created), schedule);
     }
 }
 

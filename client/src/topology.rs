@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use holdfast_proto::etcdserverpb::StatusRequest;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::etcdserverpb::{ResponseHeader, StatusRequest};
 use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::{Availability, TopologyMember, TopologyRequest, TopologyResponse};
@@ -32,6 +32,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(150);
 pub(crate) const UNREACHABLE: &str = "unreachable";
 /// Health of a removed member that is still running.
 const REMOVED: &str = "removed";
+/// In the error of an advertised URL that leads elsewhere, as it may behind a tunnel.
+pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
 impl Client {
     /// The members by zone, and whether the cluster works, now and without any one zone. Any running member answers,
@@ -42,7 +44,7 @@ impl Client {
     /// than Holdfast.
     pub async fn topology(&self) -> Result<TopologyResponse, Error> {
         let given = self.endpoints();
-        let (mut seen, failed) = self.query_topology(&given).await;
+        let (mut seen, failed) = self.query_topology(&given, None).await;
         let Some(best) = best_view(&seen) else {
             return Err(retry::into_error(
                 RequestKind::Read,
@@ -53,7 +55,7 @@ impl Client {
             let is_given = |url: &String| given.iter().any(|known| url_of(known) == url_of(url));
             let others = best.members.iter().filter(|member| !member.client_urls.iter().any(is_given));
             let others: Vec<String> = others.filter_map(|member| member.client_urls.first().cloned()).collect();
-            let (more, _) = self.query_topology(&others).await;
+            let (more, _) = self.query_topology(&others, cluster_of(best)).await;
             seen.extend(more);
         }
         let mut best = best_view(&seen).cloned().unwrap_or_default();
@@ -63,9 +65,13 @@ impl Client {
     }
 
     /// The answers, and the most informative failure.
-    async fn query_topology(&self, endpoints: &[String]) -> (Vec<TopologyResponse>, Option<Status>) {
+    async fn query_topology(
+        &self,
+        endpoints: &[String],
+        cluster_id: Option<u64>,
+    ) -> (Vec<TopologyResponse>, Option<Status>) {
         let deadline = rt::Instant::now() + self.core.options.request_timeout.min(ANSWER_TIMEOUT);
-        let query = |endpoint| topology_at(&self.core, endpoint, TopologyRequest::default(), deadline);
+        let query = |endpoint| topology_at(&self.core, endpoint, cluster_id, TopologyRequest::default(), deadline);
         let response = join_all(endpoints.iter().map(String::as_str).map(query)).await;
         let (mut answers, mut failed) = (Vec::new(), None::<Status>);
         for answer in response {
@@ -82,9 +88,12 @@ impl Client {
 }
 
 /// The topology as seen by one member. Sent without a token, because tokens cannot be issued without a leader.
+///
+/// `cluster_id` is that of the cluster which has advertised `endpoint`. Another one gets no password or token.
 pub(crate) async fn topology_at(
     core: &ClientCore,
     endpoint: &str,
+    cluster_id: Option<u64>,
     mut request: TopologyRequest,
     deadline: rt::Instant,
 ) -> Result<TopologyResponse, Status> {
@@ -93,9 +102,16 @@ pub(crate) async fn topology_at(
     let mut connection = core.open(&slot, deadline.min(begun + CONNECT_TIMEOUT)).await?;
     let left = || deadline.saturating_duration_since(rt::Instant::now());
     let silent = |_| Status::new(Code::DeadlineExceeded, format!("no response: {endpoint}"));
+    let check_cluster = |header: Option<ResponseHeader>| match (header.unwrap_or_default().cluster_id, cluster_id) {
+        (found, Some(expected)) if found != expected => {
+            Err(not_connected(format_args!("{endpoint}: {OTHER_CLUSTER}: {found:x}, expected {expected:x}")))
+        }
+        _ => Ok(()),
+    };
     if core.has_identity() {
         let mut member = MaintenanceClient::new(connection.channel.clone());
         let status = rt::timeout(left(), member.status(StatusRequest {})).await.map_err(silent)??.into_inner();
+        check_cluster(status.header)?;
         if status.leader != 0 {
             connection = core.authenticate_connection(&slot, connection, deadline).await?;
             // A login waits for an election. The member would look frozen if its wait for the peers took the rest.
@@ -109,7 +125,13 @@ pub(crate) async fn topology_at(
     let mut request = tonic::Request::new(request);
     request.set_timeout(left());
     let answer = rt::timeout(left(), TopologyClient::new(connection.channel).topology(request)).await;
-    Ok(answer.map_err(silent)??.into_inner())
+    let answer = answer.map_err(silent)??.into_inner();
+    check_cluster(answer.header)?;
+    Ok(answer)
+}
+
+pub(crate) fn cluster_of(answer: &TopologyResponse) -> Option<u64> {
+    answer.header.map(|header| header.cluster_id)
 }
 
 /// A rejection explains more than a member that is not ready, and that more than a missing answer.

@@ -193,7 +193,7 @@ pub async fn key_after_a_rejected_unlock() {
         let unlocked = lock.expect("locked").unlock().await;
         assert!(matches!(unlocked, Err(Error::Rejected { .. })), "{unlocked:?}");
     }
-    // The client tries `a` first, so it has been rejected again when `b` is gone.
+    // The removal of `a`, which is still rejected, must not hold up that of `b`.
     for name in ["b", "a"] {
         queue_of(&root, name, 1).await;
         root.role_grant_permission("ann", Access::Readwrite, PermittedKeys::prefix(name)).await.expect("a permission");

@@ -1,5 +1,6 @@
 //! A member with data that is valid, but wrong: no checksum shows it, only the comparison with the other members.
 
+use std::net::TcpListener;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -82,10 +83,6 @@ pub async fn wrong_value_is_found_and_repaired() {
     replace_value(cluster.data_dir(1), "value-17", "value-71");
     cluster.restart(1).await;
     cluster.wait_serving_locally(1, WAIT_TIMEOUT).await;
-    let last = ["--endpoints", &cluster.endpoint(1), "audit"].map(str::to_owned);
-    let ran = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &last, "", LIMIT));
-    assert_eq!(ran.code, Some(INCOMPLETE), "the result from before its start: {}", ran.combined_output());
-    assert!(ran.combined_output().contains("`audit --now` compares"));
     let read = || async {
         let found =
             cluster.client_of(1, LIMIT).get("key/17").serializable().await.map_err(|error| error.to_string())?;
@@ -139,4 +136,35 @@ pub async fn lost_lease_and_role_are_found_and_repaired() {
     }
     expect_code(&cluster, &["--now"], EQUAL).await;
     churn.abort();
+}
+
+/// Behind a tunnel, an advertised URL may lead to another cluster, which must not get the operator's password.
+#[tokio::test(flavor = "multi_thread")]
+async fn last_audit_is_collected_without_the_advertised_urls() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    cluster.terminate(1).await;
+    expect_code(&cluster, &["--now"], INCOMPLETE).await;
+    let stranger = TcpListener::bind("127.0.0.1:0").expect("a port");
+    stranger.set_nonblocking(true).expect("a socket");
+    let url = format!("http://{}", stranger.local_addr().expect("an address"));
+    cluster.add_flag(1, &format!("--advertise-client-urls={url}"));
+    cluster.restart(1).await;
+    let wait_for_output = async |cluster: &ProcessCluster, command: &[&str], text: &str| {
+        let endpoint = format!("--endpoints={}", cluster.endpoint(1));
+        let args: Vec<_> = command.iter().map(|word| (*word).to_owned()).chain([endpoint]).collect();
+        until(WAIT_TIMEOUT, text, || async {
+            let ran = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", LIMIT));
+            if ran.combined_output().contains(text) { Ok(ran) } else { Err(ran.combined_output()) }
+        })
+        .await
+    };
+    wait_for_output(&cluster, &["member", "list"], &url).await;
+    wait_for_output(&cluster, &["audit"], "`audit --now` compares").await;
+    assert!(stranger.accept().is_err(), "connected to an advertised URL");
+    let last = cluster.client().last_audit().await.expect("an answer").result;
+    assert!(last.is_some_and(|last| last.commit_index > 0));
+
+    cluster.pause(2);
+    let ran = wait_for_output(&cluster, &["audit"], &format!("no result from {}, which", cluster.name(2))).await;
+    assert_eq!(ran.code, Some(INCOMPLETE), "the result from before its start: {}", ran.combined_output());
 }

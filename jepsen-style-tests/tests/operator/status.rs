@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use holdfast_client::{Client, JoinAs, Login, Options};
 use holdfast_jepsen::testbed::process::{
-    End, ProcessCluster, ProcessClusterSpec, Rule, expect_first_alert, expect_status,
+    End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, expect_first_alert, expect_status, holdfastctl_bin,
+    run, until,
 };
 use rand::Rng;
 
@@ -146,4 +147,32 @@ async fn new_member_does_not_report_earlier_membership_changes() {
     cluster.spawn(replaced);
     cluster.wait_caught_up_within(replaced, Duration::from_secs(60)).await;
     assert!(!cluster.log_text(replaced).contains("removed member"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advertised_url_of_another_cluster_gets_no_login_and_no_write() {
+    let other = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+    cluster.terminate(1).await;
+    cluster.add_flag(1, &format!("--advertise-client-urls={}", other.endpoint(0)));
+    cluster.restart(1).await;
+    let mut args = endpoints(&cluster, &[0]);
+    let texts = ["member unreachable for this client: n2", "leads to another cluster"];
+    expect_status(&args, 10, &texts).await;
+
+    let Login { user, password } = enable_auth(&cluster).await;
+    // It would reject the password, and `status` does not report a rejection beside a working leader.
+    let admin = other.client();
+    admin.user_add("root", None).await.expect("a user");
+    admin.user_grant_role("root", "root").await.expect("a role of a user");
+    admin.auth_enable().await.expect("authentication");
+    args.push(format!("--user={user}:{password}"));
+    expect_status(&args, 10, &texts).await;
+
+    args.extend(["gameday", "member", "n3"].map(str::to_owned));
+    until(WAIT_TIMEOUT, "a refused game day", || async {
+        let output = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT)).combined_output();
+        if output.contains("cluster ID mismatch") { Ok(()) } else { Err(output) }
+    })
+    .await;
 }

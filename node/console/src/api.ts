@@ -77,6 +77,7 @@ export interface Events {
 
 export interface Audit {
     result?: { finished_unix_s: Int64; bytes?: Int64; members?: { name?: string; result?: string }[] };
+    silent_members?: string[];
 }
 
 export interface Backup {

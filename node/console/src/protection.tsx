@@ -8,7 +8,16 @@ import { usePoll } from "./poll";
 
 const INTERVAL_MS = 5000;
 
-function audit({ result }: Audit) {
+function audit({ result, silent_members }: Audit) {
+    return (
+        <>
+            {auditResult(result)}
+            {silent_members && <p class="note">{silent_members.join(", ")} may have a newer result.</p>}
+        </>
+    );
+}
+
+function auditResult(result: Audit["result"]) {
     if (!result)
         return (
             <p class="note">

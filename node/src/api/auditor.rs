@@ -52,4 +52,12 @@ impl Auditor for AuditorService {
         self.ops.accept_audit_report(result, report.verified_members).await;
         Ok(Response::new(peer::Blank {}))
     }
+
+    async fn last_report(
+        &self,
+        request: Request<peer::LastReportRequest>,
+    ) -> Result<Response<peer::LastReportResponse>, Status> {
+        self.ops.peers().check(request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(peer::LastReportResponse { result: self.ops.last_audit() }))
+    }
 }

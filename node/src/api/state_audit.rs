@@ -37,7 +37,7 @@ impl StateAuditService {
 
     async fn answer_last(&self) -> Result<LastAuditResponse, Status> {
         let ops = self.context.ops();
-        Ok(LastAuditResponse { header: Some(ops.header()?), result: ops.last_audit() })
+        Ok(LastAuditResponse { header: Some(ops.header()?), ..ops.newest_audit().await })
     }
 }
 

@@ -138,8 +138,8 @@ impl Ops {
     }
 
     /// After a failed transfer, a damaged member needs a repair to lead again, and its log may keep the target from
-    /// being elected. So the target's state must be recent enough for that repair. A member that stops loses its
-    /// leadership in any case, so it takes any target.
+    /// being elected. So the target's state must be recent enough for that repair. Such damage stops apply, so a target
+    /// can catch up. A member that stops loses its leadership in any case, so it requires only the log.
     fn required_progress(&self) -> RequiredProgress {
         let needs_repair = self.replica().needs_repair_to_campaign() && !self.halt().is_stopping();
         RequiredProgress {

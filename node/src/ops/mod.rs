@@ -43,6 +43,7 @@ mod monitor;
 mod node_state;
 mod outcome_lookup;
 mod peer_clocks;
+mod peer_query;
 mod problem;
 mod proposal_queue;
 mod propose;

@@ -3,11 +3,8 @@
 //! Exit codes: 0 all members are equal; 10 a member has damaged or different data; 11 none has, but a member was not
 //! compared; 2 no member answered.
 
-use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write as _};
-use std::time::Duration;
 
-use futures::future::join_all;
 use holdfast_client::AuditPace;
 use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedRange, LastAuditResponse};
@@ -15,11 +12,7 @@ use holdfast_client::proto::v1::{AuditResult, AuditedRange, LastAuditResponse};
 use crate::Session;
 use crate::args::{self, AuditArgs};
 use crate::failure::{Failure, warn};
-use crate::member::known_members;
 use crate::output::{AuditOutcome, go};
-
-/// For each member's last result, once one member has answered.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn audit(session: &Session, args: AuditArgs) -> Result<(), Failure> {
     let is_new = args.now;
@@ -58,36 +51,16 @@ async fn run(session: &Session, args: AuditArgs) -> Result<AuditOutcome, Failure
     Ok(AuditOutcome { result: audited?, ranges })
 }
 
-/// Queries all members, because one that was restarted or frozen has no result, or an old one.
-async fn newest_result(session: &Session) -> Result<Option<AuditResult>, Failure> {
-    let first = session.client.last_audit().await?;
-    let members = known_members(session).await.map(|list| list.members).unwrap_or_else(|_| {
-        warn("Note: no member list; other members may have a newer result");
-        Vec::new()
-    });
-    let advertised = members.into_iter().filter_map(|member| member.client_ur_ls.into_iter().next());
-    let urls: BTreeSet<String> = advertised.chain(session.endpoints.clone()).collect();
-    let cluster_of = |answer: &LastAuditResponse| answer.header.map(|header| header.cluster_id);
-    let query = async |url: &str| {
-        let answer = session.client_of(url).ok()?.with_timeout(MEMBER_TIMEOUT).last_audit().await;
-        // Behind a tunnel, an advertised URL may lead to another cluster.
-        answer.ok().filter(|answer| cluster_of(answer) == cluster_of(&first))
-    };
-    let answers = join_all(urls.iter().map(|url| query(url))).await;
-    for (url, _) in urls.iter().zip(&answers).filter(|(_, answer)| answer.is_none()) {
-        warn(&format!("Note: no result from {url}; it may have a newer one"));
-    }
-    let results = answers.into_iter().filter_map(|answer| answer?.result).chain(first.result);
-    // By the clocks of the members that led the audits. On a tie, the worse result counts.
-    Ok(results.max_by_key(|result| (result.finished_unix_s, result.started_unix_s, worst(result))))
-}
-
 fn worst(result: &AuditResult) -> Option<MemberResult> {
     result.members.iter().map(|member| member.result()).max()
 }
 
 async fn last(session: &Session) -> Result<AuditOutcome, Failure> {
-    let Some(result) = newest_result(session).await? else {
+    let LastAuditResponse { result, silent_members, .. } = session.client.last_audit().await?;
+    if !silent_members.is_empty() {
+        warn(&format!("Note: no result from {}, which may have a newer one", silent_members.join(", ")));
+    }
+    let Some(result) = result else {
         return Err(Failure::error("no audit yet: the first one begins 10 minutes after a start; use --now"));
     };
     let AuditResult { differences, .. } = &result;

@@ -229,7 +229,7 @@ pub(crate) async fn gameday(session: &Session, args: GamedayArgs) -> Result<(), 
     if let reasons @ [_, ..] = obstacles(&topology).as_slice() {
         return Err(not_started(reasons));
     }
-    let client = session.client_of_members(&topology)?;
+    let client = session.client_of_members(&topology).await?;
     let experiment = Experiment { client: &client, args: &args, targets: args.targets(&topology)? };
     if let Some(reason) = experiment.risk(&topology) {
         return Err(not_started(&[reason]));

@@ -60,5 +60,9 @@ pub(crate) async fn move_leader(session: &Session, args: MoveLeaderArgs) -> Resu
     let target = member_id(&args.target)?;
     let before = session.client.find_leader().await.unwrap_or_default();
     session.client.move_leader(target).await?;
+    // The line on stdout stays that of etcdctl.
+    if before == target {
+        warn(&format!("Note: {target:x} was the leader already"));
+    }
     output::line(&format!("Leadership transferred from {before:x} to {target:x}"))
 }

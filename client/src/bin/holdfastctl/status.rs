@@ -42,7 +42,8 @@ pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Fa
         let known = client.endpoints();
         let is_new = |member: &TopologyMember| member.client_urls.first().is_some_and(|url| !known.contains(url));
         if let Some(topology) = diagnosis.topology.filter(|topology| topology.members.iter().any(is_new)) {
-            client = session.client_of_members(&topology)?;
+            // `diagnose` skips or reports a URL of another cluster.
+            client = session.client_of_members(&topology).await.unwrap_or(client);
         }
     }
 }

@@ -20,8 +20,10 @@ use holdfast_node::raft::{MemberList, Timing};
 use holdfast_node::storage::{BufferedEngineFactory, MemoryEngineFactory};
 use holdfast_node::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
 use holdfast_node::{mvcc, rt};
+use holdfast_proto::etcdserverpb::MoveLeaderRequest;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
+use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
@@ -269,6 +271,13 @@ impl SimCluster {
     /// For use on the client's machine.
     pub fn kv(index: NodeIndex) -> KvClient<rt::Channel> {
         KvClient::new(Self::channel(index))
+    }
+
+    /// Calls MoveLeader from the client's machine.
+    pub(super) async fn move_leader(&self, leader: NodeIndex, target: NodeIndex) -> Result<(), tonic::Status> {
+        let request = MoveLeaderRequest { target_id: self.server(target).expect("it runs").ops().member_id().0 };
+        let moving = async move { MaintenanceClient::new(Self::channel(leader)).move_leader(request).await };
+        self.client().spawn(moving).await.expect("the client runs").map(drop)
     }
 
     pub(super) fn server(&self, index: NodeIndex) -> Option<Arc<Node>> {

@@ -6,8 +6,7 @@ use holdfast_node::ops::{Deadline, TransferReason};
 use holdfast_node::rt::nemesis;
 use holdfast_node::types::LeaseId;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
-use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::etcdserverpb::{LeaseGrantRequest, MoveLeaderRequest, PutRequest};
+use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use madsim::net::NetSim;
 use madsim::time::{sleep, timeout};
 
@@ -211,10 +210,8 @@ pub async fn hung_followers(trace: Trace) {
 pub async fn lost_transfer(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, [target, _]) = start(&trace, &mut acked).await;
-    let request = MoveLeaderRequest { target_id: cluster.server(target).expect("it runs").ops().member_id().0 };
     nemesis::set_disk_stalled(cluster.machine_id(target), true);
-    let moving = async move { MaintenanceClient::new(SimCluster::channel(leader)).move_leader(request).await };
-    let status = cluster.client().spawn(moving).await.expect("the client runs").expect_err("the target cannot lead");
+    let status = cluster.move_leader(leader, target).await.expect_err("the target cannot lead");
     let elected = cluster.wait_leader(Some(target)).await;
     assert_eq!(status.code(), tonic::Code::FailedPrecondition, "{status}");
     assert!(status.message().contains(&format!("n{} was elected instead", elected + 1)), "{status}");

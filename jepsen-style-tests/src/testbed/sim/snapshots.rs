@@ -7,8 +7,7 @@ use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
 use holdfast_node::storage::{Batch, Column};
-use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_proto::etcdserverpb::{MoveLeaderRequest, PutRequest};
+use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::net::NetSim;
 use madsim::time::sleep;
 
@@ -202,9 +201,7 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
     ops.store().engine().write(batch).expect("a write");
     let _any_outcome = put("damaged");
     wait_for(&cluster, "damage", |_| ops.replica().needs_repair_to_campaign()).await;
-    let request = MoveLeaderRequest { target_id: cluster.server(follower).expect("it runs").ops().member_id().0 };
-    let moving = async move { MaintenanceClient::new(SimCluster::channel(leader)).move_leader(request).await };
-    let status = cluster.client().spawn(moving).await.expect("the client runs").expect_err("the target is behind");
+    let status = cluster.move_leader(leader, follower).await.expect_err("the target is behind");
     assert!(status.message().contains("bad leader transferee"), "{status}");
     sleep(Duration::from_secs(3)).await;
     assert_eq!(cluster.leader(), Some(leader));

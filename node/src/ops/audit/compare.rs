@@ -109,6 +109,16 @@ pub fn verified_members(result: &AuditResult) -> Vec<u64> {
     result.members.iter().filter(|member| member.result() == MemberResult::Equal).map(|member| member.id).collect()
 }
 
+/// By commit index, and then by the clocks. Only by the clocks if an earlier version, which sets no index, led one of
+/// the audits. On a tie, the worse result counts.
+pub fn newest_result(results: Vec<AuditResult>) -> Option<AuditResult> {
+    let has_indexes = results.iter().all(|result| result.commit_index > 0);
+    results.into_iter().max_by_key(|result| {
+        let worst = result.members.iter().map(|member| member.result()).max();
+        (has_indexes.then_some(result.commit_index), result.finished_unix_s, worst)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -224,5 +234,13 @@ mod tests {
         assert!(result.members[0].detail.starts_with("keys only"));
         add_range(&mut result, &range(true, MemberResult::Different));
         assert!(verified_members(&result).is_empty());
+    }
+
+    #[test]
+    fn results_are_ordered_by_the_log_before_the_clocks() {
+        let result =
+            |commit_index, finished_unix_s| AuditResult { commit_index, finished_unix_s, ..Default::default() };
+        assert_eq!(newest_result(vec![result(9, 200), result(9, 100), result(7, 5000)]), Some(result(9, 200)));
+        assert_eq!(newest_result(vec![result(0, 200), result(9, 100)]), Some(result(0, 200)), "an earlier version");
     }
 }

@@ -27,13 +27,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_client::AuditorClient;
-use holdfast_proto::v1::AuditResult;
 use holdfast_proto::v1::audited_member::Result as MemberResult;
+use holdfast_proto::v1::{AuditResult, LastAuditResponse};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use self::compare::{has_difference, unequal_members, verified_members};
+use self::compare::{has_difference, newest_result, unequal_members, verified_members};
 use self::metadata::MetadataHashes;
+use super::peer_query::PeerAnswers;
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
 use crate::apply::Markers;
@@ -138,6 +139,22 @@ impl Ops {
         self.inner.audit.last.lock().as_ref().map(|last| last.result.clone())
     }
 
+    /// The newest result of all members, because one that was restarted or frozen has none, or an old one. Sets no
+    /// header.
+    pub async fn newest_audit(&self) -> LastAuditResponse {
+        let query = |member| async move {
+            let request = peer::LastReportRequest { envelope: Some(self.peers().envelope(member)) };
+            Ok(self.auditor_of(MemberId(member))?.last_report(request).await?.into_inner().result)
+        };
+        let PeerAnswers { answers, silent_members } = self.query_peers(query).await;
+        let result = newest_result(answers.into_iter().flatten().chain(self.last_audit()).collect());
+        LastAuditResponse { header: None, result, silent_members }
+    }
+
+    fn auditor_of(&self, member: MemberId) -> Result<AuditorClient<rt::Channel>, tonic::Status> {
+        self.peers().channel_to(member.0, Purpose::Forwarding).map(AuditorClient::new)
+    }
+
     /// Resolves when an audit of all keys has ended since the last call.
     pub async fn wait_for_audit(&self) {
         self.inner.audit.completed.notified().await;
@@ -181,6 +198,8 @@ impl Ops {
                 "members differ without a verified majority"
             );
         }
+        let unverified = result.members.iter().filter(|member| !verified.contains(&member.id));
+        let unverified = unverified.map(|member| self.peers().name_or_id(member.id)).collect::<Vec<_>>().join(",");
         tracing::info!(
             event = "audit",
             ranges = result.ranges,
@@ -188,6 +207,7 @@ impl Ops {
             bytes = result.bytes,
             verified = verified.len(),
             members = result.members.len(),
+            unverified = Some(unverified).filter(|names| !names.is_empty()),
             took_s = result.finished_unix_s - result.started_unix_s,
             "members compared"
         );
@@ -203,10 +223,8 @@ impl Ops {
             result: Some(result.clone()),
             verified_members: verified.to_vec(),
         };
-        let sent = async {
-            let mut client = AuditorClient::new(self.peers().channel_to(member.0, Purpose::Forwarding)?);
-            client.report(with_timeout(report, Deadline::after(REPORT_TIMEOUT))).await
-        };
+        let sent =
+            async { self.auditor_of(member)?.report(with_timeout(report, Deadline::after(REPORT_TIMEOUT))).await };
         if let Ok(Err(error)) = rt::timeout(REPORT_TIMEOUT, Box::pin(sent)).await {
             let peer_name = self.peers().name_of(member);
             tracing::debug!(peer_id = %member, peer_name, %error, "audit result not sent");

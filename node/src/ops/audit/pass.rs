@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_proto::peer;
-use holdfast_proto::peer::auditor_client::AuditorClient;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
 use parking_lot::Mutex;
 
@@ -17,7 +16,7 @@ use crate::env::safety_events::{self, SafetyEvent};
 use crate::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
 use crate::ops::propose::with_timeout;
 use crate::ops::{Deadline, Ops, OpsError};
-use crate::raft::{MemberList, Purpose};
+use crate::raft::MemberList;
 use crate::types::{KeyRange, MemberId, Revision};
 use crate::{rt, state};
 
@@ -77,7 +76,9 @@ impl AuditPass {
 
     /// Complete once [`AuditPass::next`] has returned `None`.
     pub fn finish(self) -> AuditResult {
-        AuditResult { finished_unix_s: unix_s(), ..self.result }
+        let status = self.ops.status();
+        let commit_index = status.committed_index.max(status.leader_committed_index);
+        AuditResult { finished_unix_s: unix_s(), commit_index, ..self.result }
     }
 
     /// Compares the first part of `chunk`, and keeps the rest.
@@ -229,9 +230,7 @@ impl AuditPass {
         request: HashRequest,
         deadline: Deadline,
     ) -> Result<peer::HashChunkResponse, tonic::Status> {
-        let peers = self.ops.peers();
-        let mut client = AuditorClient::new(peers.channel_to(member.0, Purpose::Forwarding)?);
-        let envelope = peers.envelope(member.0);
+        let (mut client, envelope) = (self.ops.auditor_of(member)?, self.ops.peers().envelope(member.0));
         let response = match request {
             HashRequest::Chunk(chunk) => {
                 client.hash_chunk(with_timeout(request_to_wire(envelope, chunk), deadline)).await

@@ -7,7 +7,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use holdfast_proto::peer::monitor_client::MonitorClient;
 use holdfast_proto::peer::{JournalCursor, MemberTrafficRequest, NewEventsRequest};
 use holdfast_proto::v1::{MemberTraffic, TrafficResponse};
@@ -23,8 +22,6 @@ use crate::rt;
 use crate::types::MemberId;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
-/// So that operators get an answer in a second, also if a member is frozen.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(600);
 const ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Cheap to clone.
@@ -90,16 +87,9 @@ impl Monitor {
 
     /// Returns the names of the members that did not answer.
     pub async fn fetch_new_events(&self) -> Vec<String> {
-        let peers = self.ops().peers();
-        let others = peers.others();
+        let others = self.ops().peers().others();
         self.inner.cursors.lock().retain(|member, _| others.contains(member));
-        let fetch = async |member: u64| {
-            let fetched = rt::timeout(ANSWER_TIMEOUT, Box::pin(self.fetch_from(member))).await;
-            (!matches!(fetched, Ok(Ok(())))).then(|| peers.name_or_id(member))
-        };
-        let mut silent: Vec<String> = join_all(others.into_iter().map(fetch)).await.into_iter().flatten().collect();
-        silent.sort();
-        silent
+        self.ops().query_peers(|member| self.fetch_from(member)).await.silent_members
     }
 
     async fn fetch_from(&self, member: u64) -> Result<(), Status> {
@@ -129,13 +119,12 @@ impl Monitor {
     /// Of all members that answer, without a header.
     pub async fn traffic(&self, period: Range<u64>) -> TrafficResponse {
         let (peers, from_unix_s, to_unix_s) = (self.ops().peers(), period.start, period.end);
-        let query = async |member: u64| {
+        let query = |member| async move {
             let request = MemberTrafficRequest { envelope: Some(peers.envelope(member)), from_unix_s, to_unix_s };
-            let mut client = self.client_of(member).ok()?;
-            Some(rt::timeout(ANSWER_TIMEOUT, Box::pin(client.traffic(request))).await.ok()?.ok()?.into_inner())
+            Ok(self.client_of(member)?.traffic(request).await?.into_inner())
         };
-        let others = join_all(peers.others().into_iter().map(query)).await;
-        let mut members: Vec<_> = others.into_iter().flatten().chain([self.own_traffic(&period)]).collect();
+        let mut members = self.ops().query_peers(query).await.answers;
+        members.push(self.own_traffic(&period));
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let step_s = u32::try_from(traffic::step_s(&period)).unwrap_or(u32::MAX);
         TrafficResponse { header: None, from_unix_s, to_unix_s, step_s, members }

@@ -285,7 +285,7 @@ pub(crate) async fn upgrade(session: &Session, command: UpgradeCommand) -> Resul
     };
     let topology = plan(session, args.member_timeout).await?;
     topology.members.iter().try_for_each(shell::check_member).map_err(Failure::error)?;
-    let client = session.client_of_members(&topology)?;
+    let client = session.client_of_members(&topology).await?;
     let maintenance = Maintenance::begin(&client, "upgrade").await?;
     let canary = maintenance.canary(client.clone());
     let has_abandoned_command = Cell::new(false);
