@@ -130,6 +130,11 @@ fn renewal_on_isolated_leader_under_many_seeds() {
 }
 
 #[test]
+fn replay_before_background_reads_under_many_seeds() {
+    under_many_seeds(sim::replay_before_background_reads);
+}
+
+#[test]
 fn lease_across_repair_under_many_seeds() {
     under_many_seeds(sim::lease_across_repair);
 }

@@ -150,7 +150,7 @@ async fn new_member_does_not_report_earlier_membership_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn advertised_url_of_another_cluster_gets_no_login_and_no_write() {
+async fn advertised_url_of_another_cluster_gets_no_login_and_stops_a_game_day() {
     let other = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
     cluster.terminate(1).await;
@@ -172,6 +172,7 @@ async fn advertised_url_of_another_cluster_gets_no_login_and_no_write() {
     args.extend(["gameday", "member", "n3"].map(str::to_owned));
     until(WAIT_TIMEOUT, "a refused game day", || async {
         let output = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT)).combined_output();
+        assert!(!output.contains("--allow-gameday"), "it has tried to inject a fault: {output}");
         if output.contains("cluster ID mismatch") { Ok(()) } else { Err(output) }
     })
     .await;

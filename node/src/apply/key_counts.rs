@@ -20,6 +20,14 @@ const LOCKED_LEASES_MAX: usize = 1024;
 /// After a failed count.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The counts that one scan yields.
+#[derive(Clone, Copy, Debug)]
+pub enum CountScope {
+    /// Urgent, because expiry is slow without them.
+    Leases,
+    Total,
+}
+
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct KeyCounts {
@@ -77,12 +85,23 @@ impl KeyCounts {
     /// Starts to count a new state. `state_lock` is locked during every change of it.
     pub fn recount(&self, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
         let state_id = self.reset();
+        for scope in [CountScope::Leases, CountScope::Total] {
+            self.spawn_count(state_id, scope, engine, state_lock);
+        }
+    }
+
+    /// The same for the state that the member has started with. Does nothing if that was replaced meanwhile.
+    pub fn count_initial_state(&self, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
+        self.spawn_count(Counts::default().state_id, scope, engine, state_lock);
+    }
+
+    fn spawn_count(&self, state_id: u64, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
         // Weak, so that the wait for a retry does not keep the state open.
         let (this, engine, state_lock) = (self.clone(), Arc::downgrade(engine), Arc::clone(state_lock));
         rt::spawn(async move {
             while let Some(engine) = engine.upgrade().filter(|_| this.counts.lock().state_id == state_id) {
                 let (this, state_lock) = (this.clone(), Arc::clone(&state_lock));
-                match rt::spawn_blocking(move || this.count(state_id, &*engine, &state_lock)).await {
+                match rt::spawn_blocking(move || this.count(state_id, scope, &*engine, &state_lock)).await {
                     // The repair of a corrupt state starts a new count.
                     Ok(Ok(()) | Err(EngineError::Corrupt { .. })) | Err(_) => return,
                     Ok(Err(error)) => {
@@ -103,19 +122,33 @@ impl KeyCounts {
         state_id
     }
 
-    pub(crate) fn count(&self, state_id: u64, engine: &dyn Engine, state_lock: &Mutex<()>) -> Result<(), EngineError> {
+    pub(crate) fn count(
+        &self,
+        state_id: u64,
+        scope: CountScope,
+        engine: &dyn Engine,
+        state_lock: &Mutex<()>,
+    ) -> Result<(), EngineError> {
         let unchanged = state_lock.lock();
         let view = engine.view();
-        // The view has the changes so far.
-        self.change(state_id, |counts| *counts = Counts { state_id, ..Counts::default() });
-        drop(unchanged);
-        // First, because they are fewer, and expiry is slow without them.
-        for some in lease::key_counts(&*view)?.chunks(LOCKED_LEASES_MAX) {
-            self.change(state_id, |counts| counts.add_to_leases(some));
+        // The view has the changes so far, so the recorded ones are discarded.
+        match scope {
+            CountScope::Leases => {
+                let mut changes = BTreeMap::new();
+                self.change(state_id, |counts| changes = std::mem::take(&mut counts.by_lease));
+                drop((unchanged, changes));
+                for some in lease::key_counts(&*view)?.chunks(LOCKED_LEASES_MAX) {
+                    self.change(state_id, |counts| counts.add_to_leases(some));
+                }
+                self.change(state_id, |counts| counts.has_leases = true);
+            }
+            CountScope::Total => {
+                self.change(state_id, |counts| counts.total = 0);
+                drop(unchanged);
+                let total = count_all(&*view)?;
+                self.change(state_id, |counts| (counts.total, counts.has_total) = (counts.total + total, true));
+            }
         }
-        self.change(state_id, |counts| counts.has_leases = true);
-        let total = count_all(&*view)?;
-        self.change(state_id, |counts| (counts.total, counts.has_total) = (counts.total + total, true));
         Ok(())
     }
 
@@ -128,6 +161,7 @@ impl KeyCounts {
     }
 }
 
+/// A scan with these bounds does not fill the block cache (`storage/rocks/view.rs`).
 fn count_all(view: &dyn View) -> Result<i64, EngineError> {
     let mut keys = 0;
     view.scan(Column::Current, Scan { from: b"", to: None, backwards: false }, &mut |_, _| {

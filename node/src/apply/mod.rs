@@ -41,7 +41,7 @@ use crate::storage::{CachedRows, RowCache, Store};
 use crate::types::{LogId, MemberId};
 use crate::watch::WatchHub;
 pub use corrupt_entries::CorruptEntries;
-pub use key_counts::KeyCounts;
+pub use key_counts::{CountScope, KeyCounts};
 pub use markers::{MarkerPause, Markers};
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
 pub use slow_log::SlowLog;
@@ -192,7 +192,7 @@ impl Applier {
         if !mutant_active!(CacheOutlivesSnapshot) {
             self.row_cache.clear();
         }
-        self.count_keys();
+        self.key_counts.recount(&engine, &self.state_lock);
         self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.update(&auth);
         self.policy.update(policy);
@@ -210,11 +210,6 @@ impl Applier {
             self.pending_parts.forget_all(applied);
         }
         Ok(())
-    }
-
-    /// In the background.
-    pub fn count_keys(&self) {
-        self.key_counts.recount(&self.store.engine(), &self.state_lock);
     }
 
     fn publish_applied(&self, last: LogId) {

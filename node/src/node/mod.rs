@@ -431,6 +431,7 @@ async fn build(
         space_metrics: metrics.space.clone(),
         state_metrics: metrics.state.clone(),
     });
+    io.halt.supervise_job("key-count", ops.clone().count_initial_keys(Arc::clone(&applier.state_lock)));
     start_file_tasks(settings, io, &resolved.identity, &ops);
     let Some(settings) = settings.archive.clone() else { return Ok((ops, None)) };
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));

@@ -11,7 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::{Deadline, Ops};
+use crate::apply::CountScope;
 use crate::auth::AuthState;
 use crate::rt;
 use crate::storage::Store;
@@ -22,6 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The wait of later requests. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
+/// For this long after the start, background reads of the whole state wait for the replay.
+const BACKGROUND_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Each flush writes new files, so a script that adds many users shares them.
 const AUTH_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,6 +72,21 @@ impl Ops {
             // Boxed, because the future of every call contains this one.
             Box::pin(rt::sleep(POLL_INTERVAL)).await;
         }
+    }
+
+    /// Delays a background read of the whole state, which would take processor and disk time from the replay.
+    pub async fn yield_to_replay(&self) {
+        while self.is_replaying() && rt::elapsed_since(self.inner.log_replay.started_at) < BACKGROUND_DELAY_MAX {
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Starts the first count of the keys. `state_lock` is locked during every change of the state.
+    pub async fn count_initial_keys(self, state_lock: Arc<Mutex<()>>) {
+        let count = |scope| self.key_counts().count_initial_state(scope, &self.store().engine(), &state_lock);
+        count(CountScope::Leases);
+        self.yield_to_replay().await;
+        count(CountScope::Total);
     }
 
     /// Whether apply may wait for a repair or for disk space.

@@ -121,7 +121,6 @@ fn start_log_and_apply(
     .map_err(|error| RaftStopped(format!("wal thread start failed: {error}")))?;
     deps.halt
         .supervise_job("held-purges", deps.purge_hold.clone().run(Arc::downgrade(&deps.log), store.flusher_queue()));
-    applier.count_keys();
     let (worker, committed) = ApplyWorker::new(applier, Arc::clone(&deps.log), metrics);
     let started = deps.halt.supervise_worker("apply", worker.run());
     started.map_err(|error| RaftStopped(format!("apply thread start failed: {error}")))?;

@@ -8,6 +8,7 @@
 //! failure   error messages and exit codes
 //! ```
 
+mod advertised;
 mod advice;
 mod args;
 mod audit;
@@ -45,8 +46,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use futures::future::join_all;
-use holdfast_client::proto::v1::TopologyResponse;
 use holdfast_client::{Client, Options};
 
 use args::{Cli, Command, Globals};
@@ -64,8 +63,6 @@ struct Session {
 
 /// Minimum timeout of a single request, however much of the command's time is used up.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// A member that is silent for this long may be down, which must not stop a command.
-const CLUSTER_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Session {
     fn open(globals: Globals) -> Result<Self, Failure> {
@@ -75,25 +72,6 @@ impl Session {
         let client = globals.request.apply(Client::connect(endpoints.clone(), options.clone())?);
         let printer = Printer::new(globals.write_out, globals.byte_style());
         Ok(Self { client, globals, options, endpoints, printer, begun: Instant::now() })
-    }
-
-    /// A client of all members too, for commands that outlast the given endpoints. Fails if an advertised URL leads to
-    /// another cluster, as it may behind a tunnel.
-    async fn client_of_members(&self, topology: &TopologyResponse) -> Result<Client, Failure> {
-        let urls: Vec<_> = topology.members.iter().filter_map(|member| member.client_urls.first().cloned()).collect();
-        // Status needs no login.
-        let client = self.client.with_timeout(CLUSTER_CHECK_TIMEOUT);
-        let expected = topology.header.unwrap_or_default().cluster_id;
-        for (url, status) in urls.iter().zip(join_all(urls.iter().map(|url| client.status(url))).await) {
-            let found = status.ok().and_then(|status| status.header).map(|header| header.cluster_id);
-            if let Some(found) = found.filter(|found| *found != expected) {
-                return Err(Failure::error(format!(
-                    "cluster ID mismatch: the advertised URL {url} leads to {found:x}, not {expected:x}; run this \
-                     command where the URLs of `member list` reach these members"
-                )));
-            }
-        }
-        Ok(Client::connect(urls.into_iter().chain(self.endpoints.clone()), self.options.clone())?)
     }
 
     /// A client for only one endpoint, with the remaining time of the command.

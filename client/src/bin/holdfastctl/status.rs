@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::Diagnosis;
-use holdfast_client::proto::v1::{Availability, TopologyMember};
+use holdfast_client::proto::v1::Availability;
 
 use crate::Session;
 use crate::failure::Failure;
@@ -39,11 +39,8 @@ pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Fa
             return outcome(&diagnosis);
         }
         // The given members may be the next to fail.
-        let known = client.endpoints();
-        let is_new = |member: &TopologyMember| member.client_urls.first().is_some_and(|url| !known.contains(url));
-        if let Some(topology) = diagnosis.topology.filter(|topology| topology.members.iter().any(is_new)) {
-            // `diagnose` skips or reports a URL of another cluster.
-            client = session.client_of_members(&topology).await.unwrap_or(client);
+        if let Some(topology) = &diagnosis.topology {
+            client = session.add_members(client, topology).await?;
         }
     }
 }

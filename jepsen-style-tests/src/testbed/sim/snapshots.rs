@@ -7,6 +7,7 @@ use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
 use holdfast_node::storage::{Batch, Column};
+use holdfast_node::types::LeaseId;
 use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::net::NetSim;
 use madsim::time::sleep;
@@ -208,6 +209,26 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
     nemesis::set_stalled_thread(cluster.machine_id(follower), None);
     cluster.restart((leader + 2) % 3);
     wait_within(REPAIR_TIME_MAX, &cluster, "a repair", |_| ops.store().damage().is_none()).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// A restarted member applies its log before it counts its keys and verifies its files.
+pub async fn replay_before_background_reads(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, follower) = start(&trace, &mut acked).await;
+    nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
+    put_without(&cluster, follower, 1000..1003, &mut acked).await;
+    sleep(Duration::from_millis(500)).await;
+    cluster.kill(follower);
+    cluster.restart(follower);
+    sleep(Duration::from_secs(10)).await;
+    let [ops, reference] = [follower, leader].map(|node| cluster.server(node).expect("it runs").ops().clone());
+    let progress = || (ops.key_counts().total(), ops.state_metrics().verified_at.get() > 0);
+    assert_eq!(progress(), (None, false));
+    assert_eq!(ops.key_counts().of_lease(LeaseId(1)), Some(0), "leases are counted at once");
+    nemesis::set_stalled_thread(cluster.machine_id(follower), None);
+    let keys = reference.key_counts().total().expect("counted");
+    wait_for(&cluster, "count and verification", |_| progress() == (Some(keys), true)).await;
     check_everything(&cluster, &trace, &acked).await;
 }
 

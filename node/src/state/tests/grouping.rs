@@ -5,7 +5,7 @@ use holdfast_proto::log;
 use parking_lot::Mutex;
 
 use super::rows;
-use crate::apply::KeyCounts;
+use crate::apply::{CountScope, KeyCounts};
 use crate::lease;
 use crate::rt::TestRng;
 use crate::state::{CommittedEntry, CommittedPayload, RevisionEvents, StateMachine, command};
@@ -53,19 +53,24 @@ fn key_counts_follow_the_state() {
     for seed in 0..200 {
         let (mut rng, engine) = (TestRng::new(seed), super::engine());
         let (counts, counted_at) = (KeyCounts::default(), 1 + rng.below(20));
+        let total_counted_at = counted_at + rng.below(5);
         for index in 1..=30 {
             let mut effects = StateMachine::default().apply(&*engine.view(), &[entry(&mut rng, index)]).unwrap();
             engine.write(std::mem::take(&mut effects.batch)).unwrap();
             counts.record(&effects);
             if index == counted_at {
                 assert_eq!((counts.total(), counts.of_lease(LeaseId(1))), (None, None));
-                counts.count(0, &*engine, &Mutex::default()).unwrap();
+                counts.count(0, CountScope::Leases, &*engine, &Mutex::default()).unwrap();
+            }
+            if index == total_counted_at {
+                counts.count(0, CountScope::Total, &*engine, &Mutex::default()).unwrap();
             }
             let view = engine.view();
             for id in (0..10).map(LeaseId).filter(|_| index >= counted_at) {
                 let keys = lease::attached_keys(&*view, id).unwrap().len() as u64;
                 assert_eq!(counts.of_lease(id), Some(keys), "seed {seed}");
-                assert_eq!(counts.total(), Some(rows(&*view, Column::Current).len() as u64), "seed {seed}");
+                let total = (index >= total_counted_at).then(|| rows(&*view, Column::Current).len() as u64);
+                assert_eq!(counts.total(), total, "seed {seed}");
                 leased_keys += keys;
             }
         }

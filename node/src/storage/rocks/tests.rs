@@ -397,3 +397,17 @@ fn multi_get_of_neighbors_in_the_history_equals_single_lookups() {
     }
     assert!(PerfContext::default().metric(PerfMetric::IterReadBytes) > 0, "no iterator was used");
 }
+
+#[test]
+fn scan_of_all_current_rows_does_not_fill_the_cache() {
+    let dir = TempDir::new().unwrap();
+    let (engine, mut batch) = (open(&dir.path().join("state")), Batch::default());
+    batch.put(Column::Current, "key", "row");
+    engine.write(batch).and_then(|()| engine.flush()).unwrap();
+    let is_cached_after_scan = |from: &str| {
+        let (view, scan) = (engine.view(), Scan { from: from.as_bytes(), to: None, backwards: false });
+        view.scan(Column::Current, scan, &mut |_, _| ControlFlow::Continue(())).unwrap();
+        view.get_cached(Column::Current, b"key").is_ok()
+    };
+    assert_eq!(["", "k"].map(is_cached_after_scan), [false, true]);
+}

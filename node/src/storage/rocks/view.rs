@@ -102,8 +102,10 @@ impl View for RocksView<'_> {
             return Ok(());
         }
         let mut read = ReadOptions::default();
-        // GC and slow watchers read history once, and would displace the blocks that other reads need.
-        read.fill_cache(column != Column::History);
+        // GC, slow watchers and the count of all keys read each block once, and would displace those of other reads.
+        let is_whole_column = scan.from.is_empty() && scan.to.is_none();
+        let is_read_once = column == Column::History || (column == Column::Current && is_whole_column);
+        read.fill_cache(!is_read_once);
         read.set_iterate_lower_bound(scan.from);
         if let Some(to) = scan.to {
             read.set_iterate_upper_bound(to);
