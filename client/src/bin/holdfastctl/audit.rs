@@ -61,7 +61,7 @@ async fn last(session: &Session) -> Result<AuditOutcome, Failure> {
         warn(&format!("Note: no result from {}, which may have a newer one", silent_members.join(", ")));
     }
     let Some(result) = result else {
-        return Err(Failure::error("no audit yet: the first one begins 10 minutes after a start; use --now"));
+        return Err(Failure::error("no audit yet since the members started: one begins after 10 minutes; use --now"));
     };
     let AuditResult { differences, .. } = &result;
     Ok(AuditOutcome { ranges: differences.clone(), result })
