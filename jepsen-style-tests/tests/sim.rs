@@ -130,8 +130,8 @@ fn renewal_on_isolated_leader_under_many_seeds() {
 }
 
 #[test]
-fn replay_before_background_reads_under_many_seeds() {
-    under_many_seeds(sim::replay_before_background_reads);
+fn replay_before_ready_under_many_seeds() {
+    under_many_seeds(sim::replay_before_ready);
 }
 
 #[test]

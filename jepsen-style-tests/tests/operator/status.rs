@@ -150,7 +150,7 @@ async fn new_member_does_not_report_earlier_membership_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn advertised_url_of_another_cluster_gets_no_login_and_stops_a_game_day() {
+async fn advertised_url_of_another_cluster_gets_no_login_and_stops_maintenance() {
     let other = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
     cluster.terminate(1).await;
@@ -169,11 +169,14 @@ async fn advertised_url_of_another_cluster_gets_no_login_and_stops_a_game_day() 
     args.push(format!("--user={user}:{password}"));
     expect_status(&args, 10, &texts).await;
 
-    args.extend(["gameday", "member", "n3"].map(str::to_owned));
-    until(WAIT_TIMEOUT, "a refused game day", || async {
-        let output = tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT)).combined_output();
-        assert!(!output.contains("--allow-gameday"), "it has tried to inject a fault: {output}");
-        if output.contains("cluster ID mismatch") { Ok(()) } else { Err(output) }
-    })
-    .await;
+    for (command, too_late) in [("gameday member n3", "--allow-gameday"), ("upgrade plan", "READY.")] {
+        let args: Vec<_> = args.iter().cloned().chain(command.split(' ').map(str::to_owned)).collect();
+        until(WAIT_TIMEOUT, "a refusal", || async {
+            let output =
+                tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT)).combined_output();
+            assert!(!output.contains(too_late), "{command} went on: {output}");
+            if output.contains("cluster ID mismatch") { Ok(()) } else { Err(output) }
+        })
+        .await;
+    }
 }

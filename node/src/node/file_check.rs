@@ -59,7 +59,6 @@ impl FileCheck {
     pub async fn run(self) {
         let mut scope = Scope::State;
         rt::sleep(FIRST_DELAY).await;
-        self.ops.yield_to_replay().await;
         loop {
             let started = rt::now();
             match self.verify(scope).await {

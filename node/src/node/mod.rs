@@ -144,7 +144,7 @@ pub struct Node {
     inbound_calls: api::InboundCalls,
     peers: RunningServers,
     client_addresses: Vec<SocketAddr>,
-    /// True once this member is published in the cluster, which requires a leader.
+    /// True once this member is published in the cluster, which requires a leader, and no longer replays its log.
     ready: rt::watch::Receiver<bool>,
 }
 
@@ -222,7 +222,7 @@ impl Node {
         self.archiver.as_ref()
     }
 
-    /// Resolves once this member is published in the cluster, which requires a leader.
+    /// Resolves once this member is published in the cluster, which requires a leader, and no longer replays its log.
     pub async fn ready(&self) {
         let mut ready = self.ready.clone();
         while !*ready.borrow_and_update() {
@@ -431,6 +431,7 @@ async fn build(
         space_metrics: metrics.space.clone(),
         state_metrics: metrics.state.clone(),
     });
+    io.halt.supervise_job("read-ahead", ops.clone().read_ahead_for_replay());
     io.halt.supervise_job("key-count", ops.clone().count_initial_keys(Arc::clone(&applier.state_lock)));
     start_file_tasks(settings, io, &resolved.identity, &ops);
     let Some(settings) = settings.archive.clone() else { return Ok((ops, None)) };
@@ -475,6 +476,7 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
         "published local member to cluster through raft"
     );
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
+    ops.wait_for_replay().await;
     let urls = settings.advertise_client_urls.join(",");
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {

@@ -17,7 +17,7 @@ use super::{Deadline, Ops};
 use crate::apply::CountScope;
 use crate::auth::AuthState;
 use crate::rt;
-use crate::storage::Store;
+use crate::storage::{Column, Store};
 use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The wait of later requests. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
-/// For this long after the start, background reads of the whole state wait for the replay.
-const BACKGROUND_DELAY_MAX: Duration = Duration::from_secs(60);
+/// For this long after the start, the count of all keys waits for the replay, which it would slow.
+const COUNT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Each flush writes new files, so a script that adds many users shares them.
 const AUTH_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -74,10 +74,22 @@ impl Ops {
         }
     }
 
-    /// Delays a background read of the whole state, which would take processor and disk time from the replay.
-    pub async fn yield_to_replay(&self) {
-        while self.is_replaying() && rt::elapsed_since(self.inner.log_replay.started_at) < BACKGROUND_DELAY_MAX {
+    /// Resolves when the replay has ended, or when damage or a full disk has stopped it.
+    pub async fn wait_for_replay(&self) {
+        if self.is_replaying() {
+            let (applied_index, last_index) = (self.replica().applied().index, self.inner.log_replay.last.index);
+            tracing::info!(applied_index, last_index, "waiting for log replay");
+        }
+        while self.is_replaying() {
             rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reads the files in which the replay looks up each key. After a reboot, each lookup would wait for the disk.
+    pub async fn read_ahead_for_replay(self) {
+        if self.is_replaying() {
+            let store = Arc::clone(self.store());
+            let _only_slower = rt::spawn_blocking(move || store.engine().read_ahead(Column::Current)).await;
         }
     }
 
@@ -85,7 +97,9 @@ impl Ops {
     pub async fn count_initial_keys(self, state_lock: Arc<Mutex<()>>) {
         let count = |scope| self.key_counts().count_initial_state(scope, &self.store().engine(), &state_lock);
         count(CountScope::Leases);
-        self.yield_to_replay().await;
+        while self.is_replaying() && rt::elapsed_since(self.inner.log_replay.started_at) < COUNT_DELAY_MAX {
+            rt::sleep(POLL_INTERVAL).await;
+        }
         count(CountScope::Total);
     }
 

@@ -220,6 +220,9 @@ pub trait Engine: Debug + Send + Sync + 'static {
         false
     }
 
+    /// Reads the files of a column into the kernel's page cache, before many lookups. It may take seconds.
+    fn read_ahead(&self, _column: Column) {}
+
     /// Writes a copy of the state into `dir`, which must not exist. Cheap, because files are shared where possible.
     /// The copy is durable once the parent of `dir` is synced.
     ///

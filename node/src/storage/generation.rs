@@ -16,7 +16,7 @@ use crate::env::Disk;
 use super::atomic_file::remove_file_if_exists;
 use super::damage::{CheckedView, Damage};
 use super::stored_twice::{read_either, replace_twice};
-use super::{Batch, Checkpoint, Engine, EngineError, ReclaimOptions, RewriteStatus, Usage, View};
+use super::{Batch, Checkpoint, Column, Engine, EngineError, ReclaimOptions, RewriteStatus, Usage, View};
 
 pub(super) const POINTER: &str = "CURRENT-GENERATION";
 
@@ -135,6 +135,10 @@ impl Engine for Generation {
 
     fn flush(&self) -> Result<(), EngineError> {
         self.damage.check(self.engine.flush())
+    }
+
+    fn read_ahead(&self, column: Column) {
+        self.engine.read_ahead(column);
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {

@@ -63,6 +63,10 @@ const ROW_HEADER_BYTES_MAX: usize = 12;
 /// Size of the column Versions from which on its rows are many: about a million.
 const MANY_ROWS_BYTES: u64 = if cfg!(test) { 1024 * 1024 } else { 32 * 1024 * 1024 };
 
+/// Limit of [`Engine::read_ahead`]. More might displace its own first pages from the page cache.
+const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
+const READ_AHEAD_STEP_BYTES: usize = 1024 * 1024;
+
 /// The text of EDQUOT.
 const QUOTA_EXCEEDED: &str = "Disk quota exceeded";
 
@@ -266,15 +270,15 @@ impl RocksEngine {
         Column::ALL.into_iter().map(|column| self.number(column, property)).sum()
     }
 
-    fn history_files(&self) -> Result<Vec<LiveFile>, EngineError> {
+    fn files_of(&self, column: Column) -> Result<Vec<LiveFile>, EngineError> {
         let mut files = self.db.live_files().map_err(|error| self.error(error))?;
-        files.retain(|file| file.column_family_name == Column::History.name());
+        files.retain(|file| file.column_family_name == column.name());
         Ok(files)
     }
 
     /// Updates the estimate. Returns it, and the files of the history.
     fn estimate_garbage(&self) -> Result<(Garbage, Vec<LiveFile>), EngineError> {
-        let (mut deleted_rows, files) = (self.deleted_rows.lock(), self.history_files()?);
+        let (mut deleted_rows, files) = (self.deleted_rows.lock(), self.files_of(Column::History)?);
         let count = |level| deleted_rows::count(&self.db, self.family(Column::History), level);
         let garbage = deleted_rows.estimate(&files, count).unwrap_or_default();
         self.garbage_bytes.store(garbage.bytes, Ordering::Relaxed);
@@ -342,6 +346,20 @@ impl Engine for RocksEngine {
 
     fn has_many_rows(&self) -> bool {
         self.has_many_rows.load(Ordering::Relaxed)
+    }
+
+    fn read_ahead(&self, column: Column) {
+        let mut bytes = 0;
+        for file in self.files_of(column).unwrap_or_default() {
+            bytes += file.size;
+            if bytes > READ_AHEAD_BYTES_MAX {
+                return;
+            }
+            // A compaction may have removed the file. Reads of its rows report any other error.
+            let _unread = fs::File::open(self.dir.join(file.name.trim_start_matches('/'))).and_then(|file| {
+                io::copy(&mut io::BufReader::with_capacity(READ_AHEAD_STEP_BYTES, file), &mut io::sink())
+            });
+        }
     }
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {

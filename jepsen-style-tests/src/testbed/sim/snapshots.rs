@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
 use holdfast_node::rt::nemesis;
@@ -212,23 +213,28 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
-/// A restarted member applies its log before it counts its keys and verifies its files.
-pub async fn replay_before_background_reads(trace: Trace) {
+/// A restarted member applies its log before it is ready. Its count of all keys waits too, for up to a minute.
+pub async fn replay_before_ready(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, follower) = start(&trace, &mut acked).await;
-    nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
-    put_without(&cluster, follower, 1000..1003, &mut acked).await;
-    sleep(Duration::from_millis(500)).await;
-    cluster.kill(follower);
-    cluster.restart(follower);
-    sleep(Duration::from_secs(10)).await;
-    let [ops, reference] = [follower, leader].map(|node| cluster.server(node).expect("it runs").ops().clone());
-    let progress = || (ops.key_counts().total(), ops.state_metrics().verified_at.get() > 0);
-    assert_eq!(progress(), (None, false));
-    assert_eq!(ops.key_counts().of_lease(LeaseId(1)), Some(0), "leases are counted at once");
-    nemesis::set_stalled_thread(cluster.machine_id(follower), None);
-    let keys = reference.key_counts().total().expect("counted");
-    wait_for(&cluster, "count and verification", |_| progress() == (Some(keys), true)).await;
+    let ops = |node| cluster.server(node).expect("it runs").ops().clone();
+    let is_ready = || cluster.server(follower).expect("it runs").ready().now_or_never().is_some();
+    let total = |node| ops(node).key_counts().total();
+    for (keys, stall_s, is_counted) in [(1000..1003, 10, false), (1003..1006, 70, true)] {
+        nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
+        put_without(&cluster, follower, keys, &mut acked).await;
+        let committed = |node| ops(node).status().committed_index;
+        wait_for(&cluster, "the commit", |_| committed(follower) == committed(leader)).await;
+        cluster.kill(follower);
+        cluster.restart(follower);
+        sleep(Duration::from_secs(stall_s)).await;
+        assert_eq!(total(follower).is_some(), is_counted, "after {stall_s} s");
+        assert!(!is_ready(), "ready during the replay");
+        assert_eq!(ops(follower).key_counts().of_lease(LeaseId(1)), Some(0), "leases are counted at once");
+        nemesis::set_stalled_thread(cluster.machine_id(follower), None);
+        let keys = total(leader).expect("counted");
+        wait_for(&cluster, "readiness and the count", |_| is_ready() && total(follower) == Some(keys)).await;
+    }
     check_everything(&cluster, &trace, &acked).await;
 }
 

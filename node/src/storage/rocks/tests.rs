@@ -13,11 +13,13 @@ use tempfile::TempDir;
 
 use super::options::DELETIONS_WINDOW;
 use super::{MANY_ROWS_BYTES, RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
-use crate::rt::TestRng;
+use crate::env::RealDisk;
+use crate::rt::{self, TestRng};
 use crate::storage::{
     Batch, BufferedEngineFactory, Change, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus,
-    Scan, View, is_no_space,
+    Scan, Store, View, is_no_space,
 };
+use crate::types::FeatureLevel;
 
 const KEYS: usize = 20_000;
 const NO_QUOTA: ReclaimOptions = ReclaimOptions { quota_bytes: u64::MAX, is_paused: false };
@@ -410,4 +412,23 @@ fn scan_of_all_current_rows_does_not_fill_the_cache() {
         view.get_cached(Column::Current, b"key").is_ok()
     };
     assert_eq!(["", "k"].map(is_cached_after_scan), [false, true]);
+}
+
+#[test]
+fn read_ahead_reads_the_files_of_one_column() {
+    let dir = TempDir::new().unwrap();
+    let factory = Arc::new(BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1 << 20));
+    let store = Store::open(factory, Arc::new(RealDisk), dir.path(), FeatureLevel::FIRST).unwrap();
+    let (engine, mut batch) = (store.engine(), Batch::default());
+    let noise = |bytes: usize| (0..bytes / 8).flat_map(|_| rt::random_u64().to_le_bytes()).collect::<Vec<_>>();
+    batch.put(Column::Current, "key", noise(1_000_000));
+    batch.put(Column::History, "key", noise(2_000_000));
+    engine.write(batch).and_then(|()| engine.flush()).unwrap();
+    let read_bytes = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse::<u64>().unwrap()
+    };
+    let before = read_bytes();
+    engine.read_ahead(Column::Current);
+    assert_eq!((read_bytes() - before) / 1_000_000, 1);
 }

@@ -251,6 +251,10 @@ impl Engine for BufferedEngine {
         self.buffer.below.flush()
     }
 
+    fn read_ahead(&self, column: Column) {
+        self.buffer.below.read_ahead(column);
+    }
+
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {
         self.buffer.flush_all()?;
         self.buffer.below.checkpoint(dir)

@@ -77,8 +77,8 @@ fn in_order(topology: &TopologyResponse) -> Vec<TopologyMember> {
     members
 }
 
-/// Prints the order, and fails if the cluster cannot take a restart.
-async fn plan(session: &Session, member_timeout: Duration) -> Result<TopologyResponse, Failure> {
+/// Prints the order, and fails if the cluster cannot take a restart. Also returns a client of all members.
+async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyResponse, Client), Failure> {
     if session.globals.write_out != Format::Simple {
         return Err(Failure::feature("only -w simple is supported; `topology -w json` has the members"));
     }
@@ -103,8 +103,9 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<TopologyRes
         line(&format!("NOT READY: {}", reasons.join("; ")))?;
         return Err(Failure::unavailable());
     }
+    let client = session.client_of_members(&topology).await?;
     line(&format!("READY. The cluster stays at feature level {} until `upgrade finish`.", topology.feature_level))?;
-    Ok(topology)
+    Ok((topology, client))
 }
 
 /// Repeats `check` until it passes. The error is the last one.
@@ -283,9 +284,8 @@ pub(crate) async fn upgrade(session: &Session, command: UpgradeCommand) -> Resul
         UpgradeCommand::Finish => return session.printer.show(&session.client.finish_upgrade().await?),
         UpgradeCommand::Run(args) => args,
     };
-    let topology = plan(session, args.member_timeout).await?;
+    let (topology, client) = plan(session, args.member_timeout).await?;
     topology.members.iter().try_for_each(shell::check_member).map_err(Failure::error)?;
-    let client = session.client_of_members(&topology).await?;
     let maintenance = Maintenance::begin(&client, "upgrade").await?;
     let canary = maintenance.canary(client.clone());
     let has_abandoned_command = Cell::new(false);
