@@ -25,7 +25,8 @@ pub enum NodeState {
     /// The log's reserve is used up, or a needed snapshot does not fit. Votes, but accepts no entries, even if the
     /// quorum needs it.
     DiskFull,
-    /// Committed entries have waited for the state for over a second. Votes, and does not lead if another member can.
+    /// Committed entries have waited for the state for over a second, or the log is being replayed. Votes, and does not
+    /// lead if another member can.
     Lagging,
     /// The NOSPACE alarm is raised: the cluster rejects growing writes.
     NoSpace,
@@ -77,7 +78,7 @@ impl Ops {
         if self.is_witness() {
             return NodeState::Witness;
         }
-        if self.inner.apply_lag.is_lagging() {
+        if self.inner.apply_lag.is_lagging() || self.is_replaying() {
             return NodeState::Lagging;
         }
         if self.has_space_alarm() {

@@ -83,7 +83,7 @@ impl Load {
     /// Returns the time from the start of `act` until a write sent after it is acknowledged.
     ///
     /// A writer that waits for a lost response would hide that the cluster is available again. So additional writes are
-    /// sent every [`PROBE_INTERVAL`], to a key that is not checked.
+    /// sent every `PROBE_INTERVAL`, to a key that is not checked.
     ///
     /// # Panics
     /// If no write is acknowledged within [`WAIT_TIMEOUT`].
