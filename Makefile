@@ -37,6 +37,7 @@ cargo_test := timeout --kill-after=10s 60m cargo test --no-fail-fast
 # takes seconds of CPU otherwise, and with debug assertions, because they find bugs.
 sim_env := RUSTFLAGS="--cfg madsim" CARGO_TARGET_DIR=target/sim
 sim_profile := $(foreach crate,client jepsen node proto,--config profile.dev.package.holdfast-$(crate).opt-level=1)
+sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 

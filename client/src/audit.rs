@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_proto::v1::audit_client::AuditClient;
 use holdfast_proto::v1::audit_update::Update;
 use holdfast_proto::v1::{AuditResult, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::call::Route;
 use crate::endpoints::Target;
@@ -43,7 +43,7 @@ impl Client {
         loop {
             let update = rt::timeout(RANGE_TIMEOUT, updates.message()).await;
             let update = update.map_err(|_| interrupted("no progress"))?;
-            match update.map_err(|status| retry::into_error(RequestKind::Read, &status))?.and_then(|one| one.update) {
+            match update.map_err(|status| stream_error(&status))?.and_then(|one| one.update) {
                 Some(Update::Range(range)) => on_range(range),
                 Some(Update::Result(result)) => return Ok(result),
                 None => return Err(interrupted("no result")),
@@ -59,6 +59,26 @@ impl Client {
     }
 }
 
+fn stream_error(status: &Status) -> Error {
+    match retry::into_error(RequestKind::Read, status) {
+        Error::Unavailable { message, .. } if !retry::is_server_text(&message) => {
+            interrupted(&format!("connection to the member lost ({message}); start it again"))
+        }
+        error => error,
+    }
+}
+
 fn interrupted(why: &str) -> Error {
     Error::Unavailable { code: Code::Unavailable, message: format!("audit interrupted: {why}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_errors_of_the_connection_are_explained() {
+        let is_explained = |text| stream_error(&Status::unavailable(text)).to_string().contains("start it again");
+        assert_eq!(["http2 error", "etcdserver: no leader"].map(is_explained), [true, false]);
+    }
 }

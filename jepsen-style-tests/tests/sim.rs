@@ -530,8 +530,23 @@ fn hung_disks_under_many_seeds() {
 }
 
 #[test]
+fn applied_entry_corrupt_at_start_under_many_seeds() {
+    under_many_seeds(sim::applied_entry_corrupt_at_start);
+}
+
+#[test]
+fn all_members_replay_under_many_seeds() {
+    under_many_seeds(sim::all_members_replay);
+}
+
+#[test]
+fn late_audit_report_under_many_seeds() {
+    under_many_seeds(sim::late_audit_report);
+}
+
+#[test]
 fn leader_with_corrupt_log_under_many_seeds() {
-    for when in [sim::CorruptionTime::AtStart, sim::CorruptionTime::WhileLeading] {
+    for when in [sim::CorruptionTime::AtStart, sim::CorruptionTime::AfterStart, sim::CorruptionTime::WhileLeading] {
         under_many_seeds(move |trace| sim::leader_with_corrupt_log(trace, when));
     }
 }

@@ -129,7 +129,7 @@ impl Cluster {
                     .args(["--listen-peer-urls", &peers[n], "--initial-advertise-peer-urls", &peers[n]])
                     .arg("--data-dir")
                     .arg(folder.path().join(format!("m{n}")))
-                    .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+                    .args(["--heartbeat-interval", "50", "--election-timeout", "500", "--bcrypt-cost", "4"])
                     .args(&tls_flags)
                     // Not a flag, which etcd would reject.
                     .env("HOLDFAST_ARCHIVE_URL", &archive)

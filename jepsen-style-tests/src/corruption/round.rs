@@ -362,6 +362,9 @@ impl Testbed {
             if verified < since_s as f64 {
                 return Err(Problem::NotYet(format!("{name} has not verified its state")));
             }
+            if self.metric(index, "holdfast_wal_corrupt_entries")? > Some(0.0) {
+                return Err(Problem::NotYet(format!("{name} has corrupt log entries")));
+            }
         }
         let hashes = self.cluster.hashes().await;
         let hashes =

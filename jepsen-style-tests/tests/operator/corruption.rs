@@ -1,5 +1,6 @@
 //! After changes of its files, a node must recover, or fail to start with a clear message.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,6 +77,30 @@ pub async fn one_vote(mut cluster: ProcessCluster) {
     let client = cluster.client();
     assert_eq!(client.get("key/").prefix().await.expect("a read").count, 3, "all writes are there");
     cluster.wait_for_log(0, "meta.b").await;
+}
+
+/// The leader's first commit needs a follower, which needs a snapshot in place of a corrupt entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_leader_makes_a_checkpoint_before_its_first_commit() {
+    const VALUE: &[u8] = b"missed by the third member";
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    cluster.terminate(2).await;
+    cluster.client_of(0, LIMIT).put("old", VALUE).await.expect("a quorum");
+    cluster.kill9(1);
+    cluster.terminate(0).await;
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "waiting for leader").await;
+
+    let path = wal(&cluster, 0).join(format!("{:020}.seg", 0));
+    let content = std::fs::read(&path).expect("the first segment");
+    let offset = content.windows(VALUE.len()).position(|bytes| bytes == VALUE).expect("the entry");
+    let file = std::fs::File::options().write(true).open(&path).expect("the first segment");
+    file.write_all_at(b"X", offset as u64).expect("a write");
+    cluster.spawn(2);
+    cluster.wait_for_log(0, "applied log entry unreadable").await;
+    let client = cluster.client_of(2, LIMIT);
+    let read = until(WAIT_TIMEOUT, "a quorum", || async { client.get("old").await.map_err(|error| error.to_string()) });
+    assert_eq!(read.await.kvs[0].value, VALUE);
 }
 
 /// A member that has lost its vote gets a new id, and the vote of its old one.

@@ -58,7 +58,7 @@ fn lines_lost(cluster: &ProcessCluster) -> Result<u64, String> {
 pub async fn restart_in_phases() {
     let mut cluster = super::stopped_node(20).await;
     cluster.restart(0).await;
-    let phases = ["raft log recovered", "state opened", "published local member to cluster through raft"];
+    let phases = ["state opened", "raft log recovered", "published local member to cluster through raft"];
     for phase in phases {
         cluster.wait_for_log(0, phase).await;
     }
@@ -66,7 +66,7 @@ pub async fn restart_in_phases() {
     let lines: Vec<&str> = logged.lines().filter(|line| phases.iter().any(|phase| line.contains(phase))).collect();
     assert_eq!(lines.len(), phases.len(), "{logged}");
     assert!(lines.iter().all(|line| line.contains("took_ms")), "{lines:?}");
-    assert!(!lines[0].contains(r#""entries":0"#) && !lines[0].contains(r#""bytes":0"#), "{}", lines[0]);
+    assert!(!lines[1].contains(r#""entries":0"#) && !lines[1].contains(r#""bytes":0"#), "{}", lines[1]);
 }
 
 /// A follower restarts, a member is added, and the other follower is killed: writes must continue.

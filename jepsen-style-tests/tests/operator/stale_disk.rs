@@ -52,7 +52,7 @@ async fn expect_start_rejected(cluster: &mut ProcessCluster, index: NodeIndex) {
     assert!(cluster.log_text(index).contains("remove the member from the cluster"), "{}", cluster.logs(index));
 }
 
-/// The follower is stopped, and its data replaced by a copy from 600 writes ago.
+/// The follower is stopped, and its data replaced by a copy from 100 writes ago.
 async fn with_old_follower() -> (ProcessCluster, NodeIndex, PathBuf) {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     write(&cluster, 0..20).await;
@@ -60,7 +60,7 @@ async fn with_old_follower() -> (ProcessCluster, NodeIndex, PathBuf) {
     cluster.terminate(follower).await;
     let kept = keep_copy(&cluster, follower);
     cluster.restart(follower).await;
-    write(&cluster, 20..620).await;
+    write(&cluster, 20..120).await;
     cluster.wait_caught_up(follower).await;
     cluster.kill9(follower);
     restore_copy(&cluster, follower, &kept);
@@ -70,7 +70,7 @@ async fn with_old_follower() -> (ProcessCluster, NodeIndex, PathBuf) {
 pub async fn follower() {
     let (mut cluster, follower, _) = with_old_follower().await;
     expect_start_rejected(&mut cluster, follower).await;
-    write(&cluster, 620..640).await;
+    write(&cluster, 120..140).await;
 
     let leader = cluster.wait_leader(None).await;
     let args = ["--endpoints", &cluster.endpoint(leader), "topology"].map(str::to_owned);
@@ -92,9 +92,9 @@ pub async fn follower_after_a_change_of_leaders() {
     let leader = cluster.wait_leader(None).await;
     cluster.kill9(leader);
     cluster.restart(leader).await;
-    write(&cluster, 620..640).await;
+    write(&cluster, 120..140).await;
     expect_start_rejected(&mut cluster, follower).await;
-    write(&cluster, 640..660).await;
+    write(&cluster, 140..160).await;
 }
 
 /// A leader acknowledges its own entries.
@@ -106,13 +106,13 @@ pub async fn former_leader() {
     let kept = keep_copy(&cluster, leader);
     cluster.restart(leader).await;
     cluster.move_leader(leader).await;
-    write(&cluster, 20..620).await;
+    write(&cluster, 20..120).await;
     assert_eq!(cluster.leader().await, Some(leader));
     cluster.kill9(leader);
     restore_copy(&cluster, leader, &kept);
     cluster.wait_leader(Some(leader)).await;
     expect_start_rejected(&mut cluster, leader).await;
-    write(&cluster, 620..640).await;
+    write(&cluster, 120..140).await;
 }
 
 /// The others detect it from their own disks.
@@ -122,7 +122,7 @@ pub async fn after_an_outage_of_all() {
     // Written every few seconds if there are changes.
     let read = |index: NodeIndex| std::fs::read(cluster.data_dir(index).join("ACKNOWLEDGED")).unwrap_or_default();
     let before: Vec<Vec<u8>> = others.iter().map(|index| read(*index)).collect();
-    write(&cluster, 620..621).await;
+    write(&cluster, 120..121).await;
     until(WAIT_TIMEOUT, "file of what members acknowledged", || async {
         let is_written = others.iter().zip(&before).all(|(index, before)| read(*index) != *before);
         if is_written { Ok(()) } else { Err("it is as it was".to_owned()) }
@@ -139,7 +139,7 @@ pub async fn after_an_outage_of_all() {
         client.put("after", "x").await.map(drop).map_err(|error| error.to_string())
     })
     .await;
-    assert_eq!(client.get("key/").prefix().await.expect("a read").count, 621);
+    assert_eq!(client.get("key/").prefix().await.expect("a read").count, 121);
 }
 
 /// With current data, members must not wait for each other forever.

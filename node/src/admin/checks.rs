@@ -13,6 +13,7 @@ const CHECK_MS_MAX: u64 = 5_000;
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_FIRST_COMMIT: &str = "read timed out: no commit of the new leader has arrived; run `holdfastctl status`";
+const REPLAYING: &str = "this member is replaying its log; `holdfastctl topology` shows the progress";
 const NOT_CONFIRMED: &str = "read timed out: this member or its leader is behind; run `holdfastctl status`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +60,7 @@ impl Check {
     pub async fn run(self, ops: &Ops) -> Result<(), String> {
         match self {
             Check::SerializableRead => ops.revision().map(|_revision| ()).map_err(|error| error.to_string()),
+            Check::LinearizableRead if ops.is_replaying() => Err(REPLAYING.to_owned()),
             Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| match error {
                 OpsError::DeadlineExceeded if ops.replica().awaits_first_commit() => NO_FIRST_COMMIT.to_owned(),
                 OpsError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),

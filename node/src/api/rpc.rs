@@ -54,7 +54,7 @@ const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 /// Context shared by all services. Cheap to clone.
 #[derive(Clone)]
 pub struct RpcContext {
-    inner: Arc<Inner>,
+    inner: rt::SyncArc<Inner>,
 }
 
 struct Inner {
@@ -142,7 +142,7 @@ impl RpcContext {
             allows_gameday: options.allows_gameday,
             large_txns: LargeTxns::new(),
         };
-        Self { inner: Arc::new(inner) }
+        Self { inner: rt::SyncArc::new(inner) }
     }
 
     pub fn ops(&self) -> &Ops {

@@ -201,6 +201,7 @@ mod tests {
                 applied_index: 0,
                 lag_entries: 0,
                 is_apply_stalled: false,
+                is_replaying: false,
                 catch_up: None,
             })
         };

@@ -49,15 +49,15 @@ pub struct FileCheck {
 /// What a pass reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// The start has just read the log and the small files.
-    State,
+    /// What the start has not read: the state, and the log entries that it covers.
+    AfterStart,
     Everything,
 }
 
 impl FileCheck {
     /// Runs as long as the node.
     pub async fn run(self) {
-        let mut scope = Scope::State;
+        let mut scope = Scope::AfterStart;
         rt::sleep(FIRST_DELAY).await;
         loop {
             let started = rt::now();
@@ -125,8 +125,9 @@ impl FileCheck {
 
     /// The state is verified even if another file could not be repaired.
     async fn verify(&self, scope: Scope) -> Result<(), EngineError> {
-        if scope == Scope::State {
-            return self.verify_state(scope).await;
+        if scope == Scope::AfterStart {
+            let (state, log) = futures::join!(self.verify_state(scope), self.verify_deferred_entries());
+            return state.and(log.map_err(EngineError::from));
         }
         let check = self.clone();
         let small_files = rt::spawn_blocking(move || check.verify_small_files()).await?;
@@ -156,19 +157,35 @@ impl FileCheck {
 
     /// At normal priority, because appends wait for the locks that this takes.
     async fn verify_log(&self) -> io::Result<()> {
-        let (log, check) = (Arc::clone(self.ops.replica().log()), self.clone());
+        let check = self.clone();
         let verify_files = move || {
             revalidate_cache(check.disk.as_ref(), &check.wal_dir)?;
             check.ops.replica().log().verify_files().map_err(io::Error::other)
         };
         rt::spawn_blocking(verify_files).await??;
-        let (mut next, last) = (Some(0), log.last_synced().map_or(0, |last| last.index));
-        while let Some(from) = next.filter(|from| *from <= last) {
-            let log = Arc::clone(&log);
+        self.verify_entries(self.ops.replica().log().last_synced().map_or(0, |last| last.index + 1)).await
+    }
+
+    /// Waits for the replay, which needs the disk first.
+    async fn verify_deferred_entries(&self) -> io::Result<()> {
+        self.ops.yield_to_replay().await;
+        self.verify_entries(self.ops.replica().log().unverified_end()).await
+    }
+
+    /// Verifies the entries before the index `end`, and starts one repair for all that it finds, even after an error.
+    async fn verify_entries(&self, end: u64) -> io::Result<()> {
+        let result = self.find_corrupt_entries(end).await;
+        self.ops.replica().repair_corrupt_entries();
+        result
+    }
+
+    async fn find_corrupt_entries(&self, end: u64) -> io::Result<()> {
+        let mut next = Some(0);
+        while let Some(from) = next.filter(|from| *from < end) {
+            let log = Arc::clone(self.ops.replica().log());
             next = rt::spawn_blocking(move || log.verify_entries(from)).await?.map_err(io::Error::other)?;
             rt::sleep(LOG_STEP_INTERVAL).await;
         }
-        self.ops.replica().repair_corrupt_entries();
         Ok(())
     }
 
@@ -183,7 +200,7 @@ impl FileCheck {
                 store.engine().verify()?;
                 match scope {
                     Scope::Everything => Ok(rewrite_tables_from_cache(disk.as_ref(), &dir)?),
-                    Scope::State => Ok(()),
+                    Scope::AfterStart => Ok(()),
                 }
             });
             // Fails if the node has stopped.

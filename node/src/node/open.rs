@@ -320,20 +320,28 @@ fn lost_entries(error: &wal::WalOpenError) -> Option<(Range<u64>, LogId)> {
     }
 }
 
-pub fn open_log(
-    settings: &Settings,
-    io: &Io,
-    identity: wal::WalIdentity,
-) -> Result<(Wal, wal::WalOpenReport), StartError> {
-    let started = rt::now();
+/// Call it before a new log is created, which the next start would take for the lost one.
+fn check_log_exists(settings: &Settings, io: &Io) -> Result<(), StartError> {
     let failed = |source| StartError::Directory { path: settings.wal_dir.clone(), source };
-    // Before a new log is created, which the next start would take for the lost one.
     if NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?
         && !Wal::exists(io.disk.as_ref(), &settings.wal_dir).map_err(failed)?
     {
         return Err(StartError::WalMissing { dir: settings.wal_dir.clone(), data_dir: settings.data_dir.clone() });
     }
-    let (log, found) = Wal::open(Arc::clone(&io.disk), &settings.wal_dir, settings.log.clone(), identity)
+    Ok(())
+}
+
+/// Entries before `applied` may stay unverified until the first file check.
+pub fn open_log(
+    settings: &Settings,
+    io: &Io,
+    identity: wal::WalIdentity,
+    applied: Option<LogId>,
+) -> Result<(Wal, wal::WalOpenReport), StartError> {
+    let started = rt::now();
+    check_log_exists(settings, io)?;
+    let options = wal::WalOptions { applied_index: applied.map_or(0, |last| last.index), ..settings.log.clone() };
+    let (log, found) = Wal::open(Arc::clone(&io.disk), &settings.wal_dir, options, identity)
         .map_err(|source| StartError::Log { dir: settings.wal_dir.clone(), source })?;
     let entries = found.first.zip(found.last).map_or(0, |(first, last)| last.index - first.index + 1);
     let (bytes, took_ms) = (log.stored_bytes(), rt::elapsed_since(started).as_millis());
@@ -363,23 +371,44 @@ fn check_role(settings: &Settings, applied: Option<LogId>, is_of_witness: bool) 
     }
 }
 
+/// Also returns the last applied entry and the revision.
+fn open_state(settings: &Settings, io: &Io) -> Result<(Store, Option<LogId>, Revision), StartError> {
+    let started = rt::now();
+    let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
+    let in_reading = |source| StartError::Reading { dir: settings.data_dir.clone(), source };
+    let (engines, disk) = (Arc::clone(&io.engines), Arc::clone(&io.disk));
+    let store = Store::open(engines, disk, &settings.data_dir, settings.feature_level).map_err(in_state)?;
+    api::remove_leftover_checkpoints(&store).map_err(in_state)?;
+    let engine = store.engine();
+    let view = engine.view();
+    let applied = state::applied(view.as_ref()).map_err(in_state)?;
+    check_role(settings, applied, state::is_of_witness(view.as_ref()).map_err(in_state)?)?;
+    let revision = mvcc::revision(view.as_ref()).map_err(in_reading)?;
+    let (applied_index, took_ms) = (applied.map_or(0, |last| last.index), rt::elapsed_since(started).as_millis());
+    tracing::info!(applied_index, revision = revision.0, took_ms, "state opened");
+    Ok((store, applied, revision))
+}
+
 async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) -> Result<OpenedData, StartError> {
     let (settings, io) = (settings.clone(), io.clone());
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
     spawn_disk_work(move || {
-        let (log, found) = open_log(&settings, &io, identity)?;
+        // First, so that a directory that is still being copied gets no empty state.
+        check_log_exists(&settings, &io)?;
+        let opened_state = open_state(&settings, &io);
+        // A witness, and a member with a damaged state, may need every entry.
+        let covered = match &opened_state {
+            Ok((store, applied, _)) if settings.role != MemberRole::Witness && store.damage().is_none() => *applied,
+            _ => None,
+        };
+        // An error of the log comes first, because the repair of a state needs the log.
+        let (log, found) = open_log(&settings, &io, identity, covered)?;
         // Not its repairs: an old copy of a running member's disk has torn writes too.
         let is_log_damaged = !found.corrupt_entries.is_empty() || log.ends_before_committed();
-        let started = rt::now();
         let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
-        let in_reading = |source| StartError::Reading { dir: settings.data_dir.clone(), source };
-        let (engines, disk) = (Arc::clone(&io.engines), Arc::clone(&io.disk));
-        let store = Store::open(engines, disk, &settings.data_dir, settings.feature_level).map_err(in_state)?;
-        api::remove_leftover_checkpoints(&store).map_err(in_state)?;
+        let (store, applied, revision) = opened_state?;
         let engine = store.engine();
         let view = engine.view();
-        let applied = state::applied(view.as_ref()).map_err(in_state)?;
-        check_role(&settings, applied, state::is_of_witness(view.as_ref()).map_err(in_state)?)?;
         let had_log = NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?;
         let begins_restored = !had_log
             && applied == Some(marker::BOOTSTRAP_LOG_ID)
@@ -405,12 +434,9 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         discard_conflicting_tail(&log, applied)
             .map_err(|source| StartError::LogCorrupt { dir: settings.wal_dir.clone(), source })?;
         let leases = LeaseTable::load(view.as_ref()).map_err(in_state)?;
-        let revision = mvcc::revision(view.as_ref()).map_err(in_reading)?;
         let auth = Arc::new(auth::AuthCache::new(&auth::AuthState::load(view.as_ref()).map_err(in_state)?));
         let policy = Arc::new(PolicyCache::new(policy::load(view.as_ref()).map_err(in_state)?));
         drop(view);
-        let (applied_index, took_ms) = (applied.map_or(0, |last| last.index), rt::elapsed_since(started).as_millis());
-        tracing::info!(applied_index, revision = revision.0, took_ms, "state opened");
         let (covered, corrupt_entries) = split_corrupt_entries(&found.corrupt_entries, applied);
         // The state of a witness cannot stand in for them: see `raft/witness_log.rs`.
         let covered = if settings.role == MemberRole::Witness { Vec::new() } else { covered };

@@ -106,7 +106,7 @@ async fn read_log(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) -> 
     let (settings, io) = (settings.clone(), io.clone());
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
     spawn_disk_work(move || {
-        let (log, found) = open_log(&settings, &io, identity)?;
+        let (log, found) = open_log(&settings, &io, identity, None)?;
         // The data of a restored state was never in the log.
         let is_restored = marker::is_restored(io.disk.as_ref(), &settings.data_dir)
             .map_err(|source| StartError::Directory { path: settings.data_dir.clone(), source })?;

@@ -1,7 +1,8 @@
 //! Verifies a data directory, a checkpoint or a snapshot file, without a member and without changing anything.
 //!
 //! A data directory goes through the same recovery as at a start, but all repairs stay in memory
-//! ([`crate::env::ScratchDisk`]). So the result shows what the next start will find and do.
+//! ([`crate::env::ScratchDisk`]). So the result shows what the next start and its first file check will find and
+//! do.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -158,7 +159,9 @@ fn verify_log(disk: &ScratchDisk, dir: &Path, identity: WalIdentity) -> Finding 
         let (corrupt, shown) = (found.corrupt_entries.len(), found.corrupt_entries.iter().take(ENTRIES_SHOWN));
         let shown: Vec<String> =
             shown.map(|entry| LogId { term: entry.term, index: entry.index }.to_string()).collect();
-        let detail = format!("{corrupt} of {entries} entries corrupt: {}: fetched from other members", shown.join(" "));
+        let shown = shown.join(" ") + if corrupt > ENTRIES_SHOWN { " ..." } else { "" };
+        let repair = "fetched from other members, or purged if the state has them";
+        let detail = format!("{corrupt} of {entries} entries corrupt: {shown}: {repair}");
         return Finding::repairable("wal", detail);
     }
     match found.repairs.as_slice() {

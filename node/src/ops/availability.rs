@@ -35,7 +35,8 @@ pub enum Availability {
     NoSpace,
     /// A quorum is up, but one of its logs is far behind, or a witness still leads.
     CatchingUp,
-    /// A quorum is up and has a leader, but its apply is seconds behind, and all voters that could lead are lagging.
+    /// A quorum is up and has a leader, but that replays its log or is seconds behind, and all voters that could lead
+    /// are lagging.
     Stalled,
     NoQuorum,
 }
@@ -70,6 +71,7 @@ pub struct Assessment {
     pub stranded: Vec<String>,
     /// The use of the quota, if it caused the alarm.
     pub quota_excess: Option<String>,
+    is_leader_replaying: bool,
     /// How long writes have failed, at least.
     outage_age: Option<Duration>,
 }
@@ -114,7 +116,8 @@ impl Voter<'_> {
     /// Whether it applies entries soon enough to answer clients, or to take over from a leader that does not.
     fn keeps_up(&self) -> bool {
         let is_lagging = matches!(&self.member.health, MemberHealth::Reported(s) if s == NodeState::Lagging.name());
-        self.can_lead && (!is_lagging || (self.member.is_leader && !self.member.is_apply_stalled))
+        let is_serving = !self.member.is_apply_stalled && !self.member.is_replaying;
+        self.can_lead && (!is_lagging || (self.member.is_leader && is_serving))
     }
 
     fn full_disk(&self) -> Option<String> {
@@ -212,6 +215,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         unreachable: voters.iter().filter_map(Voter::unreachable).collect(),
         stranded: voters.iter().filter_map(Voter::stranded).collect(),
         quota_excess: None,
+        is_leader_replaying: voters.iter().any(|voter| voter.member.is_leader && voter.member.is_replaying),
     }
 }
 
@@ -250,6 +254,7 @@ impl Assessment {
             Availability::NoLeader => Remedy::NO_LEADER,
             Availability::NoSpace => Remedy::DISK_FULL,
             Availability::CatchingUp => Remedy::CATCHING_UP,
+            Availability::Stalled if self.is_leader_replaying => Remedy::REPLAY,
             Availability::Stalled => Remedy::STALLED,
             Availability::NoQuorum if !self.stranded.is_empty() => Remedy::WITNESS,
             Availability::NoQuorum => Remedy::NO_QUORUM,
@@ -299,6 +304,9 @@ impl Assessment {
                     self.catching_up.join(", ")
                 )
             }
+            Availability::Stalled if self.is_leader_replaying => {
+                format!("STALLED: {up}; reads and writes wait or fail until a voter has replayed its log after a start")
+            }
             Availability::Stalled => format!(
                 "STALLED: {up}; writes and linearizable reads wait until a voter has applied earlier writes, such as \
                  a large deletion"
@@ -337,6 +345,7 @@ mod tests {
                 applied_index: 0,
                 lag_entries: 0,
                 is_apply_stalled: false,
+                is_replaying: false,
                 catch_up: None,
                 health_age: None,
                 space: None,

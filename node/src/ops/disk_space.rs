@@ -177,7 +177,7 @@ impl Ops {
     }
 
     async fn free_bytes_for_state(&self) -> std::io::Result<u64> {
-        let inner = Arc::clone(&self.inner);
+        let inner = self.inner.clone();
         rt::spawn_blocking(move || inner.disk.free_bytes(&inner.data_dir)).await?
     }
 
@@ -240,7 +240,7 @@ pub async fn run(ops: Ops) {
     let (mut is_unknown, mut has_start_reserve) = (false, false);
     loop {
         let before = ops.space().level;
-        let inner = Arc::clone(&ops.inner);
+        let inner = ops.inner.clone();
         // A network file system may block the query.
         let checked = rt::spawn_blocking(move || {
             (check(inner.disk.as_ref(), &[&inner.data_dir, &inner.wal_dir], before, &mut is_unknown), is_unknown)

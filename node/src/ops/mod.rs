@@ -145,7 +145,7 @@ pub struct OpsDeps {
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Ops {
-    inner: Arc<Inner>,
+    inner: rt::SyncArc<Inner>,
 }
 
 struct Inner {
@@ -205,7 +205,7 @@ impl Ops {
         let (urgent_proposals, urgent) = proposal_queue::ProposalQueue::new(&deps.limits);
         let (reads, readers) = read_index::ReadIndexQueue::new();
         let (gc_trigger, gc_wakeups) = compaction::GcTrigger::new();
-        let inner = Arc::new(Inner {
+        let inner = rt::SyncArc::new(Inner {
             admission: admission::Admission::new(&deps.limits, deps.policy, deps.batch_limit, &deps.state_metrics),
             clocks: peer_clocks::PeerClocks::new(),
             log_replay: replaying::LogReplay::new(deps.replica.log().last()),

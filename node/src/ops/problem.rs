@@ -38,6 +38,7 @@ remedies! {
     PEER_PORT "holdfastctl member list" "docs/OPERATIONS.md#peer-unreachable"
     REJOIN "holdfastctl member list" "docs/OPERATIONS.md#automatic-rejoin"
     REMOVED "systemctl stop holdfast" "docs/OPERATIONS.md#replacing-a-member"
+    REPLAY "holdfastctl topology" "docs/OPERATIONS.md#member-lagging"
     SNAPSHOT_SPACE "df -h <data directory>" "docs/OPERATIONS.md#member-lagging"
     SPACE_ALARM "holdfastctl endpoint status --cluster" "docs/OPERATIONS.md#nospace-alarm"
     STALE_DISK "holdfastctl member remove <id>" "docs/OPERATIONS.md#stale-data-directory"

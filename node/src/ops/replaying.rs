@@ -25,8 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The wait of later requests. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
-/// For this long after the start, the count of all keys waits for the replay, which it would slow.
-const COUNT_DELAY_MAX: Duration = Duration::from_secs(60);
+/// For this long after the start, background work waits for the replay.
+const YIELD_TIME_MAX: Duration = Duration::from_secs(60);
 /// Each flush writes new files, so a script that adds many users shares them.
 const AUTH_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -80,6 +80,16 @@ impl Ops {
             let (applied_index, last_index) = (self.replica().applied().index, self.inner.log_replay.last.index);
             tracing::info!(applied_index, last_index, "waiting for log replay");
         }
+        self.replay_ended().await;
+    }
+
+    /// Delays background work that would slow the replay, until a minute after the start at most.
+    pub async fn yield_to_replay(&self) {
+        let left = YIELD_TIME_MAX.saturating_sub(rt::elapsed_since(self.inner.log_replay.started_at));
+        let _still_replaying = rt::timeout(left, self.replay_ended()).await;
+    }
+
+    async fn replay_ended(&self) {
         while self.is_replaying() {
             rt::sleep(POLL_INTERVAL).await;
         }
@@ -97,9 +107,7 @@ impl Ops {
     pub async fn count_initial_keys(self, state_lock: Arc<Mutex<()>>) {
         let count = |scope| self.key_counts().count_initial_state(scope, &self.store().engine(), &state_lock);
         count(CountScope::Leases);
-        while self.is_replaying() && rt::elapsed_since(self.inner.log_replay.started_at) < COUNT_DELAY_MAX {
-            rt::sleep(POLL_INTERVAL).await;
-        }
+        self.yield_to_replay().await;
         count(CountScope::Total);
     }
 

@@ -48,6 +48,7 @@ pub struct TopologyMember {
     pub applied_index: u64,
     pub lag_entries: u64,
     pub is_apply_stalled: bool,
+    pub is_replaying: bool,
     pub catch_up: Option<CatchUp>,
 }
 
@@ -137,6 +138,7 @@ impl Ops {
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
             is_apply_stalled: self.inner.apply_lag.is_stalled(),
+            is_replaying: self.is_replaying(),
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
             snapshot_rejection: self.replica().admission().snapshot_rejection().map(|it| it.reason).unwrap_or_default(),
@@ -168,6 +170,7 @@ impl Ops {
                 space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
                 lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
                 is_apply_stalled: answer.as_ref().is_some_and(|hello| hello.is_apply_stalled),
+                is_replaying: answer.as_ref().is_some_and(|hello| hello.is_replaying),
                 catch_up: answer.as_ref().zip(of_leader.as_ref()).and_then(|(own, leader)| CatchUp::of(own, leader)),
                 health_age: match &answer {
                     Some(hello) => Some(Duration::from_millis(hello.state_age_ms)),
@@ -445,6 +448,10 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         MemberHealth::Reported(state) if !is_ok(&row.health) && !is_behind(state) => {
             (format!("member unhealthy: {member}, {state}"), Remedy::of_state(state))
         }
+        MemberHealth::Reported(_) if row.is_replaying && !is_ok(&row.health) && row.catch_up.is_none() => (
+            format!("member lagging: {member}, {} entries; it replays its log after a start", row.lag_entries),
+            Remedy::REPLAY,
+        ),
         MemberHealth::Reported(_)
             if !is_ok(&row.health) || row.lag_entries > LAG_ENTRIES_MAX || row.catch_up.is_some() =>
         {

@@ -72,13 +72,16 @@ impl SnapshotFallback {
             self.inner.corrupt_entries.add(log_id);
             return;
         }
-        if self.inner.list.lock().insert(log_id) {
+        let mut list = self.inner.list.lock();
+        let (is_first, is_new) = (list.is_empty(), list.insert(log_id));
+        drop(list);
+        // Logs once until the next purge, because one damaged file can have thousands of entries.
+        if is_first {
             sometimes!(UnreadableEntrySkipped);
-            tracing::error!(
-                %log_id,
-                doc = "docs/OPERATIONS.md#raft-log-corrupt",
-                "applied log entry unreadable"
-            );
+            let doc = "docs/OPERATIONS.md#raft-log-corrupt";
+            tracing::error!(event = "damage", %log_id, doc, "applied log entry unreadable");
+        }
+        if is_new {
             self.inner.added.notify_one();
         }
     }

@@ -122,6 +122,9 @@ fn start_log_and_apply(
     deps.halt
         .supervise_job("held-purges", deps.purge_hold.clone().run(Arc::downgrade(&deps.log), store.flusher_queue()));
     let (worker, committed) = ApplyWorker::new(applier, Arc::clone(&deps.log), metrics);
+    // openraft counts the entries of the state as committed, but never announces them. A checkpoint would wait for the
+    // next commit, which may need a follower that waits for that checkpoint.
+    committed.advance_to(deps.applier.next_index().map_err(|error| RaftStopped(error.to_string()))?);
     let started = deps.halt.supervise_worker("apply", worker.run());
     started.map_err(|error| RaftStopped(format!("apply thread start failed: {error}")))?;
     Ok((store, committed))

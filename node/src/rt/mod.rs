@@ -21,6 +21,7 @@ mod injected;
 pub mod net;
 mod panics;
 mod queue_delay;
+mod sync_arc;
 mod test_rng;
 mod trace;
 
@@ -72,6 +73,7 @@ pub use net::{
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use queue_delay::{QueueDelay, Wait};
+pub use sync_arc::SyncArc;
 pub use test_rng::TestRng;
 pub use trace::{Trace, Tracer};
 

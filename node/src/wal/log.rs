@@ -50,6 +50,7 @@ pub struct Wal {
     pub(super) committed: Committed,
     /// The last entry that a checkpoint covers.
     pub(super) covered: Mutex<Option<LogId>>,
+    pub(super) unverified_end: u64,
     /// Files of purged entries, still to be removed.
     pub(super) purged_segments: Mutex<Vec<PurgedSegment>>,
     /// Removed files whose blocks are not freed yet. Locked before `purged_segments`.

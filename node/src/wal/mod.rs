@@ -170,6 +170,9 @@ pub struct WalOptions {
     /// Terms of lost entries by index, as other members know them. Only for opening a log that cannot be recovered
     /// without them.
     pub known_terms: BTreeMap<u64, u64>,
+    /// The last entry that the state has. Opening does not read the frames of segments that end before it. With 0, it
+    /// reads all.
+    pub applied_index: u64,
 }
 
 impl Default for WalOptions {
@@ -180,6 +183,7 @@ impl Default for WalOptions {
             cache_bytes_max: 8 * 1024 * 1024,
             pending_bytes_max: 256 * 1024 * 1024,
             known_terms: BTreeMap::new(),
+            applied_index: 0,
         }
     }
 }

@@ -133,12 +133,15 @@ impl Wal {
 
     /// Reads a frame from its file, even if the entry is cached. False if it is corrupt, which is recorded.
     pub(super) fn verify_frame(&self, segment: &Arc<Segment>, record: &IndexRecord, truncations: u64) -> bool {
-        let is_known = || self.shared.read().corrupt_entries.contains_key(&record.head.log_id.index);
-        let Some(offset) = record.offset.filter(|_| !is_known()) else { return false };
+        let index = record.head.log_id.index;
+        let is_known = |index| self.shared.read().corrupt_entries.contains_key(&index);
+        let Some(offset) = record.offset.filter(|_| !is_known(index)) else { return false };
         let location = DiskEntry { segment: Arc::clone(segment), record: *record, offset };
         // Other errors are not those of the medium.
         let Ok(FetchResult::Corrupt(target)) = fetch(&location) else { return true };
-        if self.mark_corrupt(record, target, truncations) && is_known() {
+        // Logs only the first of adjacent entries, because one damaged file can have thousands.
+        let is_first = !index.checked_sub(1).is_some_and(is_known);
+        if self.mark_corrupt(record, target, truncations) && is_known(index) && is_first {
             location.log_corruption();
         }
         false

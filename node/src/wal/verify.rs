@@ -130,6 +130,11 @@ impl Wal {
         Ok(())
     }
 
+    /// Recovery has verified the entries from this index on. Earlier ones are left to [`Wal::verify_entries`].
+    pub fn unverified_end(&self) -> u64 {
+        self.unverified_end
+    }
+
     /// Verifies some entries from `from` on, and their index records. Returns the index to continue at, or `None` at
     /// the end of the log.
     pub fn verify_entries(&self, from: u64) -> Result<Option<u64>, WalError> {

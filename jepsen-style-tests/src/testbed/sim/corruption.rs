@@ -7,7 +7,9 @@ use holdfast_node::env::{CrashPolicy, Disk, FaultyDisk};
 use holdfast_node::rt;
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 use holdfast_node::wal::WalOptions;
+use holdfast_proto::v1::AuditResult;
 
+use super::changes::wait_for;
 use super::cluster_options::LOG_SLOTS;
 use super::scenarios::{Acked, check_everything, put_many, put_without};
 use super::{ClusterOptions, SimCluster, Trace};
@@ -86,6 +88,8 @@ pub(super) fn flip(disk: &FaultyDisk, bit: u8, choose: impl FnOnce(usize) -> usi
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CorruptionTime {
     AtStart,
+    /// After a start that has not read the entry's segment, and before any further commit.
+    AfterStart,
     /// When it has to send the entry.
     WhileLeading,
 }
@@ -104,26 +108,32 @@ pub async fn leader_with_corrupt_log(trace: Trace, when: CorruptionTime) {
     put_without(&cluster, lagging, 20..50, &mut acked).await;
     assert_eq!(purged_at(&cluster, leader), Some(0), "nothing was purged yet");
 
-    let three_quarters = |bytes: usize| bytes / 4 * 3;
+    if when == CorruptionTime::AfterStart {
+        put_without(&cluster, lagging, 100..100 + LOG_SLOTS as usize, &mut acked).await;
+    }
+
+    let missed_byte = |bytes: usize| if when == CorruptionTime::AfterStart { bytes / 4 } else { bytes / 4 * 3 };
     match when {
-        CorruptionTime::AtStart => {
+        CorruptionTime::AtStart | CorruptionTime::AfterStart => {
             // Graceful, so that the state on disk is as recent as the log.
             cluster.stop_gracefully(leader).await;
             cluster.kill(leader);
-            let what = flip(&cluster.disk(leader), 3, three_quarters).expect("the log has entries");
+            let what = flip(&cluster.disk(leader), 3, missed_byte).expect("the log has entries");
             trace.log(format!("n{}: {what} flips", leader + 1));
             cluster.restart(leader);
-            put_without(&cluster, lagging, 50..60, &mut acked).await;
+            if when == CorruptionTime::AtStart {
+                put_without(&cluster, lagging, 50..60, &mut acked).await;
+            }
             // Only two nodes are left, so the one with the corrupt entry must lead.
             cluster.crash(other, CrashPolicy::KeepPrefix);
         }
         CorruptionTime::WhileLeading => {
-            let what = flip(&cluster.disk(leader), 3, three_quarters).expect("the log has entries");
+            let what = flip(&cluster.disk(leader), 3, missed_byte).expect("the log has entries");
             trace.log(format!("n{}: {what} flips", leader + 1));
         }
     }
     cluster.restart(lagging);
-    if when == CorruptionTime::AtStart {
+    if when != CorruptionTime::WhileLeading {
         put_without(&cluster, other, 60..80, &mut acked).await;
         assert_eq!(cluster.leader(), Some(leader));
         cluster.restart(other);
@@ -134,6 +144,42 @@ pub async fn leader_with_corrupt_log(trace: Trace, when: CorruptionTime) {
     let server = cluster.server(leader).expect("it runs");
     assert_eq!(server.ops().replica().unreadable_entries(), 0, "the log starts after the corrupt entries");
     assert!(purged_at(&cluster, leader) > Some(0), "nothing was corrupt, so nothing was tested");
+}
+
+/// A start leaves the entries that the state covers to the first file check, which must find their damage.
+pub async fn applied_entry_corrupt_at_start(trace: Trace) {
+    let options = ClusterOptions { snapshot_entries: 10_000, ..ClusterOptions::default() };
+    let cluster = SimCluster::start(&options, trace.clone());
+    let mut acked = Acked::new();
+    let follower = (cluster.wait_leader(None).await + 1) % 3;
+    put_many(&cluster, 0..LOG_SLOTS as usize + 20, &mut acked).await;
+    cluster.stop_gracefully(follower).await;
+    cluster.kill(follower);
+    for distance in (0..1000).step_by(40) {
+        flip(&cluster.disk(follower), 3, |bytes| bytes / 4 + distance).expect("the log has entries");
+    }
+    cluster.restart(follower);
+    wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
+    assert_eq!(purged_at(&cluster, follower), Some(0), "the start has read the entry");
+    madsim::time::sleep(Duration::from_secs(5)).await;
+    assert!(purged_at(&cluster, follower) > Some(0), "the corrupt entry is still in the log");
+    for line in ["log entry corrupt", "applied log entry unreadable"] {
+        assert_eq!(trace.text().matches(line).count(), 1, "{line}");
+    }
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// The report of an earlier audit arrives last, and must not replace the newer one.
+pub async fn late_audit_report(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace);
+    let leader = cluster.wait_leader(None).await;
+    for (commit_index, expected) in [(20, 20), (10, 20), (30, 30), (0, 0)] {
+        let kept = cluster.on_node(leader, Duration::from_secs(1), move |node| async move {
+            node.ops().accept_audit_report(AuditResult { commit_index, ..AuditResult::default() }, Vec::new()).await;
+            node.ops().last_audit().expect("a result").commit_index
+        });
+        assert_eq!(kept.await, Some(expected), "after the report at {commit_index}");
+    }
 }
 
 /// A committed entry is corrupt on one of the two members that have it, and the other is down. The third never had it.

@@ -48,7 +48,10 @@ pub use client::{Budget, client_copes, retry_storm};
 pub use cluster::SimCluster;
 pub use cluster_options::ClusterOptions;
 pub use commit_piggyback::commit_piggyback;
-pub use corruption::{CorruptionTime, all_states_damaged, leader_with_corrupt_log, only_whole_copy_is_down};
+pub use corruption::{
+    CorruptionTime, all_states_damaged, applied_entry_corrupt_at_start, late_audit_report, leader_with_corrupt_log,
+    only_whole_copy_is_down,
+};
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
@@ -67,9 +70,9 @@ pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use snapshots::{
-    blocked_leader_with_lagging_follower, checkpoint_across_repair, damaged_leader_without_quorum, rejected_snapshot,
-    replay_before_ready, slow_snapshot_install, snapshot_without_quorum, state_recovery_on_full_disk,
-    stop_during_snapshot_install,
+    all_members_replay, blocked_leader_with_lagging_follower, checkpoint_across_repair, damaged_leader_without_quorum,
+    rejected_snapshot, replay_before_ready, slow_snapshot_install, snapshot_without_quorum,
+    state_recovery_on_full_disk, stop_during_snapshot_install,
 };
 pub use testbed::SimTestbed;
 pub use trace::Trace;

@@ -240,6 +240,31 @@ pub async fn replay_before_ready(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// While every member replays its log, the topology reports the outage and its cause.
+pub async fn all_members_replay(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, leader, _) = start(&trace, &mut acked).await;
+    let set_stalled = |thread| (0..3).for_each(|node| nemesis::set_stalled_thread(cluster.machine_id(node), thread));
+    set_stalled(Some("apply"));
+    let request = PutRequest { key: "unapplied".into(), ..PutRequest::default() };
+    let _unanswered = cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await });
+    sleep(Duration::from_secs(1)).await;
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.restart(node));
+    let leader = cluster.wait_leader(None).await;
+    let topology = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
+        sleep(Duration::from_millis(300)).await;
+        node.ops().topology(Deadline::after_ms(1000)).await
+    });
+    let topology = topology.await.expect("a topology");
+    let outage = topology.assessment.outage().expect("no member serves clients");
+    assert!(outage.text.contains("until a voter has replayed its log"), "{}", outage.text);
+    let replaying = topology.warnings.iter().filter(|warning| warning.text.contains("it replays its log"));
+    assert_eq!(replaying.count(), 3, "{:?}", topology.warnings);
+    set_stalled(None);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// A member starts without its state, and its disk fills up while it replaces that. It must wait for space.
 pub async fn state_recovery_on_full_disk(trace: Trace) {
     let mut acked = Acked::new();

@@ -231,8 +231,14 @@ impl Ops {
         }
     }
 
-    /// Starts the repair if this member differs from the majority.
-    pub async fn accept_audit_report(&self, result: AuditResult, verified: Vec<u64>) {
+    /// Keeps the newer result, because a member that was frozen gets the reports of two leaders in any order.
+    /// Returns whether that is `result`.
+    fn record_audit(&self, result: AuditResult) -> bool {
+        let mut last = self.inner.audit.last.lock();
+        // Earlier versions send the index 0.
+        if last.as_ref().is_some_and(|last| (1..last.result.commit_index).contains(&result.commit_index)) {
+            return false;
+        }
         let metrics = self.audit_metrics();
         let is_compared =
             |id| result.members.iter().any(|one| one.id == id && one.result() != MemberResult::NotCompared);
@@ -240,6 +246,12 @@ impl Ops {
             metrics.completed_at.set(result.finished_unix_s);
         }
         metrics.unequal_members.set(i64::try_from(unequal_members(&result)).unwrap_or(i64::MAX));
+        *last = Some(LastAudit { received_at: rt::now(), result });
+        true
+    }
+
+    /// Starts the repair if this member differs from the majority.
+    pub async fn accept_audit_report(&self, result: AuditResult, verified: Vec<u64>) {
         let own = result.members.iter().find(|member| member.id == self.member_id().0);
         if own.is_some_and(|own| own.result() == MemberResult::Different) && !verified.is_empty() {
             let first = result.differences.iter().find(|range| {
@@ -255,9 +267,10 @@ impl Ops {
         let is_confirmed = own.is_some_and(|own| own.result() == MemberResult::Equal)
             && self.are_voters_equal(&result)
             && self.store().is_unconfirmed();
-        *self.inner.audit.last.lock() = Some(LastAudit { received_at: rt::now(), result });
+        let is_newest = self.record_audit(result);
         self.inner.audit.completed.notify_one();
-        if is_confirmed {
+        // An earlier audit may have compared the state that the copy has replaced.
+        if is_confirmed && is_newest {
             let store = std::sync::Arc::clone(self.store());
             match rt::spawn_blocking(move || store.set_unconfirmed(false)).await.and_then(|removed| removed) {
                 Ok(()) => tracing::info!("copied state confirmed by audit"),

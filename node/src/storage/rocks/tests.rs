@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::options::DELETIONS_WINDOW;
 use super::{MANY_ROWS_BYTES, RocksEngine, RocksEngineFactory, RocksLimits, message_error, write_error};
 use crate::env::RealDisk;
-use crate::rt::{self, TestRng};
+use crate::rt::TestRng;
 use crate::storage::{
     Batch, BufferedEngineFactory, Change, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus,
     Scan, Store, View, is_no_space,
@@ -420,7 +420,8 @@ fn read_ahead_reads_the_files_of_one_column() {
     let factory = Arc::new(BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1 << 20));
     let store = Store::open(factory, Arc::new(RealDisk), dir.path(), FeatureLevel::FIRST).unwrap();
     let (engine, mut batch) = (store.engine(), Batch::default());
-    let noise = |bytes: usize| (0..bytes / 8).flat_map(|_| rt::random_u64().to_le_bytes()).collect::<Vec<_>>();
+    let mut rng = TestRng::new(1);
+    let mut noise = |bytes: usize| (0..bytes / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<_>>();
     batch.put(Column::Current, "key", noise(1_000_000));
     batch.put(Column::History, "key", noise(2_000_000));
     engine.write(batch).and_then(|()| engine.flush()).unwrap();

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! [`rules`] is the decision table. Entries that are corrupt, not torn, are kept as such; `restore_entry` writes them
-//! again when a peer has sent them.
+//! again when a peer has sent them. For segments that the state covers, [`index_only`] replaces the scan.
 
+mod index_only;
 mod layout;
 mod open;
 mod recover;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::layout;
 use super::recover::{self, EntryRecovery, RecoveredLog, RecoveryInput};
 use super::repair::{FoundSegment, Repair, is_unreadable};
 use super::rules::{self, FileSizeState, HeaderState, MetaAction, MetaCopy, SegmentAction, SegmentPosition, Segments};
 use super::scan;
 use super::segment_image::SegmentImage;
+use super::{index_only, layout};
 use crate::codec::record::RecordError;
 use crate::env::safety_events::{self, SafetyEvent};
 use crate::env::{Disk, LOST_AND_FOUND, OpenMode, sometimes};
@@ -43,6 +43,8 @@ impl Wal {
             dir,
             identity,
             geometry: Geometry::of(&options),
+            applied_index: options.applied_index,
+            unverified_end: 0,
             repairs: Vec::new(),
             obsolete_files: Vec::new(),
         };
@@ -79,6 +81,7 @@ impl Wal {
             preallocated: Mutex::new(None),
             committed: Committed::open(disk.as_ref(), dir),
             covered: Mutex::new(None),
+            unverified_end: opening.unverified_end,
             purged_segments: Mutex::default(),
             unlinked_files: Mutex::default(),
         };
@@ -131,6 +134,9 @@ struct WalOpener<'a> {
     dir: &'a Path,
     identity: WalIdentity,
     geometry: Geometry,
+    applied_index: u64,
+    /// See [`Wal::unverified_end`].
+    unverified_end: u64,
     repairs: Vec<String>,
     /// Files to remove once the directory is known to be ours.
     obsolete_files: Vec<PathBuf>,
@@ -248,7 +254,10 @@ impl WalOpener<'_> {
             self.add_missing_segments(&mut scanned, *first);
             let next = inside.get(location + 1).copied();
             let location = if next.is_some() { SegmentPosition::Inside } else { SegmentPosition::Newest };
-            let (input, found) = self.segment(*first, next.unwrap_or(u64::MAX), location, meta)?;
+            let (input, found) = match next.and_then(|next| self.applied_segment(*first, next, meta)) {
+                Some(unverified) => unverified,
+                None => self.segment(*first, next.unwrap_or(u64::MAX), location, meta)?,
+            };
             evidence.term_max = evidence.term_max.max(input.scan.term_max);
             let created = found.segment.header.meta_version;
             evidence.version_max = evidence.version_max.max(input.scan.meta_version_max).max(created);
@@ -302,6 +311,19 @@ impl WalOpener<'_> {
         let file = self.disk.open(&path, OpenMode::Read).map_err(WalOpenError::io(&path))?;
         let image = SegmentImage::read(file.as_ref()).map_err(WalOpenError::io(&path))?;
         Ok((image, path))
+    }
+
+    /// Reads only the index of an undamaged segment that the state covers.
+    fn applied_segment(&mut self, first: u64, next: u64, meta: &Meta) -> Option<(RecoveryInput, FoundSegment)> {
+        // A truncation keeps the entry `next`, so no append returns to this file, whose bad sectors are unknown.
+        if next >= self.applied_index {
+            return None;
+        }
+        let (segment, scan) = index_only::scan(self.disk, self.dir, first, next, meta)?;
+        sometimes!(SegmentVerificationDeferred);
+        self.unverified_end = next;
+        let input = RecoveryInput { path: segment.path.clone(), first, previous: segment.header.previous, scan };
+        Some((input, FoundSegment { segment, head: HeaderState::Good, file: FileSizeState::Whole, unreadable_end: 0 }))
     }
 
     fn segment(

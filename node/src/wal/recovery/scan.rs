@@ -52,6 +52,20 @@ impl SegmentScan {
         Self { slot_states: vec![SlotState::LOST; slots], ..Self::default() }
     }
 
+    /// For a segment whose index records are all valid, and whose frames are assumed to match them.
+    pub fn of_intact(records: &[IndexRecord]) -> Self {
+        let (index_record, entry) = (IndexRecordState::Good, EntryState::Good);
+        let max_of = |field: fn(&IndexRecord) -> u64| records.iter().map(field).max().unwrap_or(0);
+        Self {
+            slot_states: records.iter().map(|it| SlotState { index_record, entry, record: Some(*it) }).collect(),
+            stored: records.iter().copied().map(IndexSlot::Good).collect(),
+            term_max: max_of(|record| record.head.log_id.term),
+            meta_version_max: max_of(|record| record.head.meta_version),
+            durable_before: max_of(|record| record.head.durable_before),
+            index_records_end: records.len(),
+        }
+    }
+
     /// One past the last slot that holds a valid record.
     pub fn valid_end(&self) -> usize {
         self.slot_states.iter().rposition(|slot| slot.record.is_some()).map_or(0, |last| last + 1)

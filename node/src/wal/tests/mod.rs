@@ -5,6 +5,7 @@ mod crash;
 mod exhaustive;
 mod fixture;
 mod golden;
+mod index_only;
 mod index_sync;
 mod stale;
 mod verify;

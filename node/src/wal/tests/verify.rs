@@ -6,7 +6,7 @@ use crate::env::{CrashPolicy, Disk};
 use crate::types::Vote;
 use crate::wal::meta::META_NAMES;
 
-fn verify(log: &Wal) {
+pub(super) fn verify(log: &Wal) {
     log.verify_files().unwrap();
     let mut next = Some(0);
     while let Some(from) = next {
@@ -15,7 +15,7 @@ fn verify(log: &Wal) {
 }
 
 /// In several segments.
-fn written() -> (WalFixture, Vec<RawEntry>) {
+pub(super) fn written() -> (WalFixture, Vec<RawEntry>) {
     let mut fixture = WalFixture::new();
     fixture.open().unwrap();
     let entries: Vec<_> = (0..20).map(|index| entry(1, index, format!("entry {index}"))).collect();

@@ -26,7 +26,13 @@ fn critical_zones(topology: &TopologyResponse) -> Vec<String> {
 }
 
 fn overview(topology: &TopologyResponse) -> Vec<String> {
-    let reads = if can_read(topology) { "yes" } else { "only with --consistency=s, which may be outdated" };
+    let reads = if can_read(topology) {
+        "yes"
+    } else if topology.members.iter().any(|member| member.health == "lagging") {
+        "only with --consistency=s, which may be outdated, and not from a member that replays its log"
+    } else {
+        "only with --consistency=s, which may be outdated"
+    };
     let may_lead = can_read(topology) || topology.has_read_quorum.is_some();
     let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| may_lead);
     let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.name));

@@ -99,6 +99,7 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyRe
     // `run` reports why this fails, if it does.
     reasons.extend(Maintenance::rival(&session.client).await.unwrap_or_default());
     reasons.extend(standby_risk(&topology, "--member-timeout", member_timeout));
+    reasons.extend(topology.members.iter().find_map(|member| shell::check_member(member).err()));
     if !reasons.is_empty() {
         line(&format!("NOT READY: {}", reasons.join("; ")))?;
         return Err(Failure::unavailable());
@@ -285,7 +286,6 @@ pub(crate) async fn upgrade(session: &Session, command: UpgradeCommand) -> Resul
         UpgradeCommand::Run(args) => args,
     };
     let (topology, client) = plan(session, args.member_timeout).await?;
-    topology.members.iter().try_for_each(shell::check_member).map_err(Failure::error)?;
     let maintenance = Maintenance::begin(&client, "upgrade").await?;
     let canary = maintenance.canary(client.clone());
     let has_abandoned_command = Cell::new(false);

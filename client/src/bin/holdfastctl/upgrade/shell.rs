@@ -24,7 +24,10 @@ pub(super) fn check_member(member: &TopologyMember) -> Result<(), String> {
     let is_plain =
         |text: &str| !text.starts_with('-') && text.chars().all(|it| it.is_alphanumeric() || "._-:".contains(it));
     match placeholders(member).into_iter().find(|(_, value)| !is_plain(value)) {
-        Some((name, value)) => Err(format!("{name} is not safe in a shell: {value:?}; restart the members by hand")),
+        Some((placeholder, value)) => Err(format!(
+            "{} {value:?} is not safe in a shell (letters, digits and ._-: are); restart the members by hand",
+            placeholder.trim_matches(['{', '}'])
+        )),
         None => Ok(()),
     }
 }
