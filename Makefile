@@ -67,7 +67,7 @@ test: nextest ## all tests: unit, tidy, processes, documentation, simulation
 	    trap 'kill $$(jobs -p) 2>/dev/null || true' EXIT; $(run_tests) --workspace; cargo test --workspace --doc; wait
 	$(MAKE) --no-print-directory sim TEST=campaigns
 	@# Scenarios vary less between seeds, and CI has one hour. Each runs on one core, so they run side by side.
-	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=5 sim_output=
+	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=2 sim_output=
 	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
 	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
 

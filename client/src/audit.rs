@@ -5,13 +5,12 @@ use std::time::Duration;
 use holdfast_proto::v1::audit_client::AuditClient;
 use holdfast_proto::v1::audit_update::Update;
 use holdfast_proto::v1::{AuditResult, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest};
-use tonic::{Code, Status};
 
 use crate::call::Route;
 use crate::endpoints::Target;
 use crate::kv::bytes;
-use crate::retry::{self, RequestKind};
-use crate::{Client, Error, rt};
+use crate::long_operation::{interrupted, next_message};
+use crate::{Client, Error};
 
 /// Longest wait for the next range. The whole audit has no time limit.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -41,9 +40,7 @@ impl Client {
         let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
         let mut updates = self.open_stream(&Target::Leader, send).await?;
         loop {
-            let update = rt::timeout(RANGE_TIMEOUT, updates.message()).await;
-            let update = update.map_err(|_| interrupted("no progress"))?;
-            match update.map_err(|status| stream_error(&status))?.and_then(|one| one.update) {
+            match next_message(&mut updates, RANGE_TIMEOUT).await?.update {
                 Some(Update::Range(range)) => on_range(range),
                 Some(Update::Result(result)) => return Ok(result),
                 None => return Err(interrupted("no result")),
@@ -56,29 +53,5 @@ impl Client {
         let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
         let route = Route { target: Target::Leader, ..Route::read() };
         self.unary(route, LastAuditRequest {}, send).await
-    }
-}
-
-fn stream_error(status: &Status) -> Error {
-    match retry::into_error(RequestKind::Read, status) {
-        Error::Unavailable { message, .. } if !retry::is_server_text(&message) => {
-            interrupted(&format!("connection to the member lost ({message}); start it again"))
-        }
-        error => error,
-    }
-}
-
-fn interrupted(why: &str) -> Error {
-    Error::Unavailable { code: Code::Unavailable, message: format!("audit interrupted: {why}") }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_errors_of_the_connection_are_explained() {
-        let is_explained = |text| stream_error(&Status::unavailable(text)).to_string().contains("start it again");
-        assert_eq!(["http2 error", "etcdserver: no leader"].map(is_explained), [true, false]);
     }
 }

@@ -10,13 +10,13 @@ use holdfast_proto::v1::{
     CreateBaseRequest, DoctorReport, DoctorRequest, DrillReport, DrillRequest, FindRevisionRequest, ListArchiveRequest,
     PruneArchiveRequest, PruneReport, VerifyArchiveRequest, VerifyReport,
 };
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use crate::call::Route;
 use crate::connect::Channel;
 use crate::endpoints::Target;
-use crate::retry::{self, RequestKind};
-use crate::{Client, Error, rt};
+use crate::long_operation::{interrupted, next_message};
+use crate::{Client, Error};
 
 /// A member sends its progress several times a second. The whole operation has no time limit.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,24 +28,12 @@ impl Updates {
     /// The next message that is not progress.
     pub(crate) async fn next(&mut self, on_progress: &mut impl FnMut(&BackupProgress)) -> Result<Update, Error> {
         loop {
-            let update = rt::timeout(UPDATE_TIMEOUT, self.0.message()).await.map_err(|_| interrupted("no progress"))?;
-            let update = update.map_err(|status| match retry::into_error(RequestKind::Read, &status) {
-                Error::Unavailable { message, .. } => interrupted(&format!("the member is gone ({message})")),
-                rejected => rejected,
-            })?;
-            match update.and_then(|one| one.update) {
+            match next_message(&mut self.0, UPDATE_TIMEOUT).await?.update {
                 Some(Update::Progress(progress)) => on_progress(&progress),
                 Some(update) => return Ok(update),
                 None => return Err(interrupted("no result")),
             }
         }
-    }
-}
-
-pub(crate) fn interrupted(why: &str) -> Error {
-    Error::Unavailable {
-        code: Code::Unavailable,
-        message: format!("operation interrupted: {why}; repeat it, with other endpoints"),
     }
 }
 
@@ -85,7 +73,7 @@ impl Client {
     /// The revision when a second began, by the leader's clock. Needs no archive.
     ///
     /// # Errors
-    /// Rejected with [`Code::OutOfRange`] if the cluster's history does not reach back that far.
+    /// Rejected with [`tonic::Code::OutOfRange`] if the cluster's history does not reach back that far.
     pub async fn revision_at(&self, unix_s: u64) -> Result<i64, Error> {
         let send = |channel, request| async move { BackupClient::new(channel).find_revision(request).await };
         Ok(self.unary(Route::read(), FindRevisionRequest { unix_s }, send).await?.revision)

@@ -21,7 +21,9 @@ pub enum Error {
     },
 
     /// No server accepted the request before the deadline. Nothing was changed: it is safe to repeat.
-    #[error("request not accepted, nothing changed: {message}{}", advice(.message))]
+    ///
+    /// Also an interrupted audit or operation on the archive. That may be partly done, and is safe to repeat too.
+    #[error("{}{message}{}", outcome(.message), advice(.message))]
     Unavailable {
         /// The gRPC code.
         code: Code,
@@ -156,6 +158,13 @@ impl Error {
             other => other.to_string(),
         }
     }
+}
+
+/// Begins the message of a long operation that has started, but not finished.
+pub(crate) const INTERRUPTED: &str = "operation interrupted";
+
+fn outcome(message: &str) -> &'static str {
+    if message.starts_with(INTERRUPTED) { "" } else { "request not accepted, nothing changed: " }
 }
 
 /// What to check after [`Error::Unavailable`]. A slow login does not prove that there is no quorum.

@@ -208,6 +208,7 @@ mod leader_search;
 mod lease;
 mod lock;
 mod lock_queue;
+mod long_operation;
 mod maintenance;
 mod operations;
 mod options;

@@ -10,7 +10,8 @@ use holdfast_proto::v1::{BackupProgress, ReadArchivedKeysRequest};
 use tonic::Code;
 
 use super::PrefixRestore;
-use crate::backup::{Updates, interrupted};
+use crate::backup::Updates;
+use crate::long_operation::interrupted;
 use crate::range::make_prefix;
 use crate::{Client, Error};
 

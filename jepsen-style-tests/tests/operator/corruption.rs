@@ -29,6 +29,13 @@ fn expect_start_rejected(cluster: &ProcessCluster, words: &[&str]) {
     expect_words(&run(&holdfast_bin(), &cluster.args(0), "", LIMIT), words);
 }
 
+fn verify_promises_replacement(cluster: &ProcessCluster) -> bool {
+    let args = ["verify".to_owned(), cluster.data_dir(0).display().to_string()];
+    let output = run(&holdfast_bin(), &args, "", LIMIT).combined_output();
+    assert!(output.contains("LOST"), "{output}");
+    output.contains("it replaces itself")
+}
+
 fn wal(cluster: &ProcessCluster, index: usize) -> PathBuf {
     wal_of(cluster.data_dir(index))
 }
@@ -51,7 +58,12 @@ pub async fn identity(mut cluster: ProcessCluster) {
 }
 
 pub fn log_gone(cluster: ProcessCluster) {
-    std::fs::remove_dir_all(wal(&cluster, 0)).expect("the log can be removed");
+    let dir = wal(&cluster, 0);
+    std::fs::remove_dir_all(&dir).expect("the log can be removed");
+    expect_start_rejected(&cluster, &["wal missing", "replace the member"]);
+    assert!(!dir.exists(), "`mv` would put the log inside the new directory");
+    assert!(!verify_promises_replacement(&cluster));
+    std::fs::create_dir(&dir).expect("an empty mount point");
     // A supervisor starts it again, and its state may be damaged too.
     expect_start_rejected(&cluster, &["wal missing", "replace the member"]);
     expect_start_rejected(&cluster, &["wal missing", "replace the member"]);
@@ -69,6 +81,7 @@ pub fn flip_vote(data_dir: &Path, (copy, offset): (&str, usize)) {
 pub fn both_votes(cluster: ProcessCluster) {
     VOTES.into_iter().for_each(|copy| flip_vote(cluster.data_dir(0), copy));
     expect_start_rejected(&cluster, &["meta.a", "meta.b"]);
+    assert!(verify_promises_replacement(&cluster));
 }
 
 pub async fn one_vote(mut cluster: ProcessCluster) {
@@ -160,6 +173,7 @@ pub async fn copy_of_a_running_member() {
 pub fn verified_offline(cluster: ProcessCluster) {
     let args = ["verify".to_owned(), cluster.data_dir(0).display().to_string()];
     let verify = || run(&holdfast_bin(), &args, "", LIMIT);
+    std::fs::write(wal(&cluster, 0).join("notes.txt"), "of the operator").expect("a write");
     let whole = verify();
     assert!(whole.code == Some(0) && !whole.out().contains("DAMAGED"), "{}", whole.combined_output());
     flip_vote(cluster.data_dir(0), VOTES[0]);
@@ -171,6 +185,10 @@ pub fn verified_offline(cluster: ProcessCluster) {
     }
     flip_vote(cluster.data_dir(0), VOTES[1]);
     assert_eq!(verify().code, Some(11), "both copies of the vote");
+    for name in ["IDENTITY", "IDENTITY.copy"] {
+        std::fs::remove_file(cluster.data_dir(0).join(name)).expect("a copy of the identity");
+    }
+    assert!(verify_promises_replacement(&cluster));
     std::fs::remove_dir_all(wal(&cluster, 0)).expect("the log can be removed");
     assert!(verify().out().contains("LOST     wal                 wal missing"), "{}", verify().out());
 }

@@ -15,6 +15,7 @@ use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 
 use crate::audit::{DIFFERENT, EQUAL, expect_code, open_state, replace_value};
 use crate::corruption::{VOTES, cluster_with_values, expect_values, flip_vote, write_values};
+use crate::stale_disk::{keep_copy, restore_copy};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const FIRST_SEGMENT: &str = "wal/00000000000000000000.seg";
@@ -95,6 +96,29 @@ async fn member_rejoins_after_zeros_over_its_last_entries_and_their_index() {
     cluster.kill9(0);
     overwrite(&segment, &vec![0; 1 << 20], 0);
     overwrite(&segment, &[0; 8192], find(&segment, b"value-10"));
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "wal entries lost").await;
+    expect_replaced(&cluster, old).await;
+}
+
+/// The last writes are lost without a trace. The only sign of damage is in a segment that a start does not read.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_rejoins_after_lost_writes_and_damage_in_an_applied_segment() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    write_values(&cluster).await;
+    let (old, segment) = (cluster.member_id(0).await, cluster.data_dir(0).join(FIRST_SEGMENT));
+    let client = cluster.client_of(0, LIMIT);
+    for _ in 0..(segment.metadata().expect("a segment").len() >> 20) + 2 {
+        client.put("large", vec![0; 1 << 20]).await.expect("a put");
+    }
+    cluster.terminate(0).await;
+    overwrite(&segment, b"X", find(&segment, b"value-10"));
+    let kept = keep_copy(&cluster, 0);
+    cluster.restart(0).await;
+    write_values(&cluster).await;
+    cluster.wait_caught_up(0).await;
+    cluster.kill9(0);
+    restore_copy(&cluster, 0, &kept);
     cluster.spawn(0);
     cluster.wait_for_log(0, "wal entries lost").await;
     expect_replaced(&cluster, old).await;

@@ -21,13 +21,13 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The node must not run.
-fn keep_copy(cluster: &ProcessCluster, index: NodeIndex) -> PathBuf {
+pub fn keep_copy(cluster: &ProcessCluster, index: NodeIndex) -> PathBuf {
     let kept = cluster.folder().join(format!("{}-copy", cluster.name(index)));
     copy(cluster.data_dir(index), &kept);
     kept
 }
 
-fn restore_copy(cluster: &ProcessCluster, index: NodeIndex, kept: &Path) {
+pub fn restore_copy(cluster: &ProcessCluster, index: NodeIndex, kept: &Path) {
     std::fs::remove_dir_all(cluster.data_dir(index)).expect("the data directory can be removed");
     copy(kept, cluster.data_dir(index));
 }

@@ -35,6 +35,8 @@ pub async fn stalled_client() {
         Ok(grpc.server_streaming(Request::new(range), path, tonic_prost::ProstCodec::default()).await?.into_inner())
     };
     let calls = join_all((0..READS).map(open)).await;
+    // At once, because the warning ends soon after the last rejection.
+    let warnings = client.topology().await.expect("a topology").warnings;
     let rejected = calls.iter().filter(|call| call.as_ref().is_err_and(|it| it.code() == Code::ResourceExhausted));
     // A slow machine may drop the first responses before the last read.
     let rejected = rejected.count();
@@ -42,7 +44,6 @@ pub async fn stalled_client() {
     let series = r#"holdfast_requests_rejected_total{priority="p1",reason="overload"}"#;
     assert_eq!(metric(&cluster, 0, series), rejected as f64);
 
-    let warnings = client.topology().await.expect("a topology").warnings;
     assert!(warnings.iter().any(|text| text.starts_with("overloaded: requests are rejected by")), "{warnings:?}");
     let events = client.events(0..u64::MAX).await.expect("events").events;
     assert!(events.iter().any(|it| it.kind == "overload" && format!("{it:?}").contains("large/")), "{events:?}");

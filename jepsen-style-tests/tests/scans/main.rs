@@ -23,7 +23,7 @@ use holdfast_client::proto::etcdserverpb::{
     AuthenticateRequest, CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use holdfast_client::{Get, Put, Txn};
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT};
 use prost::Message as _;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, Endpoint};
@@ -132,7 +132,7 @@ async fn scan(endpoint: &str) -> Result<usize, Status> {
 }
 
 async fn fill(cluster: &ProcessCluster, keys: usize) {
-    let client = cluster.client();
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     let write = |first: usize| {
         let names = first..keys.min(first + PUTS_IN_A_TXN);
         let puts = names.map(|key| Put::new(format!("key/{key:08}"), format!("value {key}")));
@@ -278,28 +278,30 @@ async fn compaction_does_not_fail_the_ranges_of_earlier_writes() {
 async fn flood_of_writes_with_large_ranges_is_rejected_before_the_log() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1)).await;
     fill(&cluster, 11_000).await;
-    let (client, kv) = (cluster.client(), raw_client(&cluster));
+    let (client, kv) = (cluster.client().with_timeout(WAIT_TIMEOUT), raw_client(&cluster));
     let write = async |key: String, from: usize, ranges: usize| {
         let from = format!("key/{from:08}").into();
         let count = RangeRequest { key: from, range_end: "key0".into(), count_only: true, ..RangeRequest::default() };
         kv.clone().txn(ranges_and_put(count, ranges, key)).await.map(drop).map_err(|status| status.code())
     };
+    // A member hands out turns only after it has seen large ranges.
+    assert_eq!(write("earlier".into(), 0, 1).await, Ok(()));
     let flood = async {
         while client.get("first").await.expect("a get").count == 0 {}
-        let large = join_all((0..300).map(|number| write(format!("flood/{number}"), number, 1)));
-        tokio::join!(large, write("small".into(), 10_990, 1))
+        join_all((0..300).map(|number| write(format!("flood/{number}"), number, 1))).await
     };
-    let (first, (large, small)) = tokio::join!(write("first".into(), 0, 100), flood);
-    assert_eq!((first, small), (Ok(()), Ok(())));
+    let (first, large) = tokio::join!(write("first".into(), 0, 100), flood);
+    assert_eq!(first, Ok(()));
     let errors: Vec<_> = large.iter().filter_map(|result| result.err()).collect();
     assert!(!errors.is_empty() && errors.iter().all(|code| *code == Code::ResourceExhausted), "{errors:?}");
     let executed = client.get("flood/").prefix().count_only().await.expect("a count").count;
     assert_eq!(executed as usize, large.len() - errors.len());
 }
 
-/// `too many requests` would reveal that the range is large.
+/// Without permission, `too many requests` would reveal that the range is large. Few writes hold the turns here,
+/// because a flood also overloads the pool that tries the ranges, and that rejects small ones too.
 #[tokio::test(flavor = "multi_thread")]
-async fn write_without_permission_takes_no_turn() {
+async fn write_with_a_small_range_or_without_permission_takes_no_turn() {
     let cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(1).flag("--bcrypt-cost", 4)).await;
     fill(&cluster, 11_000).await;
     let client = cluster.client();
@@ -309,25 +311,25 @@ async fn write_without_permission_takes_no_turn() {
     client.user_grant_role("root", "root").await.expect("a role of a user");
     client.auth_enable().await.expect("authentication");
     let channel = Endpoint::from_shared(cluster.endpoint(0)).expect("a URL").connect_lazy();
-    let write = async |user: &str, ranges: usize, timeout_s: u64| {
+    let write = async |user: &str, from: &'static str, ranges: usize, timeout_s: u64| {
         let login = AuthenticateRequest { name: user.to_owned(), password: "password".to_owned() };
         let token = AuthClient::new(channel.clone()).authenticate(login).await.expect("a login").into_inner().token;
-        let all = RangeRequest { key: "key/".into(), range_end: "key0".into(), count_only: true, ..Default::default() };
-        let mut request = Request::new(ranges_and_put(all, ranges, "written".into()));
+        let count = RangeRequest { key: from.into(), range_end: "key0".into(), count_only: true, ..Default::default() };
+        let mut request = Request::new(ranges_and_put(count, ranges, "written".into()));
         request.metadata_mut().insert("token", token.parse().expect("a header"));
         request.set_timeout(Duration::from_secs(timeout_s));
         KvClient::new(channel.clone()).txn(request).await.map_or_else(|status| status.code(), |_| Code::Ok)
     };
-    assert_eq!(write("root", 1, 60).await, Code::Ok);
+    assert_eq!(write("root", "key/", 1, 60).await, Code::Ok);
     let hold_turns = async |_| loop {
-        write("root", 127, 60).await;
+        write("root", "key/", 127, 60).await;
     };
-    let as_guest = async {
-        while write("root", 1, 1).await != Code::ResourceExhausted {}
-        write("guest", 1, 4).await
+    let without_turn = async {
+        while write("root", "key/", 1, 4).await != Code::ResourceExhausted {}
+        (write("guest", "key/", 1, 4).await, write("root", "key/00010990", 1, 4).await)
     };
     tokio::select! {
         _ = join_all((0..32).map(hold_turns)) => {}
-        code = as_guest => assert_eq!(code, Code::PermissionDenied),
+        codes = without_turn => assert_eq!(codes, (Code::PermissionDenied, Code::Ok)),
     }
 }

@@ -165,6 +165,7 @@ fn member_to_wire(found: ops::TopologyMember) -> TopologyMember {
         },
         applied_index: found.applied_index,
         lag_entries: found.lag_entries,
+        is_replaying: found.is_replaying,
         client_urls: found.entry.member.client_urls,
         peer_urls: found.entry.member.peer_urls,
     }

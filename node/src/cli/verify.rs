@@ -30,9 +30,8 @@ pub fn command() -> Command {
 
 pub fn run(matches: &ArgMatches) -> u8 {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
-    let (mut worst, mut printed, mut is_member) = (Integrity::Whole, EXIT_OK, false);
+    let (mut worst, mut printed) = (Integrity::Whole, EXIT_OK);
     let verifying = verify_with_progress(path("path").unwrap_or_default(), path("wal-dir"), |finding| {
-        is_member |= finding.part == "IDENTITY";
         worst = worst.max(finding.integrity);
         printed = printed.max(print::output(&line(&finding)));
     });
@@ -43,13 +42,13 @@ pub fn run(matches: &ArgMatches) -> u8 {
         print::error(&format!("holdfast: {error}"));
         return EXIT_START_FAILED;
     }
-    if worst == Integrity::Lost && is_member {
+    if worst == Integrity::Replaceable {
         print::error("holdfast: start the member: it replaces itself if it can (docs/OPERATIONS.md#automatic-rejoin)");
     }
     let code = match worst {
         Integrity::Whole => EXIT_OK,
         Integrity::Repairable => EXIT_REPAIRABLE,
-        Integrity::Lost => EXIT_LOST,
+        Integrity::Replaceable | Integrity::Lost => EXIT_LOST,
     };
     if printed == EXIT_OK { code } else { printed }
 }
@@ -88,7 +87,7 @@ fn line(finding: &Finding) -> String {
     let integrity = match finding.integrity {
         Integrity::Whole => "ok",
         Integrity::Repairable => "DAMAGED",
-        Integrity::Lost => "LOST",
+        Integrity::Replaceable | Integrity::Lost => "LOST",
     };
     format!("{integrity:<8} {:<19} {}", finding.part, finding.detail).trim_end().to_owned()
 }

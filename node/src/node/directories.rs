@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::identity::NodeIdentity;
 use super::open::spawn_disk_work;
+use super::self_replacement::REJOINING;
 use super::{StartError, restore};
 use crate::env::{Disk, DiskLock};
 use crate::node::io::Io;
@@ -22,16 +23,18 @@ const RENAMED_FILES: [(&str, &str); 3] =
 /// Locks the directories for this process before anything in them is read or repaired. The locks are held until the
 /// values are dropped.
 pub async fn lock_directories(settings: &Settings, io: &Io) -> Result<Vec<Arc<dyn DiskLock>>, StartError> {
-    let disk = Arc::clone(&io.disk);
-    let mut dirs = vec![settings.data_dir.clone(), settings.wal_dir.clone()];
-    dirs.dedup();
+    let (disk, data_dir, wal_dir) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.wal_dir.clone());
     spawn_disk_work(move || {
-        reject_foreign_data(disk.as_ref(), &dirs[0])?;
-        let locks = dirs.iter().map(|dir| lock(disk.as_ref(), dir)).collect::<Result<_, _>>()?;
-        rename_old_files(disk.as_ref(), &dirs[0])
-            .map_err(|source| StartError::Directory { path: dirs[0].clone(), source })?;
+        let disk = disk.as_ref();
+        reject_foreign_data(disk, &data_dir)?;
+        let mut locks = vec![lock(disk, &data_dir)?];
+        rename_old_files(disk, &data_dir).map_err(|source| StartError::Directory { path: data_dir.clone(), source })?;
+        if wal_dir != data_dir {
+            reject_missing_wal_dir(disk, &data_dir, &wal_dir)?;
+            locks.push(lock(disk, &wal_dir)?);
+        }
         // If this fails, a later step reports the reason with the file that it needs.
-        let _still_reserved = start_reserve::release(disk.as_ref(), &dirs[0]);
+        let _still_reserved = start_reserve::release(disk, &data_dir);
         Ok(locks)
     })
     .await
@@ -58,6 +61,15 @@ fn reject_foreign_data(disk: &dyn Disk, data_dir: &Path) -> Result<(), StartErro
     }
     if is_etcds && !NodeIdentity::exists(disk, data_dir).map_err(failed)? {
         return Err(StartError::EtcdDataDir { dir: data_dir.to_owned() });
+    }
+    Ok(())
+}
+
+/// Locking would create the directory, and an operator's `mv` would then put the log inside it, not in its place.
+fn reject_missing_wal_dir(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> Result<(), StartError> {
+    let exists = |path: &Path| disk.exists(path).map_err(|source| StartError::Directory { path: path.into(), source });
+    if !exists(wal_dir)? && NodeIdentity::has_created_log(disk, data_dir)? && !exists(&data_dir.join(REJOINING))? {
+        return Err(StartError::WalMissing { dir: wal_dir.into(), data_dir: data_dir.into() });
     }
     Ok(())
 }

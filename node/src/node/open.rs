@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::{StartError, bootstrap, known_peers, lost_terms, self_replacement, st
 use crate::api;
 use crate::apply::CorruptEntries;
 use crate::auth;
-use crate::env::sometimes;
+use crate::env::{Disk, sometimes};
 use crate::lease::LeaseTable;
 use crate::metrics::RepairMetrics;
 use crate::mvcc;
@@ -76,6 +77,16 @@ pub async fn read_acknowledged(settings: &Settings, io: &Io) -> Result<Arc<Ackno
     .await
 }
 
+/// `None` only if the directory never had an identity, which is stored before the log is created.
+pub fn load_identity(disk: &dyn Disk, data_dir: &Path) -> Result<Option<NodeIdentity>, IdentityError> {
+    match NodeIdentity::load(disk, data_dir)? {
+        None if NodeIdentity::has_created_log(disk, data_dir)? => {
+            Err(IdentityError::Corrupt { path: data_dir.join("IDENTITY") })
+        }
+        known => Ok(known),
+    }
+}
+
 /// Reads the identity of this node, or determines it. An initial member may have to wait for others; `router` answers
 /// their queries meanwhile.
 pub async fn resolve_identity(
@@ -86,14 +97,7 @@ pub async fn resolve_identity(
     status: &StartupStatus,
 ) -> Result<ResolvedIdentity, StartError> {
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
-    let load = move || match NodeIdentity::load(disk.as_ref(), &data_dir)? {
-        // The identity is stored before the log is created.
-        None if NodeIdentity::has_created_log(disk.as_ref(), &data_dir)? => {
-            Err(IdentityError::Corrupt { path: data_dir.join("IDENTITY") }.into())
-        }
-        known => Ok(known),
-    };
-    let known = spawn_disk_work(load).await?;
+    let known = spawn_disk_work(move || Ok(load_identity(disk.as_ref(), &data_dir)?)).await?;
     if let Some(identity) = known {
         bootstrap::check_known(settings, &identity)?;
         let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
@@ -184,8 +188,29 @@ pub struct OpenedData {
     pub auth: Arc<auth::AuthCache>,
     pub policy: Arc<PolicyCache>,
     pub applied: Option<LogId>,
-    /// Recovery has seen damage, which may also have taken entries without a trace.
-    pub is_log_damaged: bool,
+    /// Recovery has seen damage in the entries that it has read.
+    is_log_damaged: bool,
+}
+
+impl OpenedData {
+    /// Whether the log has damage, which may also have taken entries without a trace. Reads the entries that recovery
+    /// has skipped.
+    pub async fn find_log_damage(&self, settings: &Settings) -> Result<bool, StartError> {
+        if self.is_log_damaged {
+            return Ok(true);
+        }
+        let (log, dir) = (Arc::clone(&self.log), settings.wal_dir.clone());
+        spawn_disk_work(move || {
+            let mut next = Some(0);
+            while let Some(from) = next.filter(|from| *from < log.unverified_end() && log.corrupt_entries().is_empty())
+            {
+                next =
+                    log.verify_entries(from).map_err(|source| StartError::LogCorrupt { dir: dir.clone(), source })?;
+            }
+            Ok(!log.corrupt_entries().is_empty())
+        })
+        .await
+    }
 }
 
 /// Splits the corrupt entries into those that the state covers, and the rest.

@@ -97,11 +97,11 @@ pub async fn confirm_with_peers(
     }
     let (answered, took_ms) = (answers.len(), rt::elapsed_since(started).as_millis());
     tracing::info!(queried = urls.len(), answered, took_ms, "data directory compared with peers");
-    match went_back {
-        None => result,
-        Some(what) if opened.is_log_damaged => Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what }),
-        Some(what) => Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what }),
+    let Some(what) = went_back else { return result };
+    if opened.find_log_damage(settings).await? {
+        return Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what });
     }
+    Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what })
 }
 
 /// So that repair can begin before Raft has a leader.

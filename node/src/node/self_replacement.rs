@@ -37,7 +37,7 @@ use crate::rt;
 use crate::types::{MemberId, derive_member_id};
 use crate::wal::{self, WalOpenError};
 
-const REJOINING: &str = "REJOINING";
+pub const REJOINING: &str = "REJOINING";
 const REJOINED: &str = "REJOINED";
 /// What belongs to the old id, with copies and temporary files. The directories may also have an operator's files.
 const MEMBER_FILES: [&str; 8] =

@@ -7,8 +7,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::StartError;
 use super::identity::NodeIdentity;
+use super::open::load_identity;
+use super::{StartError, self_replacement};
 use crate::backup::{DigestCheck, SnapshotReader};
 use crate::env::{Disk, OpenMode, RealDisk, ScratchDisk};
 use crate::raft::BootstrapRecord;
@@ -24,7 +25,9 @@ pub enum Integrity {
     Whole,
     /// The member repairs it when it starts, from a copy or from the other members.
     Repairable,
-    /// The member must be replaced, which it does itself if the others have a leader; a file must be made again.
+    /// It is lost, and the member replaces itself when it starts, if the others have a leader.
+    Replaceable,
+    /// An operator must bring it back, replace the member, or make the file again.
     Lost,
 }
 
@@ -47,6 +50,16 @@ impl Finding {
 
     fn lost(part: &'static str, error: &dyn std::fmt::Display) -> Self {
         Self { part, integrity: Integrity::Lost, detail: error.to_string() }
+    }
+
+    /// For an error that would end a start as `at_start`.
+    fn fatal<E: std::fmt::Display>(part: &'static str, error: E, at_start: impl FnOnce(E) -> StartError) -> Self {
+        let lost = Self::lost(part, &error);
+        if self_replacement::is_needed(&at_start(error)) {
+            Self { integrity: Integrity::Replaceable, ..lost }
+        } else {
+            lost
+        }
     }
 }
 
@@ -88,13 +101,14 @@ pub fn bytes_to_verify(path: &Path, wal_dir: Option<&Path>) -> u64 {
 
 fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(Finding)) -> Result<(), String> {
     let disk = ScratchDisk::new(Arc::new(RealDisk));
+    let had_log = NodeIdentity::has_created_log(&disk, dir);
     // A directory that a restore has created has only a state.
-    if !super::has_data(&disk, dir) {
+    if !super::has_data(&disk, dir) && !matches!(had_log, Ok(true)) {
         return Err(format!("neither a data directory, a checkpoint nor a snapshot file: {}", dir.display()));
     }
     let in_use = || format!("data directory locked: {}; stop the member first", dir.display());
     let _lock = disk.lock(&dir.join(LOCK_NAME)).map_err(|_in_use| in_use())?;
-    let identity = match NodeIdentity::load(&disk, dir) {
+    let identity = match load_identity(&disk, dir) {
         Ok(Some(identity)) => {
             let detail = format!("member {} ({}) of cluster {}", identity.name, identity.member, identity.cluster);
             report(of_copied_file("IDENTITY", &disk, &dir.join("IDENTITY"), detail));
@@ -102,24 +116,22 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
         }
         Ok(None) => None,
         Err(error) => {
-            report(Finding::lost("IDENTITY", &error));
+            report(Finding::fatal("IDENTITY", error, StartError::Identity));
             None
         }
     };
-    if let Some(identity) = identity {
+    if let Some(identity) = &identity {
+        let path = dir.join("BOOTSTRAP");
         report(match BootstrapRecord::load(Arc::new(disk.clone()), dir, identity.member) {
-            Ok(_) => of_copied_file("BOOTSTRAP", &disk, &dir.join("BOOTSTRAP"), String::new()),
-            Err(error) => Finding::lost("BOOTSTRAP", &error),
+            Ok(_) => of_copied_file("BOOTSTRAP", &disk, &path, String::new()),
+            Err(error) => Finding::fatal("BOOTSTRAP", error, |source| StartError::BootstrapRecord { path, source }),
         });
-        let wal_dir = wal_dir.map_or_else(|| dir.join("wal"), Path::to_owned);
-        let identity = WalIdentity { cluster: identity.cluster, member: identity.member };
-        let had_log = NodeIdentity::has_created_log(&disk, dir).unwrap_or(true);
-        report(match Wal::exists(&disk, &wal_dir) {
-            Ok(false) if had_log => {
-                Finding::lost("wal", &StartError::WalMissing { dir: wal_dir, data_dir: dir.into() })
-            }
-            _ => verify_log(&disk, &wal_dir, identity),
-        });
+    }
+    let wal_dir = wal_dir.map_or_else(|| dir.join("wal"), Path::to_owned);
+    if had_log.unwrap_or(true) && matches!(Wal::exists(&disk, &wal_dir), Ok(false)) {
+        report(Finding::lost("wal", &StartError::WalMissing { dir: wal_dir, data_dir: dir.into() }));
+    } else if let Some(identity) = identity {
+        report(verify_log(&disk, &wal_dir, WalIdentity { cluster: identity.cluster, member: identity.member }));
     }
     let pointer = dir.join("state").join("CURRENT-GENERATION");
     match Store::current_dir(&disk, dir) {
@@ -152,7 +164,7 @@ fn verify_log(disk: &ScratchDisk, dir: &Path, identity: WalIdentity) -> Finding 
         Err(error @ WalOpenError::Unrecoverable { next: Some(_), .. }) => {
             return Finding::repairable("wal", format!("{error}, unless another member has the same entries"));
         }
-        Err(error) => return Finding::lost("wal", &error),
+        Err(error) => return Finding::fatal("wal", error, |source| StartError::Log { dir: dir.into(), source }),
     };
     let entries = found.first.zip(found.last).map_or(0, |(first, last)| last.index - first.index + 1);
     if !found.corrupt_entries.is_empty() {

@@ -170,8 +170,8 @@ pub struct WalOptions {
     /// Terms of lost entries by index, as other members know them. Only for opening a log that cannot be recovered
     /// without them.
     pub known_terms: BTreeMap<u64, u64>,
-    /// The last entry that the state has. Opening does not read the frames of segments that end before it. With 0, it
-    /// reads all.
+    /// The last entry that the state has. Opening skips the frames of a segment if the next one begins before this
+    /// entry. With 0, it reads all.
     pub applied_index: u64,
 }
 

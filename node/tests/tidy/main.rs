@@ -15,7 +15,7 @@
 //! log_links  warnings and errors explained there have a link to it
 //! ```
 //!
-//! The tests below apply the rules to the workspace; the tests in each file check that a violation is found.
+//! The test below applies the rules to the workspace; the tests in each file check that a violation is found.
 //! `HOLDFAST_WORKSPACE=<folder>` applies the rules to another checkout.
 
 // The banned functions are only banned in the node; this reads the checkout.
@@ -40,114 +40,40 @@ mod workspace;
 use finding::{Finding, report};
 use source::{Source, load, workspace_root};
 
-fn over_all_files(rule: fn(&Source) -> Vec<Finding>) {
-    let sources = load(&workspace_root());
+/// Rules that need only one file at a time.
+const FILE_RULES: &[fn(&Source) -> Vec<Finding>] = &[
+    layers::check,
+    importers::check,
+    simulator_cfg::check,
+    tasks::check,
+    lengths::files,
+    lengths::functions,
+    lengths::lines,
+    wording::opening,
+    wording::names,
+    wording::panics,
+    wording::selects,
+    wording::marks,
+    wording::terms,
+    wording::actors,
+    workspace::crates_in_code,
+];
+
+/// One test for all rules, because nextest would lex the workspace again for each test.
+#[test]
+fn workspace_follows_all_rules() {
+    let root = workspace_root();
+    let sources = load(&root);
     assert!(sources.len() > 20, "the workspace was not found: {} files", sources.len());
-    report(sources.iter().flat_map(rule).collect());
-}
-
-#[test]
-fn module_imports_lower_layers_only() {
-    over_all_files(layers::check);
-}
-
-#[test]
-fn external_crates_are_only_in_allowed_files() {
-    over_all_files(importers::check);
-}
-
-#[test]
-fn simulator_cfg_is_only_in_allowed_files() {
-    over_all_files(simulator_cfg::check);
-}
-
-#[test]
-fn mutants_and_probes_match_their_lists() {
-    let root = workspace_root();
-    report(marks::check(&load(&root)));
-    report(marks::default_features(&root));
-}
-
-#[test]
-fn long_lived_tasks_are_supervised() {
-    over_all_files(tasks::check);
-}
-
-#[test]
-fn files_are_within_length_limit() {
-    over_all_files(lengths::files);
-}
-
-#[test]
-fn functions_are_within_length_limit() {
-    over_all_files(lengths::functions);
-}
-
-#[test]
-fn lines_are_within_width_limit() {
-    over_all_files(lengths::lines);
-}
-
-#[test]
-fn files_begin_with_module_doc() {
-    over_all_files(wording::opening);
-}
-
-#[test]
-fn file_names_are_meaningful() {
-    over_all_files(wording::names);
-}
-
-#[test]
-fn released_code_has_no_banned_panics() {
-    over_all_files(wording::panics);
-}
-
-#[test]
-fn select_is_biased() {
-    over_all_files(wording::selects);
-}
-
-#[test]
-fn mark_names_its_issue() {
-    over_all_files(wording::marks);
-}
-
-#[test]
-fn comments_and_names_use_standard_terms() {
-    over_all_files(wording::terms);
-}
-
-#[test]
-fn comments_name_the_actor() {
-    over_all_files(wording::actors);
-}
-
-#[test]
-fn crates_have_only_allowed_dependencies() {
-    over_all_files(workspace::crates_in_code);
-    report(workspace::crates_in_manifests(&workspace_root()));
-}
-
-#[test]
-fn workspace_has_no_build_machine_traces() {
-    report(workspace::machine_traces(&workspace_root()));
-}
-
-#[test]
-fn links_to_operations_lead_to_headings() {
-    let root = workspace_root();
-    report(anchors::check(&root, &load(&root)));
-}
-
-#[test]
-fn explained_log_lines_lead_to_operations() {
-    let root = workspace_root();
-    report(log_links::check(&root, &load(&root)));
-}
-
-#[test]
-fn compatibility_claims_name_existing_tests() {
-    let root = workspace_root();
-    report(compatibility::check(&root, &load(&root)));
+    let of_files = FILE_RULES.iter().flat_map(|rule| sources.iter().flat_map(rule));
+    let of_workspace = [
+        marks::check(&sources),
+        marks::default_features(&root),
+        workspace::crates_in_manifests(&root),
+        workspace::machine_traces(&root),
+        anchors::check(&root, &sources),
+        log_links::check(&root, &sources),
+        compatibility::check(&root, &sources),
+    ];
+    report(of_files.chain(of_workspace.into_iter().flatten()).collect());
 }

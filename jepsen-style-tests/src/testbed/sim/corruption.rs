@@ -7,7 +7,8 @@ use holdfast_node::env::{CrashPolicy, Disk, FaultyDisk};
 use holdfast_node::rt;
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
 use holdfast_node::wal::WalOptions;
-use holdfast_proto::v1::AuditResult;
+use holdfast_proto::v1::audited_member::Result as MemberResult;
+use holdfast_proto::v1::{AuditResult, AuditedMember};
 
 use super::changes::wait_for;
 use super::cluster_options::LOG_SLOTS;
@@ -161,22 +162,35 @@ pub async fn applied_entry_corrupt_at_start(trace: Trace) {
     cluster.restart(follower);
     wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
     assert_eq!(purged_at(&cluster, follower), Some(0), "the start has read the entry");
-    madsim::time::sleep(Duration::from_secs(5)).await;
-    assert!(purged_at(&cluster, follower) > Some(0), "the corrupt entry is still in the log");
+    wait_for(&cluster, "a purge of the corrupt entries", |cluster| purged_at(cluster, follower) > Some(0)).await;
+    check_everything(&cluster, &trace, &acked).await;
     for line in ["log entry corrupt", "applied log entry unreadable"] {
         assert_eq!(trace.text().matches(line).count(), 1, "{line}");
     }
-    check_everything(&cluster, &trace, &acked).await;
 }
 
-/// The report of an earlier audit arrives last, and must not replace the newer one.
+/// The report of an earlier audit arrives last. It must not replace the newer one, and starts a repair only if the
+/// newer one has not compared the member.
 pub async fn late_audit_report(trace: Trace) {
+    use MemberResult::{Different, Equal, NotCompared};
     let cluster = SimCluster::start(&ClusterOptions::default(), trace);
     let leader = cluster.wait_leader(None).await;
-    for (commit_index, expected) in [(20, 20), (10, 20), (30, 30), (0, 0)] {
+    let follower = (leader + 1) % 3;
+    wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
+    let source = cluster.server(follower).expect("it runs").ops().member_id().0;
+    let reports = [
+        (20, Equal, (20, false)),
+        (10, Different, (20, false)),
+        (0, Equal, (0, false)),
+        (30, NotCompared, (30, false)),
+        (25, Different, (30, true)),
+    ];
+    for (commit_index, result, expected) in reports {
         let kept = cluster.on_node(leader, Duration::from_secs(1), move |node| async move {
-            node.ops().accept_audit_report(AuditResult { commit_index, ..AuditResult::default() }, Vec::new()).await;
-            node.ops().last_audit().expect("a result").commit_index
+            let ops = node.ops();
+            let members = vec![AuditedMember { id: ops.member_id().0, result: result.into(), ..Default::default() }];
+            ops.accept_audit_report(AuditResult { commit_index, members, ..Default::default() }, vec![source]).await;
+            (ops.last_audit().expect("a result").commit_index, ops.store().is_different())
         });
         assert_eq!(kept.await, Some(expected), "after the report at {commit_index}");
     }

@@ -22,13 +22,14 @@ mod metadata;
 mod pass;
 mod wire;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_client::AuditorClient;
 use holdfast_proto::v1::audited_member::Result as MemberResult;
-use holdfast_proto::v1::{AuditResult, LastAuditResponse};
+use holdfast_proto::v1::{AuditResult, AuditedMember, LastAuditResponse};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
@@ -235,8 +236,7 @@ impl Ops {
     /// Returns whether that is `result`.
     fn record_audit(&self, result: AuditResult) -> bool {
         let mut last = self.inner.audit.last.lock();
-        // Earlier versions send the index 0.
-        if last.as_ref().is_some_and(|last| (1..last.result.commit_index).contains(&result.commit_index)) {
+        if last.as_ref().is_some_and(|last| is_older(&result, &last.result)) {
             return false;
         }
         let metrics = self.audit_metrics();
@@ -252,30 +252,43 @@ impl Ops {
 
     /// Starts the repair if this member differs from the majority.
     pub async fn accept_audit_report(&self, result: AuditResult, verified: Vec<u64>) {
-        let own = result.members.iter().find(|member| member.id == self.member_id().0);
-        if own.is_some_and(|own| own.result() == MemberResult::Different) && !verified.is_empty() {
-            let first = result.differences.iter().find(|range| {
-                range.members.iter().any(|one| one.id == self.member_id().0 && one.result() == MemberResult::Different)
-            });
+        let is_own = |members: &[AuditedMember], found| {
+            members.iter().any(|member| member.id == self.member_id().0 && member.result() == found)
+        };
+        // A newer comparison of this member has started a repair, or has shown that none is needed.
+        let is_compared = |last: &AuditResult| {
+            is_own(&last.members, MemberResult::Equal) || is_own(&last.members, MemberResult::Different)
+        };
+        let is_superseded = self.last_audit().is_some_and(|last| is_older(&result, &last) && is_compared(&last));
+        // Before any await, because the sender may give up.
+        let is_newest = self.record_audit(result.clone());
+        self.inner.audit.completed.notify_one();
+        if is_own(&result.members, MemberResult::Different) && !verified.is_empty() && !is_superseded {
+            let first = result.differences.iter().find(|range| is_own(&range.members, MemberResult::Different));
             let location = match first {
                 Some(range) if range.is_metadata => ", in leases, users, roles, alarms or members".to_owned(),
                 Some(range) => format!(", from key \"{}\" on", range.start.escape_ascii()),
                 None => String::new(),
             };
-            self.store().record_difference(&format!("data differs from the majority{location}"), verified);
+            let (store, detail) = (Arc::clone(self.store()), format!("data differs from the majority{location}"));
+            // It syncs a file. The panic hook logs a failure.
+            let _logged = rt::spawn_blocking(move || store.record_difference(&detail, verified)).await;
         }
-        let is_confirmed = own.is_some_and(|own| own.result() == MemberResult::Equal)
+        let is_confirmed = is_own(&result.members, MemberResult::Equal)
             && self.are_voters_equal(&result)
             && self.store().is_unconfirmed();
-        let is_newest = self.record_audit(result);
-        self.inner.audit.completed.notify_one();
         // An earlier audit may have compared the state that the copy has replaced.
         if is_confirmed && is_newest {
-            let store = std::sync::Arc::clone(self.store());
+            let store = Arc::clone(self.store());
             match rt::spawn_blocking(move || store.set_unconfirmed(false)).await.and_then(|removed| removed) {
                 Ok(()) => tracing::info!("copied state confirmed by audit"),
                 Err(error) => tracing::warn!(%error, "file removal failed"),
             }
         }
     }
+}
+
+/// Earlier versions send the index 0, which is never older.
+fn is_older(result: &AuditResult, other: &AuditResult) -> bool {
+    (1..other.commit_index).contains(&result.commit_index)
 }

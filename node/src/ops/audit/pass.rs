@@ -218,7 +218,9 @@ impl AuditPass {
             }
             Ok(Err(status)) => {
                 self.ops.note_failure(member, &status);
-                ChunkAnswer::Unavailable(status.message().to_owned())
+                // Only an error of the connection has a source.
+                let cause = if std::error::Error::source(&status).is_some() { "no answer: " } else { "" };
+                ChunkAnswer::Unavailable(format!("{cause}{}", status.message()))
             }
             Err(_elapsed) => ChunkAnswer::Unavailable("no answer in time".to_owned()),
         }

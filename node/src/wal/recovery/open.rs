@@ -155,7 +155,7 @@ impl WalOpener<'_> {
             } else if !META_NAMES.contains(&name.as_str())
                 && ![LOCK_NAME, LOST_AND_FOUND, COMMITTED_NAME, SPARE_NAME].contains(&name.as_str())
             {
-                self.add_repair(format!("unknown file ignored: {name}"));
+                tracing::warn!(dir = %self.dir.display(), name, "unknown file ignored");
             }
         }
         Ok(Listing { segments })

@@ -327,6 +327,7 @@ to_json!(
         .always("peer_urls", &member.peer_urls)
         .always("version", &member.version)
         .always("feature_level", member.feature_level)
+        .unless_zero("is_replaying", member.is_replaying)
         .unless_zero("member_role", if member.member_role == 0 { "" } else { member.member_role().name() }),
 
     FinishUpgradeResponse: finished => Object::default()

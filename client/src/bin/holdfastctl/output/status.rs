@@ -8,7 +8,7 @@ use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResponse};
 
 use super::json::{Json, Object};
-use super::{ByteStyle, Simple, Tabular, ToJson, counted, go, lines};
+use super::{ByteStyle, Simple, Tabular, ToJson, counted, go, is_reachable, lines};
 
 fn can_write(topology: &TopologyResponse) -> bool {
     topology.availability() == Availability::Available
@@ -25,14 +25,24 @@ fn critical_zones(topology: &TopologyResponse) -> Vec<String> {
     critical.map(|zone| zone.zone.clone()).collect()
 }
 
-fn overview(topology: &TopologyResponse) -> Vec<String> {
-    let reads = if can_read(topology) {
-        "yes"
-    } else if topology.members.iter().any(|member| member.health == "lagging") {
-        "only with --consistency=s, which may be outdated, and not from a member that replays its log"
+fn reads(topology: &TopologyResponse) -> String {
+    const SERIALIZABLE: &str = "only with --consistency=s, which may be outdated";
+    let answering = topology.members.iter().filter(|member| is_reachable(member) && member.role() != Role::Joining);
+    let (replaying, serving): (Vec<_>, Vec<_>) =
+        answering.filter(|member| member.member_role() != MemberRole::Witness).partition(|member| member.is_replaying);
+    if can_read(topology) {
+        "yes".to_owned()
+    } else if replaying.is_empty() {
+        SERIALIZABLE.to_owned()
+    } else if serving.is_empty() {
+        "NO, until a member has replayed its log".to_owned()
     } else {
-        "only with --consistency=s, which may be outdated"
-    };
+        let names: Vec<_> = serving.iter().map(|member| member.name.as_str()).collect();
+        format!("{SERIALIZABLE}, from {}", names.join(" or "))
+    }
+}
+
+fn overview(topology: &TopologyResponse) -> Vec<String> {
     let may_lead = can_read(topology) || topology.has_read_quorum.is_some();
     let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| may_lead);
     let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.name));
@@ -48,7 +58,7 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
     };
     let overview = [
         format!("Writes:    {}", if can_write(topology) { "yes" } else { "NO" }),
-        format!("Reads:     {reads}"),
+        format!("Reads:     {}", reads(topology)),
         format!(
             "Voters:    {} of {} up, {} needed{lost}; {leader}",
             topology.voters_up, topology.voters, topology.quorum
@@ -131,5 +141,33 @@ impl ToJson for Diagnosis {
             .always("problems", problems.collect::<Vec<Json>>())
             .message("topology", self.topology.as_ref())
             .into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_client::proto::v1::TopologyMember;
+
+    use super::*;
+
+    #[test]
+    fn members_that_replay_serve_no_reads() {
+        let reads_with = |[n1, n2]: [bool; 2]| {
+            let members = [("n1", "lagging", n1), ("n2", "lagging", n2), ("n3", "unreachable", false)];
+            let members = members.map(|(name, health, is_replaying)| TopologyMember {
+                name: name.into(),
+                health: health.into(),
+                is_replaying,
+                ..Default::default()
+            });
+            reads(&TopologyResponse {
+                members: members.into(),
+                availability: Availability::NoQuorum.into(),
+                ..Default::default()
+            })
+        };
+        assert!(reads_with([false, false]).ends_with("may be outdated"));
+        assert!(reads_with([true, false]).ends_with("may be outdated, from n2"));
+        assert!(reads_with([true, true]).starts_with("NO"));
     }
 }

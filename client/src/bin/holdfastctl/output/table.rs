@@ -195,6 +195,7 @@ mod tests {
             version: if health == "ok" { "0.2.0".into() } else { String::new() },
             feature_level: 2,
             member_role: 0,
+            is_replaying: false,
         };
         let zone = |zone: &str, voters_up, has_quorum_without_zone| ZoneQuorum {
             zone: zone.into(),
