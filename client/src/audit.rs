@@ -29,7 +29,7 @@ impl Client {
     /// all keys; only then a member that differs from the majority is repaired at once.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if the audit was interrupted: start it again.
+    /// [`Error::Interrupted`] if the audit has not finished: start it again.
     pub async fn audit(
         &self,
         prefix: impl Into<Vec<u8>>,

@@ -21,14 +21,20 @@ pub enum Error {
     },
 
     /// No server accepted the request before the deadline. Nothing was changed: it is safe to repeat.
-    ///
-    /// Also an interrupted audit or operation on the archive. That may be partly done, and is safe to repeat too.
-    #[error("{}{message}{}", outcome(.message), advice(.message))]
+    #[error("request not accepted, nothing changed: {message}{}", advice(.message))]
     Unavailable {
         /// The gRPC code.
         code: Code,
         /// The text of the server or the transport.
         message: String,
+    },
+
+    /// An audit or an operation on the archive has started, but sent no result. It may be partly done, and is safe to
+    /// repeat.
+    #[error("operation interrupted: {reason}; start it again{}", advice(.reason))]
+    Interrupted {
+        /// The text of the server, or what the client has seen.
+        reason: String,
     },
 
     /// The write was sent and its outcome is unknown: it may have been executed, or may still be. Read what it changes
@@ -113,7 +119,7 @@ impl Error {
     #[must_use]
     pub fn execution_status(&self) -> ExecutionStatus {
         match self {
-            Self::OutcomeUnknown { .. } => ExecutionStatus::Unknown,
+            Self::OutcomeUnknown { .. } | Self::Interrupted { .. } => ExecutionStatus::Unknown,
             Self::ResponseLost { .. } => ExecutionStatus::Executed,
             _ => ExecutionStatus::NotExecuted,
         }
@@ -138,6 +144,7 @@ impl Error {
             Self::Rejected { code, .. } | Self::Unavailable { code, .. } | Self::OutcomeUnknown { code, .. } => {
                 Some(*code)
             }
+            Self::Interrupted { .. } => Some(Code::Unavailable),
             Self::Compacted { .. } => Some(Code::OutOfRange),
             Self::LeaseGone { .. } | Self::LockLost { .. } => Some(Code::NotFound),
             Self::ResponseLost { .. }
@@ -158,13 +165,6 @@ impl Error {
             other => other.to_string(),
         }
     }
-}
-
-/// Begins the message of a long operation that has started, but not finished.
-pub(crate) const INTERRUPTED: &str = "operation interrupted";
-
-fn outcome(message: &str) -> &'static str {
-    if message.starts_with(INTERRUPTED) { "" } else { "request not accepted, nothing changed: " }
 }
 
 /// What to check after [`Error::Unavailable`]. A slow login does not prove that there is no quorum.

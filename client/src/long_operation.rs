@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use crate::error::INTERRUPTED;
 use crate::retry::{self, RequestKind};
 use crate::{Error, rt};
 
@@ -23,7 +22,7 @@ fn stream_error(status: &Status) -> Error {
 }
 
 pub(crate) fn interrupted(why: &str) -> Error {
-    Error::Unavailable { code: Code::Unavailable, message: format!("{INTERRUPTED}: {why}; start it again") }
+    Error::Interrupted { reason: why.to_owned() }
 }
 
 #[cfg(test)]
@@ -33,6 +32,7 @@ mod tests {
     /// An interrupted prune, for example, has deleted objects.
     #[test]
     fn interruption_names_its_cause_and_does_not_claim_that_nothing_changed() {
+        assert_eq!(interrupted("no result").execution_status(), crate::ExecutionStatus::Unknown);
         let text = |cause| stream_error(&Status::unavailable(cause)).to_string();
         assert_eq!(
             text("http2 error"),

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use holdfast_client::AuditPace;
 use holdfast_jepsen::testbed::process::{
-    JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status, http_get,
-    until,
+    JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status,
+    holdfast_bin, http_get, run, until,
 };
 use holdfast_node::mvcc::{Overlay, RevisionBounds};
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
@@ -111,17 +111,40 @@ async fn member_rejoins_after_lost_writes_and_damage_in_an_applied_segment() {
     for _ in 0..(segment.metadata().expect("a segment").len() >> 20) + 2 {
         client.put("large", vec![0; 1 << 20]).await.expect("a put");
     }
-    cluster.terminate(0).await;
-    overwrite(&segment, b"X", find(&segment, b"value-10"));
-    let kept = keep_copy(&cluster, 0);
-    cluster.restart(0).await;
-    write_values(&cluster).await;
-    cluster.wait_caught_up(0).await;
-    cluster.kill9(0);
-    restore_copy(&cluster, 0, &kept);
+    lose_writes_and_damage_an_applied_entry(&mut cluster).await;
     cluster.spawn(0);
     cluster.wait_for_log(0, "wal entries lost").await;
     expect_replaced(&cluster, old).await;
+}
+
+/// The first start must leave the damage in place. Without it, the second would see an old copy of the disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_lost_writes_rejoins_at_a_later_start() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    write_values(&cluster).await;
+    let old = cluster.member_id(0).await;
+    lose_writes_and_damage_an_applied_entry(&mut cluster).await;
+    let args = [cluster.args(0), vec!["--auto-rejoin=false".to_owned()]].concat();
+    for _ in 0..2 {
+        let output = run(&holdfast_bin(), &args, "", LIMIT).combined_output();
+        assert!(output.contains("wal entries lost"), "{output}");
+    }
+    cluster.spawn(0);
+    expect_replaced(&cluster, old).await;
+}
+
+/// Leaves the first member stopped.
+async fn lose_writes_and_damage_an_applied_entry(cluster: &mut ProcessCluster) {
+    let segment = cluster.data_dir(0).join(FIRST_SEGMENT);
+    cluster.wait_caught_up(0).await;
+    cluster.terminate(0).await;
+    overwrite(&segment, b"X", find(&segment, b"value-10"));
+    let kept = keep_copy(cluster, 0);
+    cluster.restart(0).await;
+    write_values(cluster).await;
+    cluster.wait_caught_up(0).await;
+    cluster.kill9(0);
+    restore_copy(cluster, 0, &kept);
 }
 
 #[tokio::test(flavor = "multi_thread")]

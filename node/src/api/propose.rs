@@ -178,7 +178,7 @@ impl RpcContext {
 
     /// Records the damage of the state that an error shows. Returns whether there is some.
     pub fn record_damage(&self, status: &Status) -> bool {
-        grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage(detail)).is_some()
+        grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage_without_waiting(detail)).is_some()
     }
 
     /// Waits until a local read is linearizable.

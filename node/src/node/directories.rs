@@ -30,7 +30,10 @@ pub async fn lock_directories(settings: &Settings, io: &Io) -> Result<Vec<Arc<dy
         let mut locks = vec![lock(disk, &data_dir)?];
         rename_old_files(disk, &data_dir).map_err(|source| StartError::Directory { path: data_dir.clone(), source })?;
         if wal_dir != data_dir {
-            reject_missing_wal_dir(disk, &data_dir, &wal_dir)?;
+            // Locking would create the directory, and an operator's `mv` would then put the log inside it.
+            if !disk.exists(&wal_dir).unwrap_or(false) {
+                check_log_exists(disk, &data_dir, &wal_dir)?;
+            }
             locks.push(lock(disk, &wal_dir)?);
         }
         // If this fails, a later step reports the reason with the file that it needs.
@@ -65,10 +68,14 @@ fn reject_foreign_data(disk: &dyn Disk, data_dir: &Path) -> Result<(), StartErro
     Ok(())
 }
 
-/// Locking would create the directory, and an operator's `mv` would then put the log inside it, not in its place.
-fn reject_missing_wal_dir(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> Result<(), StartError> {
-    let exists = |path: &Path| disk.exists(path).map_err(|source| StartError::Directory { path: path.into(), source });
-    if !exists(wal_dir)? && NodeIdentity::has_created_log(disk, data_dir)? && !exists(&data_dir.join(REJOINING))? {
+/// Fails if the member had a log, and is not about to remove its files. Call it before a new log is created, which the
+/// next start would take for the lost one.
+pub fn check_log_exists(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> Result<(), StartError> {
+    let failed = |path: &Path, source| StartError::Directory { path: path.into(), source };
+    if NodeIdentity::has_created_log(disk, data_dir)?
+        && !disk.exists(&data_dir.join(REJOINING)).map_err(|source| failed(data_dir, source))?
+        && !wal::Wal::exists(disk, wal_dir).map_err(|source| failed(wal_dir, source))?
+    {
         return Err(StartError::WalMissing { dir: wal_dir.into(), data_dir: data_dir.into() });
     }
     Ok(())

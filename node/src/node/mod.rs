@@ -23,6 +23,7 @@ pub mod io;
 mod jwt_keys;
 mod known_peers;
 mod listeners;
+mod log_damage;
 mod lost_terms;
 mod open;
 mod peer_addresses;
@@ -131,6 +132,7 @@ async fn open_member(
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
+    opened.purge_covered_damage(settings).await?;
     Ok((resolved, opened, peers))
 }
 

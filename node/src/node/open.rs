@@ -9,7 +9,9 @@ use std::time::Duration;
 use super::bootstrap::join::{Joined, join};
 use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
+use super::directories::check_log_exists;
 use super::identity::{IdentityError, NodeIdentity};
+use super::log_damage::LogDamage;
 use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
@@ -29,7 +31,7 @@ use crate::rt;
 use crate::state;
 use crate::storage::{CheckpointError, EngineError, Store, is_no_space};
 use crate::types::{LogId, MemberRole, Revision};
-use crate::wal::{self, CorruptEntry, Origin, Wal};
+use crate::wal::{self, Origin, Wal};
 
 /// Delay before log and state are opened again after the disk was full.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -188,60 +190,7 @@ pub struct OpenedData {
     pub auth: Arc<auth::AuthCache>,
     pub policy: Arc<PolicyCache>,
     pub applied: Option<LogId>,
-    /// Recovery has seen damage in the entries that it has read.
-    is_log_damaged: bool,
-}
-
-impl OpenedData {
-    /// Whether the log has damage, which may also have taken entries without a trace. Reads the entries that recovery
-    /// has skipped.
-    pub async fn find_log_damage(&self, settings: &Settings) -> Result<bool, StartError> {
-        if self.is_log_damaged {
-            return Ok(true);
-        }
-        let (log, dir) = (Arc::clone(&self.log), settings.wal_dir.clone());
-        spawn_disk_work(move || {
-            let mut next = Some(0);
-            while let Some(from) = next.filter(|from| *from < log.unverified_end() && log.corrupt_entries().is_empty())
-            {
-                next =
-                    log.verify_entries(from).map_err(|source| StartError::LogCorrupt { dir: dir.clone(), source })?;
-            }
-            Ok(!log.corrupt_entries().is_empty())
-        })
-        .await
-    }
-}
-
-/// Splits the corrupt entries into those that the state covers, and the rest.
-///
-/// This member no longer needs the first, but a follower may, and the leader could not send them. So the log is purged
-/// up to the newest of them, and such a follower gets a snapshot.
-fn split_corrupt_entries(corrupt_entries: &[CorruptEntry], applied: Option<LogId>) -> (Vec<LogId>, Vec<LogId>) {
-    let log_ids = corrupt_entries.iter().copied().map(CorruptEntry::log_id);
-    log_ids.partition(|corrupt_entry| applied.is_some_and(|applied| corrupt_entry.index <= applied.index))
-}
-
-fn log_corrupt_entries(covered: &[LogId], corrupt_entries: &[LogId]) {
-    if let Some(newest) = covered.last() {
-        sometimes!(CoveredCorruptEntryPurged);
-        tracing::error!(
-            event = "damage",
-            entries = covered.len(),
-            %newest,
-            doc = "docs/OPERATIONS.md#raft-log-corrupt",
-            "corrupt log entries purged"
-        );
-    }
-    if let Some(first) = corrupt_entries.first() {
-        tracing::error!(
-            event = "damage",
-            entries = corrupt_entries.len(),
-            %first,
-            doc = "docs/OPERATIONS.md#raft-log-corrupt",
-            "raft log corrupt"
-        );
-    }
+    pub log_damage: LogDamage,
 }
 
 /// What opening needs to repair a member from its peers, and to report on it.
@@ -322,7 +271,8 @@ async fn replace_damaged(
     let is_usable = move || {
         let checkpoint = || opened.store.copy_state().map(drop);
         let is_corrupt = |error| matches!(error, CheckpointError::Engine(EngineError::Corrupt { .. }));
-        Ok(opened.log.purged().is_none() || !checkpoint().is_err_and(is_corrupt))
+        let keeps_whole_log = opened.log.purged().is_none() && !opened.log_damage.needs_purge();
+        Ok(keeps_whole_log || !checkpoint().is_err_and(is_corrupt))
     };
     let limit = if spawn_disk_work(is_usable).await? { USABLE_STATE_TIMEOUT } else { UNUSABLE_STATE_TIMEOUT };
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
@@ -345,17 +295,6 @@ fn lost_entries(error: &wal::WalOpenError) -> Option<(Range<u64>, LogId)> {
     }
 }
 
-/// Call it before a new log is created, which the next start would take for the lost one.
-fn check_log_exists(settings: &Settings, io: &Io) -> Result<(), StartError> {
-    let failed = |source| StartError::Directory { path: settings.wal_dir.clone(), source };
-    if NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?
-        && !Wal::exists(io.disk.as_ref(), &settings.wal_dir).map_err(failed)?
-    {
-        return Err(StartError::WalMissing { dir: settings.wal_dir.clone(), data_dir: settings.data_dir.clone() });
-    }
-    Ok(())
-}
-
 /// Entries before `applied` may stay unverified until the first file check.
 pub fn open_log(
     settings: &Settings,
@@ -364,7 +303,6 @@ pub fn open_log(
     applied: Option<LogId>,
 ) -> Result<(Wal, wal::WalOpenReport), StartError> {
     let started = rt::now();
-    check_log_exists(settings, io)?;
     let options = wal::WalOptions { applied_index: applied.map_or(0, |last| last.index), ..settings.log.clone() };
     let (log, found) = Wal::open(Arc::clone(&io.disk), &settings.wal_dir, options, identity)
         .map_err(|source| StartError::Log { dir: settings.wal_dir.clone(), source })?;
@@ -418,8 +356,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
     let (settings, io) = (settings.clone(), io.clone());
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
     spawn_disk_work(move || {
-        // First, so that a directory that is still being copied gets no empty state.
-        check_log_exists(&settings, &io)?;
+        // First, so that a directory that is still being copied gets no empty state or log.
+        check_log_exists(io.disk.as_ref(), &settings.data_dir, &settings.wal_dir)?;
         let opened_state = open_state(&settings, &io);
         // A witness, and a member with a damaged state, may need every entry.
         let covered = match &opened_state {
@@ -428,10 +366,9 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         };
         // An error of the log comes first, because the repair of a state needs the log.
         let (log, found) = open_log(&settings, &io, identity, covered)?;
-        // Not its repairs: an old copy of a running member's disk has torn writes too.
-        let is_log_damaged = !found.corrupt_entries.is_empty() || log.ends_before_committed();
         let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
         let (store, applied, revision) = opened_state?;
+        let log_damage = LogDamage::new(&log, &found.corrupt_entries, applied, settings.role);
         let engine = store.engine();
         let view = engine.view();
         let had_log = NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?;
@@ -462,21 +399,10 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let auth = Arc::new(auth::AuthCache::new(&auth::AuthState::load(view.as_ref()).map_err(in_state)?));
         let policy = Arc::new(PolicyCache::new(policy::load(view.as_ref()).map_err(in_state)?));
         drop(view);
-        let (covered, corrupt_entries) = split_corrupt_entries(&found.corrupt_entries, applied);
-        // The state of a witness cannot stand in for them: see `raft/witness_log.rs`.
-        let covered = if settings.role == MemberRole::Witness { Vec::new() } else { covered };
-        if let Some(newest) = covered.last() {
-            // Flushed first, because the purged entries could not be replayed.
-            store.engine().flush().map_err(in_state)?;
-            let in_log = |source| StartError::LogCorrupt { dir: settings.wal_dir.clone(), source };
-            log.purge(*newest).map_err(in_log)?;
-        }
         // Left by an interrupted replacement of the state.
         Store::remove_set_aside(io.disk.as_ref(), &settings.data_dir).map_err(in_state)?;
-        log_corrupt_entries(&covered, &corrupt_entries);
-        let (log, corrupt_entries) = (Arc::new(log), CorruptEntries::new(corrupt_entries));
-        let store = Arc::new(store);
-        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, is_log_damaged })
+        let (log, store, corrupt_entries) = (Arc::new(log), Arc::new(store), log_damage.report_unapplied());
+        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, log_damage })
     })
     .await
 }
@@ -503,14 +429,5 @@ mod tests {
         }
         discard_conflicting_tail(&log, Some(at(2, 2))).unwrap();
         assert_eq!(log.last(), Some(at(1, 1)));
-    }
-
-    #[test]
-    fn corrupt_entries_are_split_by_the_applied_index() {
-        let at = |index| LogId { term: 1, index };
-        let corrupt_entries = [0, 3, 5, 6].map(|index| CorruptEntry { term: 1, index });
-        assert_eq!(split_corrupt_entries(&corrupt_entries, None), (vec![], vec![at(0), at(3), at(5), at(6)]));
-        assert_eq!(split_corrupt_entries(&corrupt_entries, Some(at(0))), (vec![at(0)], vec![at(3), at(5), at(6)]));
-        assert_eq!(split_corrupt_entries(&corrupt_entries, Some(at(5))), (vec![at(0), at(3), at(5)], vec![at(6)]));
     }
 }

@@ -98,7 +98,7 @@ pub async fn confirm_with_peers(
     let (answered, took_ms) = (answers.len(), rt::elapsed_since(started).as_millis());
     tracing::info!(queried = urls.len(), answered, took_ms, "data directory compared with peers");
     let Some(what) = went_back else { return result };
-    if opened.find_log_damage(settings).await? {
+    if opened.find_log_damage(&settings.wal_dir).await? {
         return Err(StartError::EntriesLost { dir: settings.wal_dir.clone(), what });
     }
     Err(StartError::StaleDisk { dir: settings.data_dir.clone(), what })

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::directories::check_log_exists;
 use super::identity::NodeIdentity;
 use super::open::load_identity;
 use super::{StartError, self_replacement};
@@ -128,8 +129,8 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
         });
     }
     let wal_dir = wal_dir.map_or_else(|| dir.join("wal"), Path::to_owned);
-    if had_log.unwrap_or(true) && matches!(Wal::exists(&disk, &wal_dir), Ok(false)) {
-        report(Finding::lost("wal", &StartError::WalMissing { dir: wal_dir, data_dir: dir.into() }));
+    if let Err(error) = check_log_exists(&disk, dir, &wal_dir) {
+        report(Finding::lost("wal", &error));
     } else if let Some(identity) = identity {
         report(verify_log(&disk, &wal_dir, WalIdentity { cluster: identity.cluster, member: identity.member }));
     }

@@ -8,13 +8,14 @@
 //! ```
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use super::atomic_file::replace_file;
 use super::engine::{Scan, ScanStep, View};
 use super::{Column, EngineError};
 use crate::env::{Disk, read_file_if_exists, sometimes};
+use crate::rt;
 
 /// Longer descriptions are cut.
 const DETAIL_BYTES_MAX: usize = 4096;
@@ -87,28 +88,45 @@ impl Damage {
         result
     }
 
+    /// Waits for the disk.
     pub fn record(&self, detail: &str) {
-        self.save(DamageReport { detail: detail.to_owned(), sources: None });
+        self.record_difference(detail, Vec::new());
     }
 
     /// Same, for damage that only the comparison with `sources` shows.
     pub fn record_difference(&self, detail: &str, sources: Vec<u64>) {
-        self.save(DamageReport { detail: detail.to_owned(), sources: (!sources.is_empty()).then_some(sources) });
+        if let Some(save) = self.set(detail, sources) {
+            save();
+        }
     }
 
-    fn save(&self, found: DamageReport) {
-        let (detail, text) = (found.detail.clone(), found.to_text());
-        if self.found.set(found).is_err() {
-            return;
-        }
-        sometimes!(StateDamageFound);
-        tracing::error!(event = "damage", detail, doc = "docs/OPERATIONS.md#state-corrupt", "state corrupt");
-        let written = replace_file(self.disk.as_ref(), &self.marker, |file| file.write_all_at(text.as_bytes(), 0));
-        if let Err(error) = written {
-            // After a restart, the next read of the damaged part finds it again.
-            tracing::warn!(path = %self.marker.display(), %error, "file save failed");
+    /// For async threads. A new thread saves the marker, because a damaged disk may hang too.
+    pub fn record_without_waiting(&self, detail: &str) {
+        if let Some(save) = self.set(detail, Vec::new())
+            && let Err(error) = rt::spawn_thread("damage-marker", rt::block_in_place(save))
+        {
+            log_unsaved(&self.marker, &error);
         }
     }
+
+    /// Returns the write of the marker, unless damage is known already.
+    fn set(&self, detail: &str, sources: Vec<u64>) -> Option<impl FnOnce() + use<>> {
+        let found = DamageReport { detail: detail.to_owned(), sources: (!sources.is_empty()).then_some(sources) };
+        let (text, disk, marker) = (found.to_text(), Arc::clone(&self.disk), self.marker.clone());
+        self.found.set(found).ok()?;
+        sometimes!(StateDamageFound);
+        tracing::error!(event = "damage", detail, doc = "docs/OPERATIONS.md#state-corrupt", "state corrupt");
+        Some(move || {
+            if let Err(error) = replace_file(&*disk, &marker, |file| file.write_all_at(text.as_bytes(), 0)) {
+                log_unsaved(&marker, &error);
+            }
+        })
+    }
+}
+
+/// After a restart, the next read of the damaged part finds it again.
+fn log_unsaved(marker: &Path, error: &std::io::Error) {
+    tracing::warn!(path = %marker.display(), %error, "file save failed");
 }
 
 impl fmt::Debug for Damage {
@@ -133,7 +151,11 @@ impl View for CheckedView<'_> {
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {
-        self.damage.check(self.view.get_cached(column, key))
+        self.view.get_cached(column, key).inspect_err(|error| {
+            if let EngineError::Corrupt { detail } = error {
+                self.damage.record_without_waiting(detail);
+            }
+        })
     }
 
     fn seek_scan(
@@ -148,6 +170,8 @@ impl View for CheckedView<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::env::FaultyDisk;
 
@@ -162,5 +186,26 @@ mod tests {
         let found = load("/corrupt");
         assert_eq!((found.detail().map(str::len), found.sources()), (Some(DETAIL_BYTES_MAX), None));
         assert_eq!(load("/whole").detail(), None);
+    }
+
+    #[tokio::test]
+    async fn damage_is_known_while_the_disk_hangs_and_saved_afterwards() {
+        const LIMIT: Duration = Duration::from_secs(20);
+        let disk = Arc::new(FaultyDisk::new(1));
+        let load = || Damage::load(disk.clone(), PathBuf::from("/marker"));
+        let (damage, hung) = (load(), disk.hang());
+        let recording = rt::spawn_blocking(move || {
+            damage.record_without_waiting("wrong checksum");
+            damage
+        });
+        let damage = rt::timeout(LIMIT, recording).await.expect("it waits for the disk").unwrap();
+        assert_eq!(damage.detail(), Some("wrong checksum"));
+        drop(hung);
+        let saved = async {
+            while load().detail() != damage.detail() {
+                rt::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        rt::timeout(LIMIT, saved).await.expect("the marker is not saved");
     }
 }

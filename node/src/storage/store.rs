@@ -186,6 +186,11 @@ impl Store {
 
     /// The current state. Do not keep the reference: after an install, it would keep the old state open.
     pub fn engine(&self) -> Arc<dyn Engine> {
+        self.generation()
+    }
+
+    /// For work that waits for the disk. With the lock held, it would block an install, and that all readers.
+    fn generation(&self) -> Arc<Generation> {
         self.current.read().clone()
     }
 
@@ -201,12 +206,17 @@ impl Store {
 
     /// Records damage that no error of the engine shows, such as a value that fails its own checksum.
     pub fn record_damage(&self, detail: &str) {
-        self.current.read().damage().record(detail);
+        self.generation().damage().record(detail);
+    }
+
+    /// The same for async threads: [`Store::damage`] has it on return, and the disk soon afterwards.
+    pub fn record_damage_without_waiting(&self, detail: &str) {
+        self.current.read().damage().record_without_waiting(detail);
     }
 
     /// Records that this state differs from those of the `sources`, which alone may repair it.
     pub fn record_difference(&self, detail: &str, sources: Vec<u64>) {
-        self.current.read().damage().record_difference(detail, sources);
+        self.generation().damage().record_difference(detail, sources);
     }
 
     /// Whether only a comparison with other members has shown the damage.

@@ -134,7 +134,7 @@ pub(crate) fn warn(line: &str) {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
-            Error::Unavailable { .. } => BAD_CONNECTION,
+            Error::Unavailable { .. } | Error::Interrupted { .. } => BAD_CONNECTION,
             Error::WatchCanceled { .. } | Error::Compacted { .. } => INTERRUPTED,
             Error::InvalidArgument(_) => BAD_ARGS,
             Error::Write(_) | Error::Snapshot(_) => IO,

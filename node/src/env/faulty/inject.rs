@@ -237,6 +237,12 @@ impl FaultyDisk {
         self.medium.lock().used_bytes()
     }
 
+    /// Blocks every use of the disk until the result is dropped.
+    #[cfg(test)]
+    pub fn hang(&self) -> impl Sized {
+        self.medium.lock()
+    }
+
     pub fn counters(&self) -> DiskCounters {
         self.medium.lock().counters
     }

@@ -67,7 +67,7 @@ impl Ops {
                     return ChunkAnswer::Compacted(compacted);
                 }
                 Err(OpsError::Read(error)) if error.is_corruption() => {
-                    self.store().record_damage(&error.to_string());
+                    self.store().record_damage_without_waiting(&error.to_string());
                     return ChunkAnswer::Damaged(error.to_string());
                 }
                 Err(error) => return ChunkAnswer::Unavailable(error.to_string()),
