@@ -31,7 +31,7 @@ pub enum Error {
 
     /// An audit or an operation on the archive has started, but sent no result. It may be partly done, and is safe to
     /// repeat.
-    #[error("operation interrupted: {reason}; start it again{}", advice(.reason))]
+    #[error("operation interrupted: {reason}; repeat the operation{}", advice(.reason))]
     Interrupted {
         /// The text of the server, or what the client has seen.
         reason: String,
@@ -161,6 +161,7 @@ impl Error {
         match self {
             Self::Rejected { message, .. }
             | Self::Unavailable { message, .. }
+            | Self::Interrupted { reason: message }
             | Self::OutcomeUnknown { message, .. } => message.clone(),
             other => other.to_string(),
         }

@@ -36,11 +36,11 @@ mod tests {
         let text = |cause| stream_error(&Status::unavailable(cause)).to_string();
         assert_eq!(
             text("http2 error"),
-            "operation interrupted: connection to the member lost (http2 error); start it again"
+            "operation interrupted: connection to the member lost (http2 error); repeat the operation"
         );
         assert_eq!(
             text("etcdserver: leader changed"),
-            "operation interrupted: etcdserver: leader changed; start it again"
+            "operation interrupted: etcdserver: leader changed; repeat the operation"
         );
     }
 }

@@ -191,6 +191,8 @@ pub fn verified_offline(cluster: ProcessCluster) {
     assert!(verify_promises_replacement(&cluster));
     std::fs::remove_dir_all(wal(&cluster, 0)).expect("the log can be removed");
     assert!(verify().out().contains("LOST     wal                 wal missing"), "{}", verify().out());
+    std::fs::write(cluster.data_dir(0).join("REJOINING"), "").expect("a write");
+    assert!(verify().out().contains("the member is replacing itself"), "{}", verify().out());
 }
 
 /// A bit flips in an acknowledged entry. The member gets the entry from another one, and can lead again.

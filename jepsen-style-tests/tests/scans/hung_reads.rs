@@ -16,7 +16,9 @@ use holdfast_client::proto::etcdserverpb::{AlarmType, WatchCreateRequest, WatchR
 use holdfast_client::{
     Access, Client, Compare, Error, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Update, Watch,
 };
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, server_behind, until};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, http_get, metric_value, server_behind, until,
+};
 use holdfast_node::rt;
 use tempfile::TempDir;
 
@@ -112,9 +114,13 @@ impl HungDisk {
     }
 
     async fn wait_for_hung_readers(&self) {
+        self.wait_for_hung_reads(READERS).await;
+    }
+
+    async fn wait_for_hung_reads(&self, count: u64) {
         until(LIMIT, "a hung read for each reader", || async {
             let hung = self.hung_reads();
-            if hung >= READERS { Ok(()) } else { Err(format!("{hung} reads hang")) }
+            if hung >= count { Ok(()) } else { Err(format!("{hung} reads hang")) }
         })
         .await;
     }
@@ -143,6 +149,33 @@ async fn gets_that_wait_for_the_disk_do_not_stop_the_leader() {
     for get in gets {
         assert_eq!(get.await.unwrap().unwrap().kvs[0].value, "old");
     }
+}
+
+/// After many misses in a row, most gets go to the pool without a look at the caches.
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_key_is_read_after_many_misses_while_all_lookup_threads_hang() {
+    const MISSES: usize = 1100;
+    let disk = HungDisk::start_working().await;
+    let (client, endpoint) = (disk.connect(), disk.cluster.endpoint(disk.leader));
+    // Each value fills a block.
+    let (key, value) = (|number| format!("large/{number}"), |number| vec![number as u8; 16 * 1024]);
+    let put = async |number| drop(client.put(key(number), value(number)).await.unwrap());
+    let get = async |number| assert_eq!(client.get(key(number)).await.unwrap().kvs[0].value, value(number));
+    let uncached = MISSES..MISSES + 2 * rt::LOOKUP_THREADS;
+    stream::iter(0..uncached.end).for_each_concurrent(32, &put).await;
+    client.defragment(&endpoint).await.unwrap();
+    stream::iter(0..MISSES).for_each_concurrent(4, &get).await;
+    let (_, metrics) = tokio::task::block_in_place(|| http_get(&endpoint, "/metrics"));
+    assert!(metric_value(&metrics, "holdfast_cache_bypasses_total") > Some(0.0));
+
+    fs::write(&disk.marker, "").unwrap();
+    let read_cached = async {
+        // These may enter the pool before its threads hang.
+        join_all((0..8).map(&get)).await;
+        disk.wait_for_hung_reads(rt::LOOKUP_THREADS as u64).await;
+        disk.check_leader_and_recover().await;
+    };
+    futures::join!(join_all(uncached.map(&get)), read_cached);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Damage that a start finds in the log.
 //!
-//! The damage tells a member that has lost writes from an old copy of its disk: only the first replaces itself. So
-//! corrupt entries stay on disk until the member has compared its log with what its peers know.
+//! Only damage distinguishes a member that has lost writes, which replaces itself, from an old copy of its disk. So a
+//! start queries the peers before it purges corrupt entries. It does not wait for peers that are down.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use std::sync::Arc;
 use super::StartError;
 use super::open::{OpenedData, spawn_disk_work};
 use crate::apply::CorruptEntries;
-use crate::env::sometimes;
-use crate::node::settings::Settings;
-use crate::storage::is_no_space;
+use crate::env::{Disk, sometimes};
 use crate::types::{LogId, MemberRole};
 use crate::wal::{CorruptEntry, Wal};
+
+/// A purge overwrites two small files, which needs space on a copy-on-write file system.
+const PURGE_FREE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// What recovery has seen in the entries that it has read.
 pub struct LogDamage {
@@ -79,18 +80,23 @@ impl OpenedData {
 
     /// Purges the log up to the newest corrupt entry that the state covers. A leader could not send that entry, so a
     /// follower that needs it gets a snapshot.
-    pub async fn purge_covered_damage(&self, settings: &Settings) -> Result<(), StartError> {
+    ///
+    /// If the state cannot be flushed or a disk is short, the file check of the running member has them purged later.
+    pub async fn purge_covered_damage(&self, disk: &Arc<dyn Disk>, wal_dir: &Path) -> Result<(), StartError> {
         let Some(&newest) = self.log_damage.covered.last() else { return Ok(()) };
-        let (log, store, dirs) = (Arc::clone(&self.log), Arc::clone(&self.store), settings.clone());
-        let purge = move || {
+        let (log, store) = (Arc::clone(&self.log), Arc::clone(&self.store));
+        let (disk, dir) = (Arc::clone(disk), wal_dir.to_owned());
+        let try_purge = move || {
+            let is_short = disk.free_bytes(&dir).is_ok_and(|free| free < PURGE_FREE_BYTES_MIN);
             // Flushed first, because the purged entries could not be replayed.
-            store.flush_if_space().map_err(|source| StartError::State { dir: dirs.data_dir, source })?;
-            log.purge(newest).map_err(|source| StartError::LogCorrupt { dir: dirs.wal_dir, source })
+            if is_short || store.flush_if_space().is_err() {
+                return Ok(false);
+            }
+            log.purge(newest).map(|()| true).map_err(|source| StartError::LogCorrupt { dir, source })
         };
-        match spawn_disk_work(purge).await {
-            // The file check finds the entries again, and the running member purges them.
-            Err(error @ StartError::State { .. }) if is_no_space(&error) => return Ok(()),
-            purged => purged?,
+        if !spawn_disk_work(try_purge).await? {
+            tracing::info!(%newest, "purge of corrupt log entries deferred");
+            return Ok(());
         }
         sometimes!(CoveredCorruptEntryPurged);
         let (entries, doc) = (self.log_damage.covered.len(), "docs/OPERATIONS.md#raft-log-corrupt");

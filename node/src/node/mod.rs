@@ -132,7 +132,7 @@ async fn open_member(
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
-    opened.purge_covered_damage(settings).await?;
+    opened.purge_covered_damage(&io.disk, &settings.wal_dir).await?;
     Ok((resolved, opened, peers))
 }
 

@@ -109,6 +109,10 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
     }
     let in_use = || format!("data directory locked: {}; stop the member first", dir.display());
     let _lock = disk.lock(&dir.join(LOCK_NAME)).map_err(|_in_use| in_use())?;
+    if matches!(disk.exists(&dir.join(self_replacement::REJOINING)), Ok(true)) {
+        report(Finding::repairable("REJOINING", "the member is replacing itself: its next start continues with that"));
+        return Ok(());
+    }
     let identity = match load_identity(&disk, dir) {
         Ok(Some(identity)) => {
             let detail = format!("member {} ({}) of cluster {}", identity.name, identity.member, identity.cluster);

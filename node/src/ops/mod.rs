@@ -17,6 +17,7 @@ mod apply_lag;
 mod archiver;
 mod audit;
 mod availability;
+mod cache_bypass;
 mod catch_up;
 mod compaction;
 mod deadline;
@@ -158,6 +159,7 @@ struct Inner {
     _locks: Vec<Arc<dyn DiskLock>>,
     watch_permits: watch_steps::WatchPermits,
     completion_lookups: Arc<Semaphore>,
+    cache_bypass: cache_bypass::CacheBypass,
     leases: Arc<Mutex<LeaseTable>>,
     lease_epoch: rt::Instant,
     key_counts: KeyCounts,
@@ -218,6 +220,7 @@ impl Ops {
             _locks: deps.locks,
             watch_permits: watch_steps::WatchPermits::default(),
             completion_lookups: Arc::new(Semaphore::new(reads::COMPLETION_LOOKUPS_MAX)),
+            cache_bypass: cache_bypass::CacheBypass::default(),
             leases: deps.leases,
             lease_epoch: deps.lease_epoch,
             key_counts: deps.key_counts,

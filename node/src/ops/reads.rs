@@ -1,6 +1,7 @@
 //! Reads for clients. They run in pools of their own, see [`rt::reads`] and [`rt::lookups`].
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,9 @@ const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;
 
 /// Under overload, reads request their read index together, this often. They would wait far longer in their queue.
 const SHARED_ROUND_INTERVAL: Duration = Duration::from_millis(25);
+
+/// How long a lookup that has bypassed the caches waits for the pool, before it tries them.
+const BYPASS_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Concurrent lookups of [`RequestClass::Completion`]. Neither limits nor overload reject those, so a flood of them
 /// would keep out all gets.
@@ -99,25 +103,58 @@ impl Ops {
     }
 
     /// Runs a read of a few rows: on this thread if they are cached, otherwise again on one that may wait for the disk.
-    /// There it is rejected if it does not start by `start_by`.
+    /// There it is rejected if it does not start by `start_by`. While few rows are cached, it may go there at once.
     pub async fn lookup<T: Send + 'static>(
         &self,
         class: RequestClass,
         start_by: Deadline,
-        read: impl Fn(&dyn View) -> T + Send + 'static,
+        read: impl Fn(&dyn View) -> T + Send + Sync + 'static,
     ) -> Result<T, OpsError> {
-        if let Some(result) = NonBlockingView::new(self.store().engine().view()).try_read(&read) {
+        let bypass = &self.inner.cache_bypass;
+        let may_wait = matches!(class, RequestClass::Data(Priority::P1 | Priority::P2));
+        // Both ways to the pool are boxed, to keep the future small for cached rows.
+        if may_wait && bypass.is_next_bypassed() && rt::lookups().has_idle_threads() {
+            return Box::pin(self.lookup_with_bypass(class, start_by, Arc::new(read))).await;
+        }
+        if let Some(result) = self.lookup_cached(&read) {
+            bypass.record_hit();
             return Ok(result);
         }
-        // Boxed, to keep the future small for cached rows.
-        Box::pin(self.lookup_in_pool(class, start_by, read)).await
+        bypass.record_miss();
+        Box::pin(self.lookup_in_pool(class, start_by, move |view| read(view))).await
+    }
+
+    fn lookup_cached<T>(&self, read: &impl Fn(&dyn View) -> T) -> Option<T> {
+        NonBlockingView::new(self.store().engine().view()).try_read(read)
+    }
+
+    /// Tries the pool first, and fills no cache. Cached rows are still read if the pool hangs or is overloaded.
+    async fn lookup_with_bypass<T: Send + 'static>(
+        &self,
+        class: RequestClass,
+        start_by: Deadline,
+        read: Arc<impl Fn(&dyn View) -> T + Send + Sync + 'static>,
+    ) -> Result<T, OpsError> {
+        self.state_metrics().cache_bypasses.inc();
+        let read_in_pool = Arc::clone(&read);
+        let mut in_pool = pin!(self.lookup_in_pool(class, start_by, move |view| {
+            view.disable_cache_fill();
+            read_in_pool(view)
+        }));
+        if let Ok(result) = rt::timeout(BYPASS_WAIT_MAX, &mut in_pool).await {
+            return result.or_else(|error| self.lookup_cached(&*read).ok_or(error));
+        }
+        match self.lookup_cached(&*read) {
+            Some(result) => Ok(result),
+            None => in_pool.await,
+        }
     }
 
     async fn lookup_in_pool<T: Send + 'static>(
         &self,
         class: RequestClass,
         start_by: Deadline,
-        read: impl Fn(&dyn View) -> T + Send + 'static,
+        read: impl Fn(&mut dyn View) -> T + Send + 'static,
     ) -> Result<T, OpsError> {
         let rejected = || self.reject_by_overload(class.priority());
         let permit = if class == RequestClass::Completion {
@@ -131,7 +168,7 @@ impl Ops {
         // The thread keeps the permit, because the caller may be dropped while the disk hangs.
         let read = move |_attempt: &ReadAttempt<'_>| {
             let _held = &permit;
-            read(&*store.engine().view())
+            read(&mut *store.engine().view())
         };
         // The pool would treat P2 as a long scan.
         let queued_as =

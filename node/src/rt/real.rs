@@ -113,7 +113,8 @@ fn leave_first_core() {
     // SAFETY: zeros are the empty set, which outlives the calls, and all numbers of cores are within its size.
     unsafe {
         let mut cores: libc::cpu_set_t = std::mem::zeroed();
-        let _stays_empty = libc::sched_getaffinity(0, BYTES, &raw mut cores);
+        // Those of the main thread, because the thread that started this one may have left a core already.
+        let _stays_empty = libc::sched_getaffinity(libc::getpid(), BYTES, &raw mut cores);
         if let Some(first) = (0..BYTES * 8).find(|core| libc::CPU_ISSET(*core, &cores)) {
             libc::CPU_CLR(first, &mut cores);
             let _fails_without_a_core = libc::sched_setaffinity(0, BYTES, &raw const cores);

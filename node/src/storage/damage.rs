@@ -88,7 +88,7 @@ impl Damage {
         result
     }
 
-    /// Waits for the disk.
+    /// Waits for the disk, unless damage is known already.
     pub fn record(&self, detail: &str) {
         self.record_difference(detail, Vec::new());
     }
@@ -148,6 +148,10 @@ impl View for CheckedView<'_> {
 
     fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<bytes::Bytes>>, EngineError> {
         self.damage.check(self.view.multi_get(column, keys))
+    }
+
+    fn disable_cache_fill(&mut self) {
+        self.view.disable_cache_fill();
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<bytes::Bytes>, EngineError> {

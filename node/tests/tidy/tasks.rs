@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 18] = [
+const PLAIN: [(&str, usize, &str); 19] = [
     ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -33,6 +33,7 @@ const PLAIN: [(&str, usize, &str); 18] = [
     ("raft/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
     ("apply/key_counts.rs", 1, "counts the keys once; without that, each deletion counts its own"),
+    ("storage/damage.rs", 1, "saves one marker; without it, a read after the next start finds the damage again"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),
 ];
 

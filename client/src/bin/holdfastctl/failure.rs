@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use holdfast_client::{Code, Error, ExecutionStatus};
+use holdfast_client::{Code, Error};
 
 use crate::advice::Advice;
 
@@ -147,7 +147,7 @@ impl From<Error> for Failure {
 /// What to do after an error.
 fn hints(error: &Error, advice: Advice) -> Vec<&'static str> {
     let mut hints = Vec::new();
-    if error.execution_status() == ExecutionStatus::Unknown && !advice.after_unknown_outcome.is_empty() {
+    if matches!(error, Error::OutcomeUnknown { .. }) && !advice.after_unknown_outcome.is_empty() {
         hints.push(advice.after_unknown_outcome);
     }
     hints.extend(hint(error));

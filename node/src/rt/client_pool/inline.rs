@@ -93,6 +93,10 @@ impl ClientPool {
         spawn_blocking(step).await.map_err(NotRun::Failed)
     }
 
+    pub fn has_idle_threads(&self) -> bool {
+        TaskPool::current(self.name).is_none()
+    }
+
     pub fn may_send_slowly(&self) -> bool {
         TaskPool::current(self.name)
             .is_some_and(|pool| !pool.memory.is_half_full() && pool.queues.lock().is_congested())

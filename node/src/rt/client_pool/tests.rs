@@ -366,3 +366,16 @@ async fn jobs_are_dropped_without_the_lock_of_their_pool() {
         assert_eq!((read.is_err(), reports.recv()), (start_by.is_zero(), Ok(true)));
     }
 }
+
+/// The reads arrive while the first thread wakes, and each ends only when all have started.
+#[tokio::test]
+async fn reads_behind_hung_ones_get_threads_of_their_own() {
+    const THREADS: usize = 8;
+    let pool = ClientPool::new("test", THREADS, None);
+    for priority in [Priority::P1, Priority::P2].repeat(50) {
+        let info = ReadInfo { class: RequestClass::Data(priority), ..info(None, Duration::from_secs(60)) };
+        let barriers = std::iter::repeat_n(Arc::new(std::sync::Barrier::new(THREADS)), THREADS);
+        let reads = barriers.map(|barrier| pool.read(info, move |_attempt| barrier.wait()));
+        within_10_s(futures::future::try_join_all(reads)).await.unwrap();
+    }
+}

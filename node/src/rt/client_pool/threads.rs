@@ -106,6 +106,8 @@ struct State {
 struct Threads {
     started: usize,
     busy: usize,
+    /// Whether one was notified or started, and has not looked for work yet.
+    is_waking: bool,
 }
 
 impl ClientPool {
@@ -124,6 +126,11 @@ impl ClientPool {
             Shared { name, threads_max, background_priority, state, changed, memory }
         });
         Self { shared }
+    }
+
+    /// Whether at least half of the threads are free. A slow disk soon occupies them all.
+    pub fn has_idle_threads(&self) -> bool {
+        self.shared.state.lock().threads[Group::Foreground as usize].busy <= self.shared.threads_max / 2
     }
 
     /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
@@ -208,22 +215,25 @@ impl Shared {
     }
 
     /// Wakes or starts a thread if the group has work. Fails only if it has no thread at all.
+    ///
+    /// One thread wakes at a time, and wakes the next before it runs a job. So a job that hangs holds up no other, and
+    /// on busy processors many jobs share one context switch.
     fn wake(self: &Arc<Self>, state: &mut State, group: Group) -> io::Result<()> {
         let (waiting, threads) = (state.queues.waiting(group), &mut state.threads[group as usize]);
-        if waiting == 0 {
+        if waiting == 0 || threads.is_waking {
             return Ok(());
         }
-        if threads.started < self.threads_max.min(threads.busy + waiting) {
+        threads.is_waking = self.changed[group as usize].notify_one();
+        if !threads.is_waking && threads.started < self.threads_max {
             let (shared, suffix) = (Arc::clone(self), if group == Group::Background { "-long" } else { "" });
             match std::thread::Builder::new().name([self.name, suffix].concat()).spawn(move || shared.run_thread(group))
             {
-                Ok(_detached) => threads.started += 1,
+                Ok(_detached) => (threads.started, threads.is_waking) = (threads.started + 1, true),
                 Err(error) if threads.started == 0 => return Err(error),
                 // The other threads do the work.
                 Err(_) => {}
             }
         }
-        self.changed[group as usize].notify_one();
         Ok(())
     }
 
@@ -237,6 +247,7 @@ impl Shared {
             rt::lower_thread_priority(priority);
         }
         let mut state = self.state.lock();
+        state.threads[group as usize].is_waking = false;
         loop {
             let next = state.queues.take(group, None, self.memory.is_full());
             if group == Group::Foreground {
@@ -247,6 +258,8 @@ impl Shared {
             match next {
                 Some(job) => {
                     state.threads[group as usize].busy += 1;
+                    // It fails only for a group without threads.
+                    let _cannot_fail = self.wake(&mut state, group);
                     MutexGuard::unlocked(&mut state, || {
                         drop(ended);
                         self.run(job);
@@ -255,7 +268,10 @@ impl Shared {
                 }
                 None if !ended.is_empty() => MutexGuard::unlocked(&mut state, || drop(ended)),
                 None if state.is_closed => return,
-                None => self.changed[group as usize].wait(&mut state),
+                None => {
+                    self.changed[group as usize].wait(&mut state);
+                    state.threads[group as usize].is_waking = false;
+                }
             }
         }
     }

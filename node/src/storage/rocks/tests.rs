@@ -415,6 +415,21 @@ fn scan_of_all_current_rows_does_not_fill_the_cache() {
 }
 
 #[test]
+fn lookup_fills_no_cache_of_any_layer_if_that_is_disabled() {
+    let dir = TempDir::new().unwrap();
+    let factory = Arc::new(BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1 << 20));
+    let engine = Store::open(factory, Arc::new(RealDisk), dir.path(), FeatureLevel::FIRST).unwrap().engine();
+    flush_row(&*engine, Column::History, 1);
+    let mut views = [engine.view(), engine.view()];
+    views[0].disable_cache_fill();
+    let is_cached_after_lookup = views.map(|view| {
+        assert_eq!(view.get(Column::History, &[1]).unwrap(), Some("value".into()));
+        engine.view().get_cached(Column::History, &[1]).is_ok()
+    });
+    assert_eq!(is_cached_after_lookup, [false, true]);
+}
+
+#[test]
 fn read_ahead_reads_the_files_of_one_column() {
     let dir = TempDir::new().unwrap();
     let factory = Arc::new(BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1 << 20));

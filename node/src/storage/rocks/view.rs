@@ -81,6 +81,10 @@ impl View for RocksView<'_> {
         Ok(rows)
     }
 
+    fn disable_cache_fill(&mut self) {
+        self.read.fill_cache(false);
+    }
+
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let mut read = ReadOptions::default();
         read.set_snapshot(&self.snapshot);

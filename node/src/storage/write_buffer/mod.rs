@@ -147,6 +147,7 @@ impl WriteBuffer {
                     base,
                     resident: &self.resident,
                     base_lookups: 0.into(),
+                    fills_cache: true,
                 };
             }
         }

@@ -293,3 +293,12 @@ fn flush_has_the_newest_versions_in_order() {
         assert_eq!(memtable.to_batch(), rows(flushed));
     }
 }
+
+#[test]
+fn view_that_fills_no_cache_still_reads_it() {
+    let buffer = WriteBuffer::new(open(&FaultyDisk::new(1)), usize::MAX).unwrap();
+    buffer.active().earlier_rows.put(Column::Current, b"key", Some(b"only cached"));
+    let mut view = buffer.view();
+    view.disable_cache_fill();
+    assert_eq!(view.get(Column::Current, b"key").unwrap(), Some("only cached".into()));
+}

@@ -34,6 +34,7 @@ pub(super) struct BufferedView<'a> {
     pub resident: &'a [Column],
     /// Lookups that no memtable has answered.
     pub base_lookups: Cell<usize>,
+    pub fills_cache: bool,
 }
 
 /// Enough for a key and the permissions for it. A view with more lookups reads a range, which would fill the cache.
@@ -84,7 +85,7 @@ impl BufferedView<'_> {
             return Ok(cached);
         }
         let value = get_from_base()?;
-        if key.len() + value.as_ref().map_or(0, Bytes::len) <= CACHED_ROW_BYTES_MAX {
+        if self.fills_cache && key.len() + value.as_ref().map_or(0, Bytes::len) <= CACHED_ROW_BYTES_MAX {
             cache.put(column, key, value.as_deref());
         }
         Ok(value)
@@ -102,6 +103,11 @@ impl View for BufferedView<'_> {
         let others: Vec<_> = keys.iter().zip(&buffered).filter(|(_, row)| row.is_none()).map(|(key, _)| *key).collect();
         let mut stored = self.base.multi_get(column, &others)?.into_iter();
         Ok(buffered.into_iter().map(|row| row.or_else(|| stored.next()).expect("a result for each key")).collect())
+    }
+
+    fn disable_cache_fill(&mut self) {
+        self.fills_cache = false;
+        self.base.disable_cache_fill();
     }
 
     fn get_cached(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
