@@ -22,8 +22,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 13] = [
+const CAUSES: [[&str; 4]; 15] = [
     [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
+    // Before the errors of connections, which these two may quote.
+    ["disk full, startup waiting", "its start waits for space", "df -h <data directory>", DISK_FULL],
+    ["no leader: state corrupt", "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
@@ -48,11 +51,15 @@ const SILENT: &str = "frozen, cut off, or its machine is down";
 const LEARNER: &str = "not supported for learner";
 const JOINING: &str = "this member is joining";
 const REPLAYING: &str = "this member is replaying";
+/// Health of a member that refuses to start. Its peers report the remedy.
+const STALE_DISK: &str = "stale(disk)";
 const CUT_OFF: [&str; 3] = [
     "it answers this client, but not its peers",
     "journalctl -u holdfast | grep 'peer '",
     "docs/OPERATIONS.md#peer-unreachable",
 ];
+const DISK_FULL: &str = "docs/OPERATIONS.md#disk-full";
+const STATE_CORRUPT: &str = "docs/OPERATIONS.md#state-corrupt";
 const LAGGING: &str = "docs/OPERATIONS.md#member-lagging";
 const MEMBER_DOWN: &str = "docs/OPERATIONS.md#member-down";
 const STATUS: &str = "docs/OPERATIONS.md#status-commands";
@@ -152,7 +159,7 @@ impl Replies {
                 let [cause, command, doc] = CUT_OFF.map(str::to_owned);
                 *reported = Problem { text: format!("{}: {cause}", reported.text), command, doc, ..reported.clone() };
             }
-            (None, Some(status)) if !is_unreachable && is_connection_failure(status) => {
+            (None, Some(status)) if !is_unreachable && member.health != STALE_DISK && is_connection_failure(status) => {
                 let text = format!("member unreachable for this client: {}", member.name);
                 problems.push(Problem { member_id: member.id, ..explain(&text, status) });
             }
@@ -214,5 +221,12 @@ mod tests {
         ] {
             assert_eq!(explain("n1", &not_connected(error)).text.contains(SILENT), is_frozen, "{error}");
         }
+    }
+
+    #[test]
+    fn start_that_waits_is_linked_to_its_cause() {
+        let steps = ["disk full, startup waiting: no space", "state corrupt, waiting for n2: connection refused"];
+        let doc = |step| explain("n1", &Status::unavailable(format!("etcdserver: no leader: {step}"))).doc;
+        assert_eq!(steps.map(doc), [DISK_FULL, STATE_CORRUPT]);
     }
 }

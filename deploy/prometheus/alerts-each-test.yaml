@@ -129,6 +129,14 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 90m
         exp_samples: [{ labels: '{alertname="HoldfastDiskStalled"}', value: 1 }]
+  - name: HoldfastReadStalled
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="read-stalled"}', values: "1 0 1 1 0 1 1 0" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 7m
+        exp_samples: [{ labels: '{alertname="HoldfastReadStalled"}', value: 1 }]
   - name: HoldfastQuotaNearlyFull
     interval: 1m
     input_series:

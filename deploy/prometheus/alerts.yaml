@@ -147,6 +147,15 @@ groups:
           summary: "{{ $labels.instance }}: the disk of its log does not respond"
           command: "iostat -x 1"
           runbook: docs/OPERATIONS.md#disk-stall
+      - alert: HoldfastReadStalled
+        # A member with a slow disk tries it again every few seconds, so the state has gaps.
+        expr: avg_over_time(holdfast_node_state{state="read-stalled"}[5m]) > 0.3
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: the disk of its state does not answer reads"
+          command: "iostat -x 1"
+          runbook: docs/OPERATIONS.md#read-stall
       - alert: HoldfastQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 10m

@@ -117,13 +117,20 @@ async fn member_rejoins_after_lost_writes_and_damage_in_an_applied_segment() {
     expect_replaced(&cluster, old).await;
 }
 
-/// The first start must leave the damage in place. Without it, the second would see an old copy of the disk.
+/// Earlier starts, with or without peers, must leave the damage in place. Otherwise the last would see an old copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_lost_writes_rejoins_at_a_later_start() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     write_values(&cluster).await;
     let old = cluster.member_id(0).await;
     lose_writes_and_damage_an_applied_entry(&mut cluster).await;
+    (1..3).for_each(|index| cluster.pause(index));
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "state verified").await;
+    (1..3).for_each(|index| cluster.resume(index));
+    cluster.wait_exit(0).await;
+    cluster.wait_leader(Some(0)).await;
+
     let args = [cluster.args(0), vec!["--auto-rejoin=false".to_owned()]].concat();
     for _ in 0..2 {
         let output = run(&holdfast_bin(), &args, "", LIMIT).combined_output();

@@ -77,6 +77,9 @@ pub async fn follower() {
     let shown = run(&holdfastctl_bin(), &args, "", LIMIT);
     assert!(shown.combined_output().contains("stale(disk)"), "{}", shown.combined_output());
     assert!(shown.combined_output().contains(OLDER), "{}", shown.combined_output());
+    let args = ["--endpoints", &cluster.endpoint(leader), "status"].map(str::to_owned);
+    let advice = run(&holdfastctl_bin(), &args, "", LIMIT).combined_output();
+    assert!(advice.contains("member remove") && !advice.contains("systemctl start"), "{advice}");
 
     // As the message advises.
     cluster.remove_member(follower).await;

@@ -5,6 +5,7 @@
 
 #include <fcntl.h>
 #include <limits.h>
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,6 +13,13 @@
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+
+static void *wait_for_removal(void *marker) {
+    while (access(marker, F_OK) == 0) {
+        usleep(10000);
+    }
+    return NULL;
+}
 
 ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     char link[32], path[PATH_MAX] = "", thread[16] = "";
@@ -27,9 +35,12 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     if (counter >= 0) {
         dprintf(counter, ".");
         close(counter);
-        while (access(marker, F_OK) == 0) {
-            usleep(10000);
+        // Another thread polls, so that this one uses no processor time, as with a real disk.
+        pthread_t poller;
+        if (pthread_create(&poller, NULL, wait_for_removal, (void *)marker) != 0) {
+            abort();
         }
+        pthread_join(poller, NULL);
     }
     return syscall(SYS_pread64, file, buffer, length, offset);
 }

@@ -98,6 +98,7 @@ fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
         | NodeState::LogCorrupt { .. }
         | NodeState::StateCorrupt
         | NodeState::Lagging
+        | NodeState::ReadStalled
         | NodeState::NoSpace
         | NodeState::LowSpace => Ok(()),
     }

@@ -35,7 +35,8 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         missing_entries: ops.missing_entries(),
         proposals_waiting: ops.proposals_waiting() as u64,
         wal_bytes: ops.replica().log_file_bytes(),
-        wal_corrupt_entries: ops.replica().unreadable_entries() as u64
+        // Applied entries are purged only with a leader, and do no harm until then.
+        wal_corrupt_entries: ops.replica().live_leader().map_or(0, |_| ops.replica().unreadable_entries() as u64)
             + match &state {
                 NodeState::LogCorrupt { corrupt_entries: corrupt } => corrupt.len() as u64,
                 _ => 0,

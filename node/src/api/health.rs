@@ -52,8 +52,8 @@ impl HealthService {
 
 fn serving_status(ops: &Ops) -> ServingStatus {
     let is_whole = match ops.node_state() {
-        // A lagging member passes calls on, unless all members lag.
-        NodeState::Ok | NodeState::Lagging | NodeState::NoSpace | NodeState::LowSpace => true,
+        // A member that lags or cannot read passes calls on, unless no other is healthy.
+        NodeState::Ok | NodeState::Lagging | NodeState::ReadStalled | NodeState::NoSpace | NodeState::LowSpace => true,
         NodeState::Removed
         | NodeState::Witness
         | NodeState::LogCorrupt { .. }

@@ -29,8 +29,10 @@ mod snapshot;
 mod traces;
 mod verify;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use holdfast_node::api::{ETCD_VERSION, HOLDFAST_VERSION};
@@ -56,7 +58,7 @@ pub fn run() -> ExitCode {
     }
     let matches = match command().try_get_matches() {
         Ok(matches) => matches,
-        Err(error) => return ExitCode::from(print::usage(&error)),
+        Err(error) => return ExitCode::from(print::usage(&with_serve_tip(error, words.next()))),
     };
     let code = match matches.subcommand() {
         Some(("serve", matches)) => serve::run(matches),
@@ -69,6 +71,18 @@ pub fn run() -> ExitCode {
         _ => print::output(&version_text()),
     };
     ExitCode::from(code)
+}
+
+/// etcd has no subcommand, so its users begin with a flag of `serve`.
+fn with_serve_tip(mut error: clap::Error, first_argument: Option<OsString>) -> clap::Error {
+    let flag = first_argument.as_ref().and_then(|word| word.to_str()?.strip_prefix("--")?.split('=').next());
+    if let Some(flag) = flag
+        && serve_command().get_arguments().any(|known| known.get_long() == Some(flag))
+    {
+        let tip = format!("to run a member, use 'holdfast serve --{flag} ...'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 fn command() -> Command {
@@ -187,5 +201,14 @@ mod tests {
     fn version_text_starts_with_the_program_name() {
         assert!(version_text().starts_with(&format!("Holdfast Version: {HOLDFAST_VERSION}\n")));
         assert!(etcd_version_text().starts_with("etcd Version: 3."));
+    }
+
+    #[test]
+    fn flag_of_serve_without_the_subcommand_gets_a_tip() {
+        let has_tip = |word: &str| {
+            let error = command().try_get_matches_from(["holdfast", word]).unwrap_err();
+            with_serve_tip(error, Some(word.into())).to_string().contains("use 'holdfast serve --")
+        };
+        assert_eq!(["--name", "--config-file=a", "--unknown", "--help"].map(has_tip), [true, true, false, false]);
     }
 }

@@ -67,11 +67,11 @@ impl Halt {
         }
     }
 
-    /// Ends the node, which then starts again, unless it is stopping.
-    pub fn restart(&self, reason: &str) {
+    /// Ends the node, which then starts again, unless it is stopping. `doc` is the section that explains the reason.
+    pub fn restart(&self, reason: &str, doc: &str) {
         if !self.is_stopping() && !self.inner.triggered.swap(true, Ordering::SeqCst) {
             super::sometimes!(NodeRestartedItself);
-            tracing::warn!(event = "member", reason, doc = "docs/OPERATIONS.md#raft-log-corrupt", "node restarting");
+            tracing::warn!(event = "member", reason, doc, "node restarting");
             (self.inner.restart)(reason);
         }
     }

@@ -43,7 +43,6 @@ probes! {
     CorruptEntryRestored "a corrupt entry was restored from another member's log"
     UncommittedEntryDropped "a corrupt entry that was never committed was dropped without a leader"
     SegmentVerificationDeferred "a start read only the index of a segment that its state covers"
-    CoveredCorruptEntryPurged "a start purged corrupt entries that its state covers"
     UnreadableEntrySkipped "a follower lacked an entry that is corrupt on the leader"
     // ---- agreement ----
     CommitPiggybacked "a commit index waited for the next append"

@@ -8,12 +8,13 @@ use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 use super::{NodeLabels, register};
 
 /// The declared node states, as shown to operators.
-pub const STATE_NAMES: [&str; 11] = [
+pub const STATE_NAMES: [&str; 12] = [
     "ok",
     "witness",
     "log-corrupt",
     "state-corrupt",
     "disk-stalled",
+    "read-stalled",
     "space-paused",
     "disk-full",
     "lagging",

@@ -31,6 +31,7 @@ mod rejoin;
 mod restore;
 mod self_replacement;
 pub mod settings;
+mod shutdown;
 mod startup;
 mod state_recovery;
 #[cfg(test)]
@@ -41,7 +42,6 @@ mod verify;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -59,8 +59,8 @@ use crate::env::{Disk, DiskLock};
 use crate::metrics::{self, EarlyMetrics, Metrics};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
-use crate::ops::{self, Archiver, Deadline, Ops};
-use crate::raft::{self, Member, PeerPool, PurgeHold, Replica};
+use crate::ops::{self, Archiver, Ops};
+use crate::raft::{self, AckSaver, Member, PeerPool, PurgeHold, Replica};
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::state;
@@ -83,18 +83,6 @@ pub fn has_data(disk: &dyn Disk, data_dir: &Path) -> bool {
     is_there(NodeIdentity::exists(disk, data_dir)) || is_there(restore::marker::is_restored(disk, data_dir))
 }
 
-/// Timeout for the leadership transfer at shutdown.
-const TRANSFER_TIMEOUT_MS: u64 = 2_000;
-/// Timeout for requests in progress at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same on the peer port, once Raft has stopped. Short, because a frozen peer never closes its connections.
-const PEER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the shutdown of Raft, which may be waiting for a stalled disk.
-const RAFT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the last upload to the archive. The other members upload the rest.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the state flush at shutdown. The log has all data.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory for the cache of recently written rows.
 const ROW_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -132,7 +120,6 @@ async fn open_member(
     } else {
         peers.set_addresses(resolved.joined_addresses.clone());
     }
-    opened.purge_covered_damage(&io.disk, &settings.wal_dir).await?;
     Ok((resolved, opened, peers))
 }
 
@@ -140,6 +127,7 @@ pub struct Node {
     ops: Ops,
     archiver: Option<Archiver>,
     store: Arc<Store>,
+    ack_saver: AckSaver,
     /// True once the node begins to stop.
     stopping: rt::watch::Sender<bool>,
     clients: RunningServers,
@@ -183,12 +171,14 @@ impl Node {
         let (resolved, opened, peers) = match opening.await {
             Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
                 self_replacement::run(&settings, &io, (&dial, &router), error).await?;
-                io.halt.restart("member replaced");
+                io.halt.restart("member replaced", "docs/OPERATIONS.md#automatic-rejoin");
                 std::future::pending().await
             }
             opened => opened?,
         };
         let store = Arc::clone(&opened.store);
+        let ack_saver =
+            AckSaver::start(peers.acknowledged(), Arc::clone(&io.disk), settings.data_dir.clone(), &io.halt);
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
@@ -211,7 +201,7 @@ impl Node {
         let (ready_sender, ready) = rt::watch::channel(false);
         io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
         let (clients, inbound_calls, peers) = (clients.finish(), services.inbound_calls, peer_port.finish());
-        Ok(Self { ops, archiver, store, stopping, clients, inbound_calls, peers, client_addresses, ready })
+        Ok(Self { ops, archiver, store, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
     }
 
     /// The operations of the node, for tests in the same process.
@@ -237,43 +227,6 @@ impl Node {
     /// The bound client addresses, for ports chosen by the system.
     pub fn client_addresses(&self) -> &[SocketAddr] {
         &self.client_addresses
-    }
-
-    /// Transfers leadership, drains requests, and flushes the state.
-    pub async fn stop(&self) {
-        self.ops.halt().announce_shutdown();
-        self.ops.replica().disable_elections();
-        let transfer = self.ops.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
-        if let Some(Err(error)) = in_time("leadership transfer", RAFT_STOP_TIMEOUT, transfer).await {
-            tracing::warn!(%error, "leadership transfer failed");
-        }
-        // Ends open streams first, because the servers would wait for them.
-        let _no_receiver = self.stopping.send(true);
-        let proxied = rt::timeout(DRAIN_TIMEOUT, self.inbound_calls.drain());
-        let (is_drained, proxied) = futures::future::join(self.clients.stop(DRAIN_TIMEOUT), proxied).await;
-        if !is_drained || proxied.is_err() {
-            tracing::info!(waited_ms = DRAIN_TIMEOUT.as_millis() as u64, "client connections still open at shutdown");
-        }
-        if let Some(archiver) = &self.archiver
-            && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive_last_writes(archiver))).await.unwrap_or(false)
-        {
-            tracing::warn!(doc = "docs/OPERATIONS.md#archive-lag", "last writes not archived before the stop");
-        }
-        // The leader's stream to this member ends with Raft, so the peer port is closed last.
-        let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
-        let _is_drained = self.peers.stop(PEER_DRAIN_TIMEOUT).await;
-        let store = Arc::clone(&self.store);
-        let flushing = rt::spawn_blocking(move || store.engine().flush());
-        match in_time("state flush", FLUSH_TIMEOUT, flushing).await {
-            Some(Ok(Ok(()))) => tracing::info!(event = "member", "node stopped"),
-            Some(Ok(Err(error))) => tracing::error!(
-                %error,
-                doc = "docs/OPERATIONS.md#failed-writes",
-                "state flush failed"
-            ),
-            Some(Err(error)) => tracing::error!(%error, doc = "docs/OPERATIONS.md#failed-writes", "state flush failed"),
-            None => {}
-        }
     }
 }
 
@@ -311,25 +264,6 @@ fn api_options(
         watch_progress_interval: settings.watch_progress_interval,
         stopping,
     }
-}
-
-/// Returns whether that has succeeded.
-async fn archive_last_writes(archiver: &Archiver) -> bool {
-    archiver.flush().await.is_ok() && archiver.record_log_end().await.is_ok()
-}
-
-/// Runs one step of the shutdown. A step that hangs is abandoned: the process exits anyway, and the log has all data.
-async fn in_time<T>(step: &'static str, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-    let done = rt::timeout(limit, work).await.ok();
-    if done.is_none() {
-        tracing::error!(
-            step,
-            timeout_s = limit.as_secs(),
-            doc = "docs/OPERATIONS.md#restarts-and-upgrades",
-            "shutdown step timed out"
-        );
-    }
-    done
 }
 
 /// Takes the leases out of `opened`. Also returns the last applied entry, for readers.
@@ -381,9 +315,6 @@ async fn build(
     metrics: &Metrics,
 ) -> Result<(Ops, Option<Archiver>), StartError> {
     let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
-    let to_save = Arc::downgrade(peers.acknowledged());
-    let saving = raft::run_saving(to_save, Arc::clone(&io.disk), settings.data_dir.clone());
-    io.halt.supervise_job("acknowledged-positions", saving);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let membership = crate::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
     let has_published = raft::MemberList::at_start(&opened.log, membership).has_published(peers.member_id());

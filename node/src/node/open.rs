@@ -11,7 +11,7 @@ use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
 use super::directories::check_log_exists;
 use super::identity::{IdentityError, NodeIdentity};
-use super::log_damage::LogDamage;
+use super::log_damage::report_unapplied;
 use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
@@ -190,7 +190,8 @@ pub struct OpenedData {
     pub auth: Arc<auth::AuthCache>,
     pub policy: Arc<PolicyCache>,
     pub applied: Option<LogId>,
-    pub log_damage: LogDamage,
+    /// Whether recovery has seen damage in the entries that it has read.
+    pub is_log_damaged: bool,
 }
 
 /// What opening needs to repair a member from its peers, and to report on it.
@@ -248,7 +249,7 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
         if !is_no_space(&error) {
             return Err(error);
         }
-        status.set(format!("disk full: {error}"));
+        status.set(format!("disk full, startup waiting: {error}"));
         if !std::mem::replace(&mut is_reported, true) {
             tracing::error!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, startup waiting");
             // The log's reserve may be all that the start needs.
@@ -271,8 +272,7 @@ async fn replace_damaged(
     let is_usable = move || {
         let checkpoint = || opened.store.copy_state().map(drop);
         let is_corrupt = |error| matches!(error, CheckpointError::Engine(EngineError::Corrupt { .. }));
-        let keeps_whole_log = opened.log.purged().is_none() && !opened.log_damage.needs_purge();
-        Ok(keeps_whole_log || !checkpoint().is_err_and(is_corrupt))
+        Ok(opened.log.purged().is_none() || !checkpoint().is_err_and(is_corrupt))
     };
     let limit = if spawn_disk_work(is_usable).await? { USABLE_STATE_TIMEOUT } else { UNUSABLE_STATE_TIMEOUT };
     let error = StartError::State { dir: settings.data_dir.clone(), source: EngineError::Corrupt { detail } };
@@ -368,7 +368,8 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let (log, found) = open_log(&settings, &io, identity, covered)?;
         let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
         let (store, applied, revision) = opened_state?;
-        let log_damage = LogDamage::new(&log, &found.corrupt_entries, applied, settings.role);
+        // Recovery's repairs do not count: an old copy of a running member's disk has torn writes too.
+        let is_log_damaged = !found.corrupt_entries.is_empty() || log.ends_before_committed();
         let engine = store.engine();
         let view = engine.view();
         let had_log = NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?;
@@ -401,8 +402,9 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         drop(view);
         // Left by an interrupted replacement of the state.
         Store::remove_set_aside(io.disk.as_ref(), &settings.data_dir).map_err(in_state)?;
-        let (log, store, corrupt_entries) = (Arc::new(log), Arc::new(store), log_damage.report_unapplied());
-        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, log_damage })
+        let corrupt_entries = report_unapplied(&log.corrupt_entries(), applied);
+        let (log, store) = (Arc::new(log), Arc::new(store));
+        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, is_log_damaged })
     })
     .await
 }

@@ -27,6 +27,7 @@ use crate::node::Node;
 use crate::node::io::{EXIT_HALTED, Io};
 use crate::node::settings::Settings;
 use crate::ops::Deadline;
+use crate::raft::Acknowledged;
 use crate::rt;
 use crate::state::command;
 use crate::storage::Store;
@@ -159,4 +160,16 @@ fn node_halts_when_a_supervised_part_panics() {
         assert_eq!(ended.status.code(), Some(i32::from(EXIT_HALTED)), "{stderr}");
         assert!(stderr.contains(reason), "{reason:?} is missing in\n{stderr}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_saves_the_acknowledged_positions() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(folder.path()).await;
+    // Its own id, because the records of strangers are dropped.
+    let (member, data_dir_id) = (node.ops().member_id().0, 7);
+    node.ops().peers().acknowledged().record(member, data_dir_id, Default::default());
+    node.stop().await;
+    let saved = Acknowledged::load(&crate::env::RealDisk, &folder.path().join("data"), 1).unwrap();
+    assert_eq!(saved.of(member).map(|record| record.data_dir_id), Some(data_dir_id));
 }

@@ -1,7 +1,8 @@
 //! Computes the cluster's availability, now and without any one zone, from the voters that are up.
 //!
 //! ```text
-//!   state of a voter   ok, no-space, low-space      log-corrupt, state-corrupt   any other, unreachable
+//!   state of a voter   ok, no-space, low-space,     log-corrupt, state-corrupt   any other, unreachable
+//!                      lagging, read-stalled
 //!   acknowledges       yes                          yes                          no
 //!   can lead           yes                          only if it leads now         no
 //! ```
@@ -86,14 +87,18 @@ struct Voter<'a> {
     catch_up: Option<&'a CatchUp>,
 }
 
+/// A member in such a state is no target of a transfer, but can be elected.
+fn is_slow(state: &str) -> bool {
+    [NodeState::Lagging, NodeState::ReadStalled].iter().any(|slow| state == slow.name())
+}
+
 impl Voter<'_> {
     fn of(member: &TopologyMember) -> Voter<'_> {
         let state = match &member.health {
             MemberHealth::Reported(state) => state.as_str(),
             MemberHealth::Unreachable => "",
         };
-        // A lagging member is no target of a transfer, but can be elected.
-        let can_lead = LEADER_CAPABLE_STATES.contains(&state) || state == NodeState::Lagging.name();
+        let can_lead = LEADER_CAPABLE_STATES.contains(&state) || is_slow(state);
         let repairing = [NodeState::LogCorrupt { corrupt_entries: Vec::new() }, NodeState::StateCorrupt];
         let is_repairing = repairing.iter().any(|repairing| state == repairing.name());
         let needs_space = [NodeState::DiskFull, NodeState::SpacePaused].iter().any(|full| state == full.name());
@@ -115,9 +120,9 @@ impl Voter<'_> {
 
     /// Whether it applies entries soon enough to answer clients, or to take over from a leader that does not.
     fn keeps_up(&self) -> bool {
-        let is_lagging = matches!(&self.member.health, MemberHealth::Reported(s) if s == NodeState::Lagging.name());
+        let may_lag = matches!(&self.member.health, MemberHealth::Reported(s) if is_slow(s));
         let is_serving = !self.member.is_apply_stalled && !self.member.is_replaying;
-        self.can_lead && (!is_lagging || (self.member.is_leader && is_serving))
+        self.can_lead && (!may_lag || (self.member.is_leader && is_serving))
     }
 
     fn full_disk(&self) -> Option<String> {
@@ -390,6 +395,7 @@ mod tests {
     fn member_state_limits_its_role_in_quorums() {
         let availability = |layout| assessed(layout).availability;
         assert_eq!(availability("a:ok* b:disk-stalled c:?"), Availability::NoQuorum);
+        assert_eq!(availability("a:ok* b:read-stalled c:?"), Availability::Available);
         assert_eq!(availability("a:ok* b:log-corrupt c:?"), Availability::Available);
         assert_eq!(availability("a:no-space* b:no-space c:?"), Availability::Available);
         assert_eq!(availability("a:log-corrupt b:log-corrupt c:?"), Availability::NoQuorum, "none can lead");

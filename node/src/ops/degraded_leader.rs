@@ -1,5 +1,5 @@
-//! Transfers leadership when the leader's state is damaged, or does not follow its log. All writes wait for that state.
-//! A witness always does.
+//! Transfers leadership when the leader's state is damaged, does not follow its log, or does not answer reads. All
+//! writes wait for that state. A witness always transfers it.
 
 use std::time::Duration;
 
@@ -19,8 +19,10 @@ fn reason_to_transfer(ops: &Ops) -> Option<TransferReason> {
         Some(TransferReason::Witness)
     } else if ops.store().damage().is_some() {
         Some(TransferReason::StateCorrupt)
+    } else if ops.inner.apply_lag.is_stalled() {
+        Some(TransferReason::ApplyStalled)
     } else {
-        ops.inner.apply_lag.is_stalled().then_some(TransferReason::ApplyStalled)
+        ops.inner.read_monitor.is_hung().then_some(TransferReason::ReadStall)
     }
 }
 

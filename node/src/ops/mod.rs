@@ -49,6 +49,7 @@ mod problem;
 mod proposal_queue;
 mod propose;
 mod read_index;
+mod read_stall;
 mod reads;
 mod removal;
 mod replaying;
@@ -160,6 +161,7 @@ struct Inner {
     watch_permits: watch_steps::WatchPermits,
     completion_lookups: Arc<Semaphore>,
     cache_bypass: cache_bypass::CacheBypass,
+    read_monitor: read_stall::ReadMonitor,
     leases: Arc<Mutex<LeaseTable>>,
     lease_epoch: rt::Instant,
     key_counts: KeyCounts,
@@ -221,6 +223,7 @@ impl Ops {
             watch_permits: watch_steps::WatchPermits::default(),
             completion_lookups: Arc::new(Semaphore::new(reads::COMPLETION_LOOKUPS_MAX)),
             cache_bypass: cache_bypass::CacheBypass::default(),
+            read_monitor: read_stall::ReadMonitor::default(),
             leases: deps.leases,
             lease_epoch: deps.lease_epoch,
             key_counts: deps.key_counts,
@@ -289,6 +292,7 @@ impl Ops {
         halt.supervise("standbys", standby::run(ops.clone()));
         halt.supervise_job("leader-preference", leader_preference::run(ops.clone()));
         halt.supervise("disk-stalls", disk_stall::run(ops.clone()));
+        halt.supervise("read-stalls", read_stall::run(ops.clone()));
         halt.supervise("apply-lag", apply_lag::run(ops.clone()));
         halt.supervise("upstreams", upstreams::run(ops.clone()));
         halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));

@@ -20,6 +20,8 @@ pub enum NodeState {
     StateCorrupt,
     /// The log's disk does not respond. Nothing is acknowledged, and leadership is transferred if possible.
     DiskStalled,
+    /// The state's disk answers reads late or never. Votes and acknowledges, and transfers leadership if a read hangs.
+    ReadStalled,
     /// The disk is nearly full and the others have a quorum. Votes, but accepts no entries.
     SpacePaused,
     /// The log's reserve is used up, or a needed snapshot does not fit. Votes, but accepts no entries, even if the
@@ -44,6 +46,7 @@ impl NodeState {
             NodeState::LogCorrupt { .. } => "log-corrupt",
             NodeState::StateCorrupt => "state-corrupt",
             NodeState::DiskStalled => "disk-stalled",
+            NodeState::ReadStalled => "read-stalled",
             NodeState::SpacePaused => "space-paused",
             NodeState::DiskFull => "disk-full",
             NodeState::Lagging => "lagging",
@@ -74,13 +77,17 @@ impl Ops {
         if self.is_disk_stalled() {
             return NodeState::DiskStalled;
         }
-        // Members in the following states get leadership and the calls of degraded members.
         if self.is_witness() {
             return NodeState::Witness;
+        }
+        // Before the lag, because the same disk may hold up apply.
+        if self.inner.read_monitor.is_stalled() {
+            return NodeState::ReadStalled;
         }
         if self.inner.apply_lag.is_lagging() || self.is_replaying() {
             return NodeState::Lagging;
         }
+        // Members in the following states get leadership and the calls of degraded members.
         if self.has_space_alarm() {
             return NodeState::NoSpace;
         }

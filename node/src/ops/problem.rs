@@ -36,6 +36,7 @@ remedies! {
     NO_QUORUM "holdfastctl topology" "docs/OPERATIONS.md#quorum-loss"
     OVERLOAD "holdfastctl events --kind overload" "docs/OVERLOAD.md#requests-are-rejected"
     PEER_PORT "holdfastctl member list" "docs/OPERATIONS.md#peer-unreachable"
+    READ_STALL "iostat -x 1" "docs/OPERATIONS.md#read-stall"
     REJOIN "holdfastctl member list" "docs/OPERATIONS.md#automatic-rejoin"
     REMOVED "systemctl stop holdfast" "docs/OPERATIONS.md#replacing-a-member"
     REPLAY "holdfastctl topology" "docs/OPERATIONS.md#member-lagging"
@@ -56,6 +57,7 @@ impl Remedy {
             (NodeState::LogCorrupt { corrupt_entries: Vec::new() }, Self::LOG_CORRUPT),
             (NodeState::StateCorrupt, Self::STATE_CORRUPT),
             (NodeState::DiskStalled, Self::DISK_STALL),
+            (NodeState::ReadStalled, Self::READ_STALL),
             (NodeState::SpacePaused, Self::DISK_FULL),
             (NodeState::DiskFull, Self::DISK_FULL),
             (NodeState::LowSpace, Self::DISK_FULL),

@@ -113,15 +113,17 @@ impl Ops {
         let bypass = &self.inner.cache_bypass;
         let may_wait = matches!(class, RequestClass::Data(Priority::P1 | Priority::P2));
         // Both ways to the pool are boxed, to keep the future small for cached rows.
-        if may_wait && bypass.is_next_bypassed() && rt::lookups().has_idle_threads() {
-            return Box::pin(self.lookup_with_bypass(class, start_by, Arc::new(read))).await;
-        }
-        if let Some(result) = self.lookup_cached(&read) {
-            bypass.record_hit();
-            return Ok(result);
-        }
-        bypass.record_miss();
-        Box::pin(self.lookup_in_pool(class, start_by, move |view| read(view))).await
+        let result = if may_wait && bypass.is_next_bypassed() && rt::lookups().has_idle_threads() {
+            Box::pin(self.lookup_with_bypass(class, start_by, Arc::new(read))).await
+        } else {
+            if let Some(result) = self.lookup_cached(&read) {
+                bypass.record_hit();
+                return Ok(result);
+            }
+            bypass.record_miss();
+            Box::pin(self.lookup_in_pool(class, start_by, move |view| read(view))).await
+        };
+        result.map_err(|error| self.count_rejection(error, class.priority()))
     }
 
     fn lookup_cached<T>(&self, read: &impl Fn(&dyn View) -> T) -> Option<T> {
@@ -156,11 +158,10 @@ impl Ops {
         start_by: Deadline,
         read: impl Fn(&mut dyn View) -> T + Send + 'static,
     ) -> Result<T, OpsError> {
-        let rejected = || self.reject_by_overload(class.priority());
         let permit = if class == RequestClass::Completion {
             let permit = rt::timeout(start_by.remaining(), Arc::clone(&self.inner.completion_lookups).acquire_owned());
             // The semaphore is never closed.
-            permit.await.map_err(|_elapsed| rejected())?.ok()
+            permit.await.map_err(|_elapsed| OpsError::Overloaded)?.ok()
         } else {
             None
         };
@@ -173,10 +174,7 @@ impl Ops {
         // The pool would treat P2 as a long scan.
         let queued_as =
             if class == RequestClass::Data(Priority::P2) { RequestClass::Data(Priority::P1) } else { class };
-        match rt::lookups().read(self.read_info(None, queued_as, start_by), read).await {
-            Err(NotRun::Busy(_)) => Err(rejected()),
-            result => Ok(result?),
-        }
+        Ok(rt::lookups().read(self.read_info(None, queued_as, start_by), read).await?)
     }
 
     fn read_info(&self, kind: ReadKind, class: RequestClass, start_by: Deadline) -> ReadInfo {

@@ -1,7 +1,8 @@
 //! Finds the members that serve this member's clients while it cannot. `api/proxy/` passes the calls on.
 //!
-//! A member is *degraded* while its state is damaged, or lacks entries that are committed. Then it polls the other
-//! voters. Those that are healthy and have a leader are its *upstreams*. Without one it serves what it can.
+//! A member is *degraded* while its state is damaged, lacks entries that are committed, or does not answer reads. Then
+//! it polls the other voters. Those that are healthy and have a leader are its *upstreams*. Without one it serves what
+//! it can.
 
 use std::time::Duration;
 
@@ -66,6 +67,7 @@ impl Ops {
     /// Whether answers from this member's state may fail, be wrong or be late.
     pub fn is_degraded(&self) -> bool {
         self.inner.apply_lag.is_lagging()
+            || self.inner.read_monitor.is_stalled()
             || self.replica().admission().mode() == AdmissionMode::Paused
             || !self.inner.corrupt_entries.is_empty()
             || self.store().damage().is_some()
@@ -92,11 +94,12 @@ impl Ops {
         self.inner.upstreams.wait_for(|known| known.as_ref()?.first().map(drop)).await;
     }
 
-    /// Resolves when this member is seconds behind, and another one is not. For waits that cannot move to an upstream.
+    /// Resolves when this member is seconds behind or its reads hang, and another one is healthy. For waits that cannot
+    /// move to an upstream.
     pub async fn wait_until_stalled(&self) {
         loop {
             self.wait_for_upstream().await;
-            if self.inner.apply_lag.is_stalled() {
+            if self.inner.apply_lag.is_stalled() || self.inner.read_monitor.is_hung() {
                 return;
             }
             rt::sleep(STATUS_TIMEOUT).await;

@@ -15,6 +15,7 @@ fn state_names_never_change() {
         (NodeState::LogCorrupt { corrupt_entries: Vec::new() }, "log-corrupt"),
         (NodeState::StateCorrupt, "state-corrupt"),
         (NodeState::DiskStalled, "disk-stalled"),
+        (NodeState::ReadStalled, "read-stalled"),
         (NodeState::SpacePaused, "space-paused"),
         (NodeState::DiskFull, "disk-full"),
         (NodeState::Lagging, "lagging"),

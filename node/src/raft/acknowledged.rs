@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use holdfast_proto::peer;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tonic::Status;
 
 use crate::env::{Disk, Halt, OpenMode, sometimes};
@@ -387,13 +387,42 @@ fn position_from_wire(wire: &peer::Acknowledged) -> AckPosition {
     AckPosition { term: wire.term, last }
 }
 
-/// Writes the file every `SAVE_INTERVAL`, and when the history id becomes known.
-pub async fn run_saving(acknowledged: Weak<Acknowledged>, disk: Arc<dyn Disk>, data_dir: PathBuf) {
+/// The task that writes the file: every `SAVE_INTERVAL`, when the history id becomes known, and at a shutdown.
+pub struct AckSaver {
+    stop: mpsc::Sender<()>,
+}
+
+impl AckSaver {
+    /// The task runs until [`AckSaver::finish`], or until this is dropped.
+    pub fn start(acknowledged: &Arc<Acknowledged>, disk: Arc<dyn Disk>, data_dir: PathBuf, halt: &Halt) -> Self {
+        let (stop, stop_requests) = mpsc::channel(1);
+        let saving = run_saving(Arc::downgrade(acknowledged), disk, data_dir, stop_requests);
+        halt.supervise_job("acknowledged-positions", saving);
+        Self { stop }
+    }
+
+    /// Saves the last positions, and waits for the end of the task.
+    pub async fn finish(&self) {
+        let _requested_before = self.stop.try_send(());
+        self.stop.closed().await;
+    }
+}
+
+async fn run_saving(
+    acknowledged: Weak<Acknowledged>,
+    disk: Arc<dyn Disk>,
+    data_dir: PathBuf,
+    mut stop_requests: mpsc::Receiver<()>,
+) {
     let Some(history_learned) = acknowledged.upgrade().map(|known| Arc::clone(&known.history_learned)) else { return };
-    let mut saved = StoredAcks::default();
-    loop {
-        // Both are reasons to check.
-        let _elapsed = rt::timeout(SAVE_INTERVAL, history_learned.notified()).await;
+    let (mut saved, mut is_last) = (StoredAcks::default(), false);
+    while !is_last {
+        is_last = tokio::select! {
+            biased;
+            // A node that was dropped may have released the lock of its directory.
+            request = stop_requests.recv() => if request.is_some() { true } else { return },
+            _learned_or_due = rt::timeout(SAVE_INTERVAL, history_learned.notified()) => false,
+        };
         let Some(record) = acknowledged.upgrade().map(|known| known.record_to_save()) else { return };
         if record == saved {
             continue;
@@ -401,6 +430,7 @@ pub async fn run_saving(acknowledged: Weak<Acknowledged>, disk: Arc<dyn Disk>, d
         let (disk, data_dir, to_write) = (Arc::clone(&disk), data_dir.clone(), record.clone());
         match rt::spawn_blocking(move || write(disk.as_ref(), &data_dir, &to_write)).await.and_then(|written| written) {
             Ok(()) => saved = record,
+            Err(error) if is_last => tracing::warn!(%error, file = FILE, "file save failed"),
             // Retried next time. A broken disk halts the node elsewhere.
             Err(error) => tracing::debug!(%error, file = FILE, "file save failed"),
         }

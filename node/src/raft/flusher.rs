@@ -149,7 +149,7 @@ impl Flusher {
         truncated.map_err(|error| io::Error::other(error.to_string()))?;
         sometimes!(UncommittedEntryDropped);
         tracing::warn!(%entry, doc = "docs/OPERATIONS.md#raft-log-corrupt", "uncommitted log entry dropped");
-        self.halt.restart("a corrupt log entry was never committed");
+        self.halt.restart("a corrupt log entry was never committed", "docs/OPERATIONS.md#raft-log-corrupt");
         Err(io::Error::other("log truncated"))
     }
 

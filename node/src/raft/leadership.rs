@@ -45,7 +45,7 @@ pub(super) async fn holds_in_core(
 }
 
 /// The leader, if it was heard within `timeout`: by this member, or by a quorum if it is this member.
-fn find_live_leader(
+pub(super) fn find_live_leader(
     metrics: &openraft::RaftMetrics<TypeConfig>,
     peers: &PeerPool,
     timeout: Duration,

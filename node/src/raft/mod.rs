@@ -72,7 +72,7 @@ use openraft::ServerState;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 
-pub use acknowledged::{Acknowledged, HistoryMismatch, StaleDisk, run_saving};
+pub use acknowledged::{AckSaver, Acknowledged, HistoryMismatch, StaleDisk};
 pub use bootstrap_record::{BootstrapRecord, Incarnation};
 pub use checkpoints::LogSizeLimits;
 pub use convert::{member_from_wire, member_to_wire};

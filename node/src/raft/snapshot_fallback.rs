@@ -9,6 +9,9 @@
 //!
 //! This member does not need the entry. Entries that were purged early, on a full disk, are treated alike. Entries that
 //! the state does not cover must be restored first; until then nothing is sent either.
+//!
+//! The purge waits for a leader. Its messages detect a member that has lost writes too, and that member replaces itself
+//! only if its log still shows damage (`node/log_damage.rs`).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,6 +22,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Raft;
+use super::leadership::find_live_leader;
+use super::peers::PeerPool;
 use super::witness_log::WitnessLog;
 use crate::apply::CorruptEntries;
 use crate::env::sometimes;
@@ -144,6 +149,8 @@ pub async fn run_snapshot_fallback(
     mut status_changes: rt::watch::Receiver<()>,
     unreadable: SnapshotFallback,
     witness: Option<WitnessLog>,
+    peers: PeerPool,
+    leader_timeout: Duration,
 ) {
     let mut pause = RETRY_INTERVAL;
     loop {
@@ -158,19 +165,25 @@ pub async fn run_snapshot_fallback(
             }
             continue;
         };
-        let (snapshot, purged) = {
+        let (snapshot, purged, leader) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             let index_of = |id: &Option<super::types::OpenraftLogId>| id.as_ref().map(|id| id.index);
-            (index_of(&metrics.snapshot), index_of(&metrics.purged))
+            (index_of(&metrics.snapshot), index_of(&metrics.purged), find_live_leader(&metrics, &peers, leader_timeout))
         };
         if let Some(upto) = purged.filter(|purged| *purged >= newest.index) {
             tracing::info!(upto, reason = "entries unavailable", "raft log purged");
             unreadable.remove_purged(upto);
             continue;
         }
+        let may_keep = unreadable.inner.purged_early.lock().is_none();
         let is_kept = match &witness {
-            Some(witness) if unreadable.inner.purged_early.lock().is_none() => witness.keeps(&unreadable).await,
+            Some(witness) if may_keep => witness.keeps(&unreadable).await || leader.is_none(),
+            // Without a backoff, because the first commit of a new leader may need the snapshot.
+            None if may_keep && leader.is_none() => match rt::timeout(RETRY_INTERVAL, status_changes.changed()).await {
+                Ok(Err(_stopped)) => return,
+                Ok(Ok(())) | Err(_) => continue,
+            },
             _ => false,
         };
         let result = if is_kept {

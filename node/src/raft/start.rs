@@ -152,9 +152,10 @@ impl Replica {
         let corrupt_entries = deps.applier.corrupt_entries.clone();
         let config = validated(raft_config(&deps.timing, &corrupt_entries, deps.peers.role()))?;
         let snapshot_fallback = SnapshotFallback::new(deps.applied.clone(), corrupt_entries.clone());
+        deps.log.corrupt_entries().into_iter().for_each(|entry| snapshot_fallback.add(entry.log_id()));
         let admission = EntryAdmission::new(Arc::clone(&deps.log));
         let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
-        let (wal, witness) = (Arc::clone(&deps.log), WitnessLog::of(&deps, &checkpoints, &snapshot_fallback));
+        let (wal, witness) = (Arc::clone(&deps.log), WitnessLog::of(&deps, &checkpoints));
         let (log, committed) = start_log_and_apply(&deps, &snapshot_fallback)?;
         let (log_disk, flusher) = (log.fsync_monitor().clone(), log.flusher_queue());
         checkpoints.remove_old().map_err(|error| RaftStopped(error.to_string()))?;
@@ -172,7 +173,9 @@ impl Replica {
         if rt::KEEPS_CONNECTIONS {
             halt.supervise_job("peer-connections", probe_peers(&raft, &deps.peers, reachability));
         }
-        let purging = run_snapshot_fallback(raft.clone(), status_changes.clone(), snapshot_fallback.clone(), witness);
+        let leader_timeout = deps.timing.election_max() * 2;
+        let (changes, fallback, peers) = (status_changes.clone(), snapshot_fallback.clone(), deps.peers.clone());
+        let purging = run_snapshot_fallback(raft.clone(), changes, fallback, witness, peers, leader_timeout);
         halt.supervise("unreadable-entries", purging);
         let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
@@ -193,7 +196,6 @@ impl Replica {
             metrics: deps.metrics.repair,
         };
         halt.supervise("state-repair", repair.run());
-        let leader_timeout = deps.timing.election_max() * 2;
         Ok(Self {
             started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
             raft,

@@ -115,7 +115,10 @@ impl StateRepair {
                     return self.halt.trigger("apply failed: state corrupt, and no other member to repair it from");
                 }
                 if self.has_only_copy() {
-                    return self.halt.restart("raft log corrupt on the leader, and no other member has the entry");
+                    return self.halt.restart(
+                        "raft log corrupt on the leader, and no other member has the entry",
+                        "docs/OPERATIONS.md#raft-log-corrupt",
+                    );
                 }
                 let mut error = error.to_string();
                 if rt::elapsed_since(started) >= ELECTION_WAIT
@@ -133,7 +136,10 @@ impl StateRepair {
                 "state and raft log healthy again"
             );
             if self.candidacy.needs_restart() {
-                return self.halt.restart("a membership change in the raft log was corrupt at startup");
+                return self.halt.restart(
+                    "a membership change in the raft log was corrupt at startup",
+                    "docs/OPERATIONS.md#raft-log-corrupt",
+                );
             }
             self.replace_checkpoint();
         }

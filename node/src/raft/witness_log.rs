@@ -24,10 +24,9 @@ pub struct WitnessLog {
 }
 
 impl WitnessLog {
-    /// `None` on other members. Lists the entries that were corrupt at the start.
-    pub(super) fn of(deps: &ReplicaDeps, checkpoints: &Checkpoints, unreadable: &SnapshotFallback) -> Option<Self> {
+    /// `None` on other members.
+    pub(super) fn of(deps: &ReplicaDeps, checkpoints: &Checkpoints) -> Option<Self> {
         let (peers, log) = (Some(deps.peers.clone()).filter(PeerPool::is_witness)?, Arc::clone(&deps.log));
-        log.corrupt_entries().into_iter().for_each(|entry| unreadable.add(entry.log_id()));
         Some(Self { peers, log, checkpoints: checkpoints.clone(), metrics: deps.metrics.repair.clone() })
     }
 

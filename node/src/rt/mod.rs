@@ -23,6 +23,7 @@ mod panics;
 mod queue_delay;
 mod sync_arc;
 mod test_rng;
+mod thread_clock;
 mod trace;
 
 #[cfg(not(madsim))]
@@ -75,6 +76,7 @@ pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use queue_delay::{QueueDelay, Wait};
 pub use sync_arc::SyncArc;
 pub use test_rng::TestRng;
+pub use thread_clock::ThreadClock;
 pub use trace::{Trace, Tracer};
 
 use openraft_rt::{AsyncRuntime, Instant as _};

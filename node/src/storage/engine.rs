@@ -112,7 +112,7 @@ pub trait View {
         keys.iter().map(|key| self.get(column, key)).collect()
     }
 
-    /// Later lookups add nothing to the caches. For rows that are unlikely to be read again.
+    /// Later reads add nothing to the caches. For rows that are unlikely to be read again.
     fn disable_cache_fill(&mut self) {}
 
     /// Like [`View::get`], but fails with [`EngineError::NotCached`] instead of reading a file or waiting for a scan.

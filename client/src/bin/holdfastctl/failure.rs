@@ -195,6 +195,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
+        ("disk full, startup waiting", "free space on that member; see docs/OPERATIONS.md#disk-full"),
+        ("no leader: state corrupt", "that member needs a healthy peer; see docs/OPERATIONS.md#state-corrupt"),
         ("member is starting", "read the log of that member, or use the endpoint of another one"),
         (
             NO_LEADER,
@@ -251,9 +253,16 @@ mod tests {
 
     #[test]
     fn starting_member_is_no_lost_quorum() {
-        let message = "no leader: member is starting; see its log".to_owned();
-        let hints = hints_after("topology", &Error::Unavailable { code: Code::Unavailable, message });
-        assert!(hints.contains("log of that member") && !hints.contains("quorum"), "{hints}");
+        let steps = [
+            ("member is starting; see its log", "log of that member"),
+            ("disk full, startup waiting: No space left on device", "#disk-full"),
+            ("state corrupt: installing a snapshot from another member", "#state-corrupt"),
+        ];
+        for (step, advice) in steps {
+            let message = format!("no leader: {step}");
+            let hints = hints_after("topology", &Error::Unavailable { code: Code::Unavailable, message });
+            assert!(hints.contains(advice) && !hints.contains("quorum"), "{hints}");
+        }
     }
 
     #[test]

@@ -97,6 +97,10 @@ impl ClientPool {
         TaskPool::current(self.name).is_none()
     }
 
+    pub fn busy_threads(&self) -> Vec<rt::ThreadClock> {
+        Vec::new()
+    }
+
     pub fn may_send_slowly(&self) -> bool {
         TaskPool::current(self.name)
             .is_some_and(|pool| !pool.memory.is_half_full() && pool.queues.lock().is_congested())

@@ -13,7 +13,7 @@ use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
 use super::submit::submit;
 use super::{LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::rt::{self, ThreadPriority};
+use crate::rt::{self, ThreadClock, ThreadPriority};
 use crate::types::Priority;
 
 /// What a step counts for the share of its queue.
@@ -105,9 +105,18 @@ struct State {
 #[derive(Default)]
 struct Threads {
     started: usize,
-    busy: usize,
+    /// One item for each thread that runs a job.
+    busy: Vec<Option<ThreadClock>>,
     /// Whether one was notified or started, and has not looked for work yet.
     is_waking: bool,
+}
+
+impl Threads {
+    fn set_idle(&mut self, thread: Option<ThreadClock>) {
+        if let Some(position) = self.busy.iter().position(|busy| *busy == thread) {
+            self.busy.swap_remove(position);
+        }
+    }
 }
 
 impl ClientPool {
@@ -130,7 +139,12 @@ impl ClientPool {
 
     /// Whether at least half of the threads are free. A slow disk soon occupies them all.
     pub fn has_idle_threads(&self) -> bool {
-        self.shared.state.lock().threads[Group::Foreground as usize].busy <= self.shared.threads_max / 2
+        self.shared.state.lock().threads[Group::Foreground as usize].busy.len() <= self.shared.threads_max / 2
+    }
+
+    /// The clocks of the threads that run a job.
+    pub fn busy_threads(&self) -> Vec<ThreadClock> {
+        self.shared.state.lock().threads.iter().flat_map(|group| &group.busy).flatten().copied().collect()
     }
 
     /// Rejects a read before its caller prepares it, if the queue would. `None` unless the queue is overloaded.
@@ -246,7 +260,7 @@ impl Shared {
         if let (Group::Background, Some(priority)) = (group, self.background_priority) {
             rt::lower_thread_priority(priority);
         }
-        let mut state = self.state.lock();
+        let (clock, mut state) = (ThreadClock::current(), self.state.lock());
         state.threads[group as usize].is_waking = false;
         loop {
             let next = state.queues.take(group, None, self.memory.is_full());
@@ -257,14 +271,14 @@ impl Shared {
             let ended = state.queues.take_ended();
             match next {
                 Some(job) => {
-                    state.threads[group as usize].busy += 1;
+                    state.threads[group as usize].busy.push(clock);
                     // It fails only for a group without threads.
                     let _cannot_fail = self.wake(&mut state, group);
                     MutexGuard::unlocked(&mut state, || {
                         drop(ended);
                         self.run(job);
                     });
-                    state.threads[group as usize].busy -= 1;
+                    state.threads[group as usize].set_idle(clock);
                 }
                 None if !ended.is_empty() => MutexGuard::unlocked(&mut state, || drop(ended)),
                 None if state.is_closed => return,

@@ -430,6 +430,23 @@ fn lookup_fills_no_cache_of_any_layer_if_that_is_disabled() {
 }
 
 #[test]
+fn iterators_fill_no_cache_if_that_is_disabled() {
+    let dir = TempDir::new().unwrap();
+    let engine = open(dir.path());
+    let columns = [Column::History, Column::Versions];
+    columns.into_iter().for_each(|column| flush_events(&*engine, column, 0..20, Some("value")));
+    let mut views = [engine.view(), engine.view()];
+    views[0].disable_cache_fill();
+    let are_cached_after_reads = views.map(|view| {
+        read_events(&*view, Column::History, 0..20).unwrap();
+        let scan = Scan { from: &[], to: None, backwards: false };
+        view.scan(Column::Versions, scan, &mut |_, _| ControlFlow::Continue(())).unwrap();
+        columns.map(|column| view.get_cached(column, &1u64.to_be_bytes()).is_ok())
+    });
+    assert_eq!(are_cached_after_reads, [[false; 2], [true; 2]]);
+}
+
+#[test]
 fn read_ahead_reads_the_files_of_one_column() {
     let dir = TempDir::new().unwrap();
     let factory = Arc::new(BufferedEngineFactory::new(Arc::new(RocksEngineFactory::default()), 1 << 20));

@@ -22,6 +22,7 @@ pub(super) struct RocksView<'a> {
     /// Refers to `snapshot`, and is dropped first.
     read: ReadOptions,
     snapshot: Snapshot<'a>,
+    fills_cache: bool,
 }
 
 impl<'a> RocksView<'a> {
@@ -29,13 +30,14 @@ impl<'a> RocksView<'a> {
         let snapshot = engine.db.snapshot();
         let mut read = ReadOptions::default();
         read.set_snapshot(&snapshot);
-        Self { engine, read, snapshot }
+        Self { engine, read, snapshot, fills_cache: true }
     }
 
     /// The rows of the first keys, for as long as an iterator finds them within a few steps. Lookups must decide about
     /// the others, also after an error: that may be of a row which the caller does not need.
     fn iterate_over(&self, column: Column, keys: &[&[u8]]) -> Vec<Option<Bytes>> {
         let mut read = ReadOptions::default();
+        read.fill_cache(self.fills_cache);
         read.set_max_skippable_internal_keys(SKIPPED_ROWS_MAX);
         let mut rows = self.snapshot.raw_iterator_cf_opt(self.engine.family(column), read);
         let mut found = Vec::with_capacity(keys.len());
@@ -82,6 +84,7 @@ impl View for RocksView<'_> {
     }
 
     fn disable_cache_fill(&mut self) {
+        self.fills_cache = false;
         self.read.fill_cache(false);
     }
 
@@ -109,7 +112,7 @@ impl View for RocksView<'_> {
         // GC, slow watchers and the count of all keys read each block once, and would displace those of other reads.
         let is_whole_column = scan.from.is_empty() && scan.to.is_none();
         let is_read_once = column == Column::History || (column == Column::Current && is_whole_column);
-        read.fill_cache(!is_read_once);
+        read.fill_cache(self.fills_cache && !is_read_once);
         read.set_iterate_lower_bound(scan.from);
         if let Some(to) = scan.to {
             read.set_iterate_upper_bound(to);

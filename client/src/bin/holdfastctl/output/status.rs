@@ -30,7 +30,10 @@ fn reads(topology: &TopologyResponse) -> String {
     let answering = topology.members.iter().filter(|member| is_reachable(member) && member.role() != Role::Joining);
     let (replaying, serving): (Vec<_>, Vec<_>) =
         answering.filter(|member| member.member_role() != MemberRole::Witness).partition(|member| member.is_replaying);
-    if can_read(topology) {
+    let are_disks_stalled = !serving.is_empty() && serving.iter().all(|member| member.health == "read-stalled");
+    if can_read(topology) && are_disks_stalled {
+        "of cached keys; others wait for stalled disks".to_owned()
+    } else if can_read(topology) {
         "yes".to_owned()
     } else if replaying.is_empty() {
         SERIALIZABLE.to_owned()
@@ -169,5 +172,16 @@ mod tests {
         assert!(reads_with([false, false]).ends_with("may be outdated"));
         assert!(reads_with([true, false]).ends_with("may be outdated, from n2"));
         assert!(reads_with([true, true]).starts_with("NO"));
+    }
+
+    #[test]
+    fn reads_need_one_disk_that_answers() {
+        let reads_with = |other: &str| {
+            let members =
+                ["read-stalled", other].map(|health| TopologyMember { health: health.into(), ..Default::default() });
+            let availability = Availability::Available.into();
+            reads(&TopologyResponse { members: members.into(), availability, ..Default::default() })
+        };
+        assert_eq!(["ok", "read-stalled", "unreachable"].map(|other| reads_with(other) == "yes"), [true, false, false]);
     }
 }
