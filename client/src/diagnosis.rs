@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use holdfast_proto::status_text::{STALE_DISK, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER, STARTING};
 use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
 
@@ -22,11 +23,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
 const PEER_WAIT_MS: u32 = 600;
 
 /// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
-const CAUSES: [[&str; 4]; 15] = [
+const CAUSES: [[&str; 4]; 16] = [
     [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
-    // Before the errors of connections, which these two may quote.
-    ["disk full, startup waiting", "its start waits for space", "df -h <data directory>", DISK_FULL],
-    ["no leader: state corrupt", "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
+    // Before the errors of connections, which these three may quote.
+    [START_REPLACES_MEMBER, "it replaces itself", "journalctl -u holdfast -n 50", REJOIN],
+    [START_NEEDS_SPACE, "its start waits for space", "df -h <data directory>", DISK_FULL],
+    [START_NEEDS_REPAIR, "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
@@ -51,8 +53,6 @@ const SILENT: &str = "frozen, cut off, or its machine is down";
 const LEARNER: &str = "not supported for learner";
 const JOINING: &str = "this member is joining";
 const REPLAYING: &str = "this member is replaying";
-/// Health of a member that refuses to start. Its peers report the remedy.
-const STALE_DISK: &str = "stale(disk)";
 const CUT_OFF: [&str; 3] = [
     "it answers this client, but not its peers",
     "journalctl -u holdfast | grep 'peer '",
@@ -63,6 +63,7 @@ const STATE_CORRUPT: &str = "docs/OPERATIONS.md#state-corrupt";
 const LAGGING: &str = "docs/OPERATIONS.md#member-lagging";
 const MEMBER_DOWN: &str = "docs/OPERATIONS.md#member-down";
 const STATUS: &str = "docs/OPERATIONS.md#status-commands";
+const REJOIN: &str = "docs/OPERATIONS.md#automatic-rejoin";
 const RENEWAL: &str = "docs/OPERATIONS.md#renewing-certificates";
 const TLS: &str = "docs/OPERATIONS.md#tls-errors";
 
@@ -149,17 +150,22 @@ impl Replies {
         let own = self.answers.iter().find(is_own);
         let failure = member.client_urls.iter().find_map(|url| self.failures.get(url)).filter(|_| own.is_none());
         let is_unreachable = member.health == UNREACHABLE;
-        let reported = problems.iter_mut().find(|problem| is_unreachable && problem.member_id == member.id);
-        match (reported, failure) {
-            (Some(reported), Some(status)) => {
+        let is_stale = member.health == STALE_DISK;
+        match (problems.iter_mut().find(|problem| problem.member_id == member.id), failure) {
+            (Some(reported), Some(status)) if is_unreachable || member.health == STARTING => {
                 *reported =
                     Problem { member_id: member.id, age_ms: reported.age_ms, ..explain(&reported.text, status) };
             }
-            (Some(reported), None) if own.is_some() => {
+            // Its peers advise a removal, because they do not know yet that it needs none.
+            (Some(reported), Some(status)) if is_stale && status.message().contains(START_REPLACES_MEMBER) => {
+                let text = format!("member has lost data: {}", member.name);
+                *reported = Problem { member_id: member.id, ..explain(&text, status) };
+            }
+            (Some(reported), None) if is_unreachable && own.is_some() => {
                 let [cause, command, doc] = CUT_OFF.map(str::to_owned);
                 *reported = Problem { text: format!("{}: {cause}", reported.text), command, doc, ..reported.clone() };
             }
-            (None, Some(status)) if !is_unreachable && member.health != STALE_DISK && is_connection_failure(status) => {
+            (_, Some(status)) if !is_unreachable && !is_stale && is_connection_failure(status) => {
                 let text = format!("member unreachable for this client: {}", member.name);
                 problems.push(Problem { member_id: member.id, ..explain(&text, status) });
             }
@@ -224,8 +230,23 @@ mod tests {
     }
 
     #[test]
+    fn start_that_waits_is_one_problem() {
+        let docs = |health: &str, error: &str| {
+            let member =
+                TopologyMember { id: 1, health: health.into(), client_urls: vec!["a".into()], ..Default::default() };
+            let replies = Replies { answers: Vec::new(), failures: [("a".into(), Status::unavailable(error))].into() };
+            let mut problems = vec![Problem { member_id: 1, doc: "of its peers".into(), ..Problem::default() }];
+            replies.add_own_view(&member, &mut problems);
+            problems.into_iter().map(|problem| problem.doc).collect::<Vec<_>>()
+        };
+        assert_eq!(docs(STARTING, START_NEEDS_SPACE), [DISK_FULL]);
+        assert_eq!(docs(STALE_DISK, START_REPLACES_MEMBER), [REJOIN]);
+        assert_eq!(docs(STALE_DISK, "connection refused"), ["of its peers"]);
+    }
+
+    #[test]
     fn start_that_waits_is_linked_to_its_cause() {
-        let steps = ["disk full, startup waiting: no space", "state corrupt, waiting for n2: connection refused"];
+        let steps = ["disk full, startup waiting: no space", "state corrupt: waiting for n2: connection refused"];
         let doc = |step| explain("n1", &Status::unavailable(format!("etcdserver: no leader: {step}"))).doc;
         assert_eq!(steps.map(doc), [DISK_FULL, STATE_CORRUPT]);
     }

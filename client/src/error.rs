@@ -3,6 +3,7 @@
 //! The variants show whether the request was executed. Each keeps the gRPC code and the server's text, on which etcd
 //! clients match.
 
+use holdfast_proto::status_text::WAITING_STARTS;
 use tonic::Code;
 
 use crate::connect::{NO_CONNECTION, NO_LOGIN};
@@ -172,6 +173,8 @@ impl Error {
 fn advice(message: &str) -> &'static str {
     if message.contains(NO_LOGIN) {
         "; members may be busy with other logins, or have no quorum"
+    } else if WAITING_STARTS.iter().any(|cause| message.contains(cause)) {
+        "; use the endpoint of another member"
     } else if message.contains("no leader") {
         "; check the quorum"
     } else if message.contains(NO_CONNECTION) {
@@ -198,6 +201,7 @@ mod tests {
         let text = |message: String| Error::Unavailable { code: Code::Unavailable, message }.to_string();
         assert!(text("etcdserver: no leader".to_owned()).ends_with("; check the quorum"));
         assert!(text(format!("{NO_CONNECTION}: a:1: refused")).ends_with("their members are up"));
+        assert!(WAITING_STARTS.iter().all(|cause| !text(format!("etcdserver: {cause}")).contains("quorum")));
         let login = text(format!("{NO_CONNECTION}: {NO_LOGIN}: a:1: timeout"));
         assert!(login.ends_with("busy with other logins, or have no quorum"), "{login}");
         assert_eq!(text("timeout: a:1".to_owned()), "request not accepted, nothing changed: timeout: a:1");

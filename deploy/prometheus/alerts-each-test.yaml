@@ -137,6 +137,16 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 7m
         exp_samples: [{ labels: '{alertname="HoldfastReadStalled"}', value: 1 }]
+  - name: HoldfastCallMemoryShort
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_call_memory_bytes{job="holdfast", instance="n1", port="client"}', values: "90x5" }
+      - { series: 'holdfast_call_memory_max_bytes{job="holdfast", instance="n1", port="client"}', values: "100x5" }
+      - { series: 'holdfast_connections_closed_total{job="holdfast", instance="n2", port="client", reason="call_memory"}', values: "0 1x4" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples: [{ labels: '{alertname="HoldfastCallMemoryShort"}', value: 2 }]
   - name: HoldfastQuotaNearlyFull
     interval: 1m
     input_series:

@@ -156,6 +156,17 @@ groups:
           summary: "{{ $labels.instance }}: the disk of its state does not answer reads"
           command: "iostat -x 1"
           runbook: docs/OPERATIONS.md#read-stall
+      - alert: HoldfastCallMemoryShort
+        # A client that leaks fast is disconnected between two scrapes.
+        expr: >-
+          holdfast_call_memory_bytes / holdfast_call_memory_max_bytes > 0.8
+          or sum without (reason) (increase(holdfast_connections_closed_total{reason="call_memory"}[10m])) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }}: open streams and watchers fill their memory; a client may leak them"
+          command: "holdfastctl events --kind overload"
+          runbook: docs/OVERLOAD.md#open-calls-and-watchers
       - alert: HoldfastQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
         for: 10m

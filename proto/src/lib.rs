@@ -26,6 +26,8 @@ pub mod metadata;
 mod progress_line;
 mod restore_target;
 mod size;
+#[doc(hidden)]
+pub mod status_text;
 
 pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;

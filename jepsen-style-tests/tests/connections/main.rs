@@ -2,6 +2,7 @@
 
 #![cfg(not(madsim))]
 
+mod call_memory;
 mod dead_clients;
 mod descriptor_limit;
 mod incomplete_requests;

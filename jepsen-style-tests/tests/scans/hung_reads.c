@@ -1,6 +1,7 @@
 // Preloaded into a member. While the file $HANG_MARKER exists, reads of RocksDB's tables hang, and each appends a byte
 // to that file. The apply thread is exempt unless the file is executable, because it may need a table for any write.
 // If other users may execute it too, only the apply thread hangs, so that a member can start.
+// A hung thread polls, so the member detects no read stall, unless the file's group may execute it.
 // The scrub and RocksDB's own threads are always exempt, as they read at times of their own.
 
 #include <fcntl.h>
@@ -35,12 +36,13 @@ ssize_t pread(int file, void *buffer, size_t length, off_t offset) {
     if (counter >= 0) {
         dprintf(counter, ".");
         close(counter);
-        // Another thread polls, so that this one uses no processor time, as with a real disk.
+        // For a stall another thread polls, so that this one uses no processor time, as with a real disk.
         pthread_t poller;
-        if (pthread_create(&poller, NULL, wait_for_removal, (void *)marker) != 0) {
+        if (!(status.st_mode & S_IXGRP)) {
+            wait_for_removal((void *)marker);
+        } else if (pthread_create(&poller, NULL, wait_for_removal, (void *)marker) || pthread_join(poller, NULL)) {
             abort();
         }
-        pthread_join(poller, NULL);
     }
     return syscall(SYS_pread64, file, buffer, length, offset);
 }

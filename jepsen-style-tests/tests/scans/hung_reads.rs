@@ -36,21 +36,28 @@ struct HungDisk {
 }
 
 impl HungDisk {
-    async fn start(members: usize) -> Self {
-        let disk = Self::start_working(members).await;
+    /// The member detects no stall, because calls that it passed on would hide a fault.
+    async fn start() -> Self {
+        let disk = Self::start_working().await;
         disk.hang(&disk.connect()).await;
         disk
     }
 
-    /// With the keys `other` and `0` to `READERS - 1`. A single member cannot pass calls on, which would hide a fault.
-    async fn start_working(members: usize) -> Self {
+    async fn start_with_detected_stall() -> Self {
+        let disk = Self::start().await;
+        fs::set_permissions(&disk.marker, fs::Permissions::from_mode(0o610)).unwrap();
+        disk
+    }
+
+    /// With the keys `other` and `0` to `READERS - 1`.
+    async fn start_working() -> Self {
         let folder = TempDir::new().unwrap();
         let (library, marker) = (folder.path().join("hung_reads.so"), folder.path().join("marker"));
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scans/hung_reads.c");
         let compiled = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
         assert!(compiled.expect("cc is installed").success());
         let command = format!("exec env TOKIO_WORKER_THREADS=2 LD_PRELOAD={library:?} HANG_MARKER={marker:?}");
-        let spec = ProcessClusterSpec::holdfast(members).flag("--audit-interval", 0);
+        let spec = ProcessClusterSpec::holdfast(3).flag("--audit-interval", 0);
         let program = Some(server_behind(folder.path(), &command));
         let cluster = ProcessCluster::start(&ProcessClusterSpec { program, ..spec }).await;
         cluster.wait_feature_level().await;
@@ -142,7 +149,7 @@ async fn replace_other(client: Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gets_that_wait_for_the_disk_block_no_async_thread() {
-    let disk = HungDisk::start(1).await;
+    let disk = HungDisk::start().await;
     let gets: Vec<_> =
         (0..READERS).map(|key| tokio::spawn(disk.connect().get(key.to_string()).into_future())).collect();
     disk.check_leader_and_recover().await;
@@ -153,14 +160,10 @@ async fn gets_that_wait_for_the_disk_block_no_async_thread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_whose_get_hangs_passes_it_on_and_gives_up_leadership() {
-    let disk = HungDisk::start(3).await;
-    // One watcher, because later ones could be passed on before they read.
-    let watches = vec![disk.connect().watch("0").prev_kv().await.unwrap()];
-    disk.connect().put("0", "new").await.unwrap();
-    disk.wait_for_hung_reads(1).await;
+    let disk = HungDisk::start_with_detected_stall().await;
     assert_eq!(disk.connect().get("other").await.unwrap().kvs[0].value, "old");
-    expect_previous_values(watches).await;
     disk.cluster.wait_leader(Some(disk.leader)).await;
+    disk.cluster.wait_for_log(disk.leader, r#""read stall""#).await;
     until(LIMIT, "a problem that names the stall", || async {
         let problems = disk.connect().diagnose().await.unwrap().problems;
         if problems.iter().any(|it| it.doc.ends_with("#read-stall")) { Ok(()) } else { Err(format!("{problems:?}")) }
@@ -174,8 +177,17 @@ async fn member_whose_get_hangs_passes_it_on_and_gives_up_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn watcher_whose_read_hangs_gets_its_event_from_another_member() {
+    let disk = HungDisk::start_with_detected_stall().await;
+    let watch = disk.connect().watch("0").prev_kv().await.unwrap();
+    disk.connect().put("0", "new").await.unwrap();
+    disk.wait_for_hung_reads(1).await;
+    expect_previous_values(vec![watch]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn range_behind_a_hung_watch_of_the_history_is_passed_on() {
-    let disk = HungDisk::start(3).await;
+    let disk = HungDisk::start_with_detected_stall().await;
     let _watch = disk.connect().watch("other").start_revision(1).await.unwrap();
     disk.wait_for_hung_reads(1).await;
     assert_eq!(disk.connect().get("o").prefix().await.unwrap().kvs[0].value, "old");
@@ -185,7 +197,7 @@ async fn range_behind_a_hung_watch_of_the_history_is_passed_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cached_key_is_read_after_many_misses_while_all_lookup_threads_hang() {
     const MISSES: usize = 1100;
-    let disk = HungDisk::start_working(1).await;
+    let disk = HungDisk::start_working().await;
     let (client, endpoint) = (disk.connect(), disk.cluster.endpoint(disk.leader));
     // Each value fills a block.
     let (key, value) = (|number| format!("large/{number}"), |number| vec![number as u8; 16 * 1024]);
@@ -210,7 +222,7 @@ async fn cached_key_is_read_after_many_misses_while_all_lookup_threads_hang() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_that_wait_for_previous_values_block_no_async_thread() {
-    let disk = HungDisk::start(1).await;
+    let disk = HungDisk::start().await;
     let watches = disk.start_watchers().await;
     disk.check_leader_and_recover().await;
     expect_previous_values(watches).await;
@@ -218,16 +230,16 @@ async fn watchers_that_wait_for_previous_values_block_no_async_thread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_that_wait_for_the_disk_of_a_stalled_member_get_their_events_from_another() {
-    let disk = HungDisk::start(3).await;
+    let disk = HungDisk::start().await;
     let watches = disk.start_watchers().await;
-    disk.wait_for_hung_reads(1).await;
+    disk.wait_for_hung_readers().await;
     disk.hang_apply().await;
     expect_previous_values(watches).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_that_waits_for_the_disk_ends_without_a_leader() {
-    let mut disk = HungDisk::start(3).await;
+    let mut disk = HungDisk::start().await;
     let create = WatchCreateRequest { key: "other".into(), start_revision: 1, ..WatchCreateRequest::default() };
     let mut request = tonic::Request::new(stream::iter([WatchRequest { request_union: Some(CreateRequest(create)) }]));
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());
@@ -250,7 +262,7 @@ async fn expect_previous_values(watches: Vec<Watch>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_that_waits_for_a_thread_gets_no_event_after_its_permission_is_revoked() {
-    let disk = HungDisk::start(1).await;
+    let disk = HungDisk::start().await;
     let _watches = disk.start_watchers().await;
     disk.wait_for_hung_readers().await;
     disk.enable_auth().await;
@@ -266,7 +278,7 @@ async fn watcher_that_waits_for_a_thread_gets_no_event_after_its_permission_is_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_watch_streams_count_until_their_reads_end() {
-    let disk = HungDisk::start(1).await;
+    let disk = HungDisk::start().await;
     let watches = disk.start_watchers().await;
     disk.wait_for_hung_readers().await;
     drop(watches);
@@ -279,7 +291,7 @@ async fn closed_watch_streams_count_until_their_reads_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logins_and_permissions_need_no_disk() {
-    let disk = HungDisk::start_working(1).await;
+    let disk = HungDisk::start_working().await;
     disk.enable_auth().await;
     let root = disk.login("root");
     let lease = root.lease_grant(600).await.unwrap().id;
@@ -296,7 +308,7 @@ async fn logins_and_permissions_need_no_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn releases_of_a_tenant_that_is_off_leave_threads_for_gets() {
-    let disk = HungDisk::start_working(1).await;
+    let disk = HungDisk::start_working().await;
     let admin = disk.connect();
     admin.put("lock/1", "").await.unwrap();
     admin.switch_off(Switch::Tenant(Tenant::Prefix("lock/".into())), "test", "flood").await.unwrap();
@@ -312,7 +324,7 @@ async fn releases_of_a_tenant_that_is_off_leave_threads_for_gets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repetitions_that_wait_for_the_disk_during_an_alarm_block_no_async_thread() {
-    let disk = HungDisk::start_working(1).await;
+    let disk = HungDisk::start_working().await;
     let put = |key: &str| disk.connect().with_idempotency_key(key, 10 * LIMIT).put("other", "new").into_future();
     let (admin, first) = (disk.connect(), put("first").await.unwrap().header.unwrap());
     admin.alarm_raise(first.member_id, AlarmType::Nospace).await.unwrap();

@@ -18,6 +18,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
+use super::response_stream::streamed;
 use super::rpc::{CallContext, LearnerPolicy, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
@@ -158,7 +159,7 @@ impl BackupService {
             job.send(result.map_err(to_status)).await;
         });
         let (rpc, mut stopping) = (rpc.clone(), self.stopping.clone());
-        Ok(Response::new(Box::pin(async_stream::stream! {
+        Ok(streamed(async_stream::stream! {
             loop {
                 let next = tokio::select! {
                     biased;
@@ -183,7 +184,7 @@ impl BackupService {
             call_record.finish(None);
             // As a whole, so that the stream owns it.
             drop(progress);
-        })))
+        }))
     }
 }
 

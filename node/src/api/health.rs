@@ -15,6 +15,7 @@ use holdfast_proto::health::health_server::Health;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::{Request, Response, Status};
 
+use super::response_stream::streamed;
 use super::rpc::{RequiredRole, RpcContext, RpcMethod};
 use super::{ApiOptions, grpc_status, reflection, shutdown};
 use crate::metrics::RpcKind::{ServerStream, Unary};
@@ -112,6 +113,6 @@ impl Health for HealthService {
             call_record.finish(Some(&failed));
             yield Err(failed);
         };
-        Ok(Response::new(Box::pin(answers)))
+        Ok(streamed(answers))
     }
 }

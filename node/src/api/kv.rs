@@ -18,9 +18,10 @@ use super::authenticator::authorize_in;
 use super::fencing::metadata;
 use super::large_response::Reply;
 use super::proxy::Proxy;
+use super::response_stream::streamed;
 use super::rpc::{CallContext, LearnerPolicy, RequestHead, RpcContext, RpcMethod, Subject, staleness_max};
 use super::shutdown::TerminationSignal;
-use super::{ApiOptions, range_stream, transport};
+use super::{ApiOptions, range_stream};
 use crate::auth::{self, Caller, KeyRequest};
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::mvcc::{self, PageCounts};
@@ -333,7 +334,7 @@ impl Kv for KvService {
             call_record.finish(Some(&status));
             return Err(status);
         }
-        Ok(transport::uncompressed(Box::pin(range_stream::chunks(reader, self.range_stream.clone(), call_record))))
+        Ok(streamed(range_stream::chunks(reader, self.range_stream.clone(), call_record)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

@@ -38,7 +38,7 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
 use super::pieces::{PIECE_BYTES, pieces_of};
 use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory};
-use super::transport::{COMPRESSED_BYTES_MAX, PREFIX_BYTES};
+use super::transport::{COMPRESSED_BYTES_MAX, encode_message, message_prefix};
 use crate::env::mutant_active;
 use crate::ops::OpsError;
 use crate::rt::{self, HeldBytes, ResponseKind};
@@ -121,10 +121,8 @@ impl<A: Message + Default> Reply<A> {
         let replayed = self.replayed();
         let mut response = match self.body {
             ReplyBody::Message(message) => {
-                let message_bytes = message.encoded_len();
-                let mut encoded = Vec::with_capacity(PREFIX_BYTES + message_bytes);
-                encoded.extend_from_slice(&message_prefix(message_bytes)?);
-                message.encode(&mut encoded).expect("a vector grows");
+                let mut encoded = Vec::new();
+                encode_message(&message, &mut encoded)?;
                 let frames = [Frame::data(Bytes::from(encoded)), Frame::trailers(ok_trailers())];
                 Response::new(tonic::body::Body::new(StreamBody::new(stream::iter(frames).map(Ok::<_, Status>))))
             }
@@ -136,18 +134,6 @@ impl<A: Message + Default> Reply<A> {
         }
         Ok(response)
     }
-}
-
-/// The start of a gRPC message: not compressed, and its length.
-fn message_prefix(message_bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
-    let Ok(length) = u32::try_from(message_bytes) else {
-        return Err(Status::resource_exhausted(format!(
-            "holdfast: response too large: {message_bytes} bytes; request fewer keys"
-        )));
-    };
-    let mut prefix = [0; PREFIX_BYTES];
-    prefix[1..].copy_from_slice(&length.to_be_bytes());
-    Ok(prefix)
 }
 
 fn ok_trailers() -> HeaderMap {
@@ -403,6 +389,7 @@ mod tests {
 
     use super::*;
     use crate::api::grpc_status::is_outcome_unknown;
+    use crate::api::transport::PREFIX_BYTES;
 
     /// Held by the tests that use the budget for writes, which the process has once.
     static WRITE_BUDGET: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());

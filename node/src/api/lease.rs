@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::authenticator::authorize_in;
 use super::large_response::Reply;
+use super::response_stream::streamed;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, transport};
@@ -168,13 +169,15 @@ fn generate_lease_id() -> i64 {
 struct KeepAliveRequests {
     requests: Streaming<LeaseKeepAliveRequest>,
     queued: VecDeque<LeaseKeepAliveRequest>,
+    queue_memory: rt::CallMemory,
     /// Set when the stream has ended.
     end: Option<Result<(), Status>>,
 }
 
 impl KeepAliveRequests {
-    fn new(requests: Streaming<LeaseKeepAliveRequest>) -> Self {
-        Self { requests, queued: VecDeque::new(), end: None }
+    fn new(request: Request<Streaming<LeaseKeepAliveRequest>>) -> Self {
+        let queue_memory = rt::call_memory(request.extensions());
+        Self { requests: request.into_inner(), queued: VecDeque::new(), queue_memory, end: None }
     }
 
     fn receive(&mut self, next: Option<Result<LeaseKeepAliveRequest, Status>>) {
@@ -183,11 +186,18 @@ impl KeepAliveRequests {
             Some(Err(status)) => self.end = Some(Err(transport::with_grpc_go_text(status))),
             None => self.end = Some(Ok(())),
         }
+        self.count_queue();
+    }
+
+    fn count_queue(&self) {
+        self.queue_memory.set(self.queued.capacity() * size_of::<LeaseKeepAliveRequest>());
     }
 
     /// All requests that have arrived, at least one. `None` at the end.
     async fn next_batch(&mut self) -> Option<Result<Vec<LeaseKeepAliveRequest>, Status>> {
         if self.queued.is_empty() && self.end.is_none() {
+            self.queued.shrink_to(RENEWAL_BATCH_MAX);
+            self.count_queue();
             let next = self.requests.next().await;
             self.receive(next);
         }
@@ -252,7 +262,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (call_record, _renewing_needs_nothing_more) = self.keep_alive.open_stream(&request).await?;
-        let mut renewals = KeepAliveRequests::new(request.into_inner());
+        let mut renewals = KeepAliveRequests::new(request);
         let (context, rpc) = (self.context.clone(), self.keep_alive.clone());
         let mut stopping = self.stopping.clone();
         let answers = async_stream::stream! {
@@ -289,7 +299,7 @@ impl Lease for LeaseService {
                 yield Err(status);
             }
         };
-        Ok(Response::new(Box::pin(answers)))
+        Ok(streamed(answers))
     }
 
     async fn lease_time_to_live(

@@ -16,10 +16,11 @@ use holdfast_proto::log::outcome::Result as Outcome;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
+use super::response_stream::streamed;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::snapshot_resume::{KeptSnapshots, Resume};
-use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream, transport};
+use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream};
 use crate::backup::STORAGE_VERSION;
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::mvcc::{HashPass, HashStep, KvHash};
@@ -306,8 +307,7 @@ impl Maintenance for MaintenanceService {
         };
         let (ops, stopping, kept) = (self.context.ops().clone(), self.stopping.clone(), self.kept_snapshots.clone());
         let source = snapshot_stream::SnapshotSource { ops, stopping, kept, resume, permit };
-        let blobs: Self::SnapshotStream = Box::pin(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
-        let mut response = transport::uncompressed(blobs);
+        let mut response = streamed(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         if let Some(resume) = resume {
             response.metadata_mut().insert(holdfast_proto::metadata::SNAPSHOT_OFFSET, resume.offset.into());
         }

@@ -50,6 +50,7 @@ mod recipes;
 mod reflection;
 mod release;
 mod response_memory;
+mod response_stream;
 mod rpc;
 mod shutdown;
 mod snapshot_resume;

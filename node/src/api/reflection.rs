@@ -8,13 +8,18 @@ use prost_reflect::DescriptorPool;
 use tonic::service::Routes;
 use tonic_reflection::server::Builder;
 
+/// A request has only names. The library keeps several copies of the largest one for as long as its stream is open.
+const REQUEST_BYTES_MAX: usize = 4096;
+
 /// Adds both services. They expose the schema only.
 pub fn add(routes: Routes) -> Routes {
     const SCHEMA_COMPILED_IN: &str = "the contract was compiled into this program";
     let of_contract = || Builder::configure().register_encoded_file_descriptor_set(CLIENT_DESCRIPTORS);
     routes
-        .add_service(of_contract().build_v1().expect(SCHEMA_COMPILED_IN))
-        .add_service(of_contract().build_v1alpha().expect(SCHEMA_COMPILED_IN))
+        .add_service(of_contract().build_v1().expect(SCHEMA_COMPILED_IN).max_decoding_message_size(REQUEST_BYTES_MAX))
+        .add_service(
+            of_contract().build_v1alpha().expect(SCHEMA_COMPILED_IN).max_decoding_message_size(REQUEST_BYTES_MAX),
+        )
 }
 
 /// Full names of the services on the client port.

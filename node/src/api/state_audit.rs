@@ -10,6 +10,7 @@ use holdfast_proto::v1::{AuditUpdate, LastAuditRequest, LastAuditResponse, RunAu
 use tonic::{Request, Response, Status};
 
 use super::ApiOptions;
+use super::response_stream::streamed;
 use super::rpc::{CallContext, LearnerPolicy, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use crate::metrics::RpcKind::{ServerStream, Unary};
@@ -111,7 +112,7 @@ impl Audit for StateAuditService {
             }
             call_record.finish(None);
         };
-        Ok(Response::new(Box::pin(stream)))
+        Ok(streamed(stream))
     }
 
     async fn last(&self, request: Request<LastAuditRequest>) -> Result<Response<LastAuditResponse>, Status> {

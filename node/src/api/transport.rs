@@ -3,14 +3,17 @@
 //! - Undecodable requests never reach a service. They are counted, but not logged, as any client can send them.
 //! - A response is compressed only if its request was.
 //! - Large responses are encoded outside the async threads (`large_response.rs`).
+//! - Streams keep no buffer of their responses (`response_stream.rs`).
 
 use futures::TryFutureExt as _;
 use http::{HeaderValue, Request, Response};
+use prost::Message;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status};
 
 use super::large_response::with_encoded_body;
+use super::response_stream::with_streamed_body;
 use crate::metrics::GrpcMetrics;
 use crate::rt;
 
@@ -22,22 +25,37 @@ pub const COMPRESSION: CompressionEncoding = CompressionEncoding::Gzip;
 /// Larger responses are not compressed: it takes 30 ms per MiB on an async thread.
 pub const COMPRESSED_BYTES_MAX: usize = 256 * 1024;
 
-/// Disables compression: a large value for a hundred watchers would block the async threads that Raft needs.
-pub fn uncompressed<T>(answers: T) -> tonic::Response<T> {
-    let mut response = tonic::Response::new(answers);
-    response.disable_compression();
-    response
-}
-
 const GZIP: &str = "gzip";
 pub const REQUEST_ENCODING: &str = "grpc-encoding";
 const RESPONSE_ENCODINGS: &str = "grpc-accept-encoding";
+
+/// The start of a gRPC message: not compressed, and its length.
+pub fn message_prefix(message_bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
+    let Ok(length) = u32::try_from(message_bytes) else {
+        return Err(Status::resource_exhausted(format!(
+            "holdfast: response too large: {message_bytes} bytes; request fewer keys"
+        )));
+    };
+    let mut prefix = [0; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    Ok(prefix)
+}
+
+/// Appends a message with its prefix.
+pub fn encode_message(message: &impl Message, out: &mut Vec<u8>) -> Result<(), Status> {
+    let message_bytes = message.encoded_len();
+    let prefix = message_prefix(message_bytes)?;
+    out.reserve(PREFIX_BYTES + message_bytes);
+    out.extend_from_slice(&prefix);
+    message.encode(out).expect("a vector grows");
+    Ok(())
+}
 
 pub fn wrap(services: rt::Handler, metrics: &GrpcMetrics) -> rt::Handler {
     let unreadable = metrics.unreadable.clone();
     let on_response = move |response: Response<Body>| {
         let Some(status) = response.extensions().get::<Status>().filter(|status| is_unreadable(status)) else {
-            return with_encoded_body(response);
+            return with_streamed_body(with_encoded_body(response));
         };
         unreadable.inc();
         with_grpc_go_text(status.clone()).into_http()

@@ -163,6 +163,13 @@ pub const SETTINGS: &[FlagSpec] = &[
         "Maximum number of client connections; above it the longest idle one is closed [default: what the limit of \
          open files leaves, 50000 at most]",
     ),
+    value(
+        LIMITS,
+        "max-call-memory-bytes",
+        "BYTES",
+        "Memory for the open calls and watchers of all clients; above it the connection with the most is closed. \
+         At least 16MiB, and 8 times --max-request-bytes [default: a quarter of the memory, at least 512MiB]",
+    ),
     duration(LIMITS, "grpc-keepalive-interval", "Idle time before a client is pinged; 0 is never [default: 2h]"),
     duration(LIMITS, "grpc-keepalive-timeout", "Time to answer a ping before the connection is closed [default: 20s]"),
     value(

@@ -301,6 +301,9 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         Some(_) => Some(reader.size("max-client-connections", 0, 1, u64::from(u32::MAX))?),
         None => default.client_connections_max,
     };
+    let call_bytes_min = (8 * request_bytes_max).max(16 * 1024 * 1024);
+    // On a small machine, a quarter would not hold the queues of writes.
+    let call_bytes_default = (memory_limit_bytes().unwrap_or(0) / 4).max(default.call_bytes_max as u64);
     let deadline = reader.duration("request-timeout", Duration::from_millis(default.request_deadline_ms))?;
     Ok(Limits {
         request_bytes_max: request_bytes_max as usize,
@@ -315,6 +318,8 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,
         client_connections_max,
+        call_bytes_max: reader.bytes("max-call-memory-bytes", call_bytes_default, call_bytes_min, isize::MAX as u64)?
+            as usize,
         audit: audit_limits(reader)?,
         ..default
     })

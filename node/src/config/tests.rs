@@ -45,7 +45,8 @@ fn defaults_give_a_local_single_member_cluster() {
     assert_eq!((settings.timing.heartbeat_ms, settings.timing.election_ms), (100, 400));
     assert_eq!(settings.auto_compaction, AutoCompaction::Periodic { keep_ms: 3_600_000 });
     let delete_keys_max = crate::metrics::memory_limit_bytes().unwrap_or(4 << 30) / 4096;
-    assert_eq!(settings.limits, crate::types::Limits { delete_keys_max, ..Default::default() });
+    let call_bytes_max = crate::metrics::memory_limit_bytes().unwrap_or(0).max(2 << 30) as usize / 4;
+    assert_eq!(settings.limits, crate::types::Limits { delete_keys_max, call_bytes_max, ..Default::default() });
     assert_eq!(config.warnings, Vec::<String>::new());
 }
 

@@ -102,6 +102,7 @@ async fn call_grpc(
     // The client's address and certificate.
     let mut extensions = parts.extensions;
     extensions.insert(FromGateway);
+    let memory = rt::call_memory(&extensions);
     let mut client = tonic::client::Grpc::new(grpc).max_decoding_message_size(usize::MAX);
     let codec = EncodedCodec;
     let path = types.path.clone();
@@ -119,15 +120,15 @@ async fn call_grpc(
             let message = timeout.run(read_message(body, &types.input, limits)).await?;
             let call = client.server_streaming(Request::from_parts(metadata, extensions, message), path, codec);
             let answers = timeout.run(call).await.map_err(CallError::Stream)?.into_inner();
-            stream(answers, &types.output, timeout, permit).await
+            stream(answers, &types.output, timeout, permit, memory).await
         }
         StreamingKind::BidiStream => {
-            let mut messages = BodyMessages::new(body, types.input.clone(), limits);
+            let mut messages = BodyMessages::new(body, types.input.clone(), limits, rt::call_memory(&extensions));
             let first = timeout.run(messages.next()).await?;
             let messages = messages.into_stream(first).map(|message| Bytes::from(message.encode_to_vec()));
             let call = client.streaming(Request::from_parts(metadata, extensions, messages), path, codec);
             let answers = timeout.run(call).await.map_err(CallError::Stream)?.into_inner();
-            stream(answers, &types.output, timeout, permit).await
+            stream(answers, &types.output, timeout, permit, memory).await
         }
     }
 }
@@ -159,9 +160,10 @@ async fn stream(
     kind: &MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
+    memory: rt::CallMemory,
 ) -> Result<Response, CallError> {
     let first = timeout.run(answers.message()).await.map_err(CallError::Stream)?;
-    let lines = lines(first, answers, kind.clone(), timeout, permit);
+    let lines = lines(first, answers, kind.clone(), timeout, permit, memory);
     let body = Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>));
     Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
@@ -172,13 +174,18 @@ fn lines(
     kind: MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
+    memory: rt::CallMemory,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     async_stream::stream! {
         let _permit = permit;
         let mut next = Ok(first);
         loop {
             let line = match next {
-                Ok(Some(answer)) => line(&kind, answer).await,
+                Ok(Some(answer)) => {
+                    // The gRPC library keeps a buffer of that size.
+                    memory.raise_to(answer.len());
+                    line(&kind, answer).await
+                }
                 Ok(None) => return,
                 Err(rejection) => Err(rejection),
             };

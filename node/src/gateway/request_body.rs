@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use prost::Message;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
@@ -19,6 +19,8 @@ use crate::rt;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// JSON text may be longer than the message by this factor: base64, field names, whitespace.
 const JSON_EXPANSION_MAX: usize = 4;
+/// Buffers that keep the size of the largest request of a stream: its text, and its message on both sides of gRPC.
+const STREAM_BUFFERS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct BodyLimits {
@@ -49,9 +51,11 @@ impl BodyLimits {
 
 /// Returns the encoded message.
 pub async fn read_message(body: Body, kind: &MessageDescriptor, limits: BodyLimits) -> Result<Bytes, HttpError> {
-    let whole = Limited::new(body, limits.text_bytes_max()).collect();
+    let frames = Limited::new(body, limits.text_bytes_max()).into_data_stream();
+    // Copied, because each frame would keep a whole buffer of the connection.
+    let whole = frames.try_collect::<BytesMut>();
     let text = match rt::timeout(BODY_TIMEOUT, whole).await {
-        Ok(Ok(collected)) => collected.to_bytes(),
+        Ok(Ok(collected)) => collected.freeze(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(limits.too_long()),
         Ok(Err(error)) => return Err(truncated_body(&error)),
         Err(_elapsed) => {
@@ -74,13 +78,14 @@ pub struct BodyMessages {
     limits: BodyLimits,
     /// Received, not parsed yet.
     text: BytesMut,
+    memory: rt::CallMemory,
     scanner: ValueScanner,
     is_at_end: bool,
 }
 
 impl BodyMessages {
-    pub fn new(body: Body, kind: MessageDescriptor, limits: BodyLimits) -> Self {
-        Self { body, kind, limits, text: BytesMut::new(), scanner: ValueScanner::default(), is_at_end: false }
+    pub fn new(body: Body, kind: MessageDescriptor, limits: BodyLimits, memory: rt::CallMemory) -> Self {
+        Self { body, kind, limits, text: BytesMut::new(), memory, scanner: ValueScanner::default(), is_at_end: false }
     }
 
     /// `None` at the end.
@@ -102,6 +107,7 @@ impl BodyMessages {
                 Some(bytes) => self.text.extend_from_slice(&bytes),
                 None => self.is_at_end = true,
             }
+            self.memory.raise_to(STREAM_BUFFERS * self.text.len());
         }
     }
 
@@ -150,7 +156,7 @@ mod tests {
         let kind = pool.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest").unwrap();
         let chunks: Vec<Result<&'static str, std::io::Error>> = chunks.iter().map(|chunk| Ok(*chunk)).collect();
         let body = Body::from_stream(futures::stream::iter(chunks));
-        BodyMessages::new(body, kind, BodyLimits { message_bytes_max: 100 })
+        BodyMessages::new(body, kind, BodyLimits { message_bytes_max: 100 }, rt::CallMemory::default())
     }
 
     fn id(message: &DynamicMessage) -> i64 {

@@ -7,6 +7,8 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registr
 pub struct ConnectionMetrics {
     open: IntGaugeVec,
     max: IntGaugeVec,
+    call_bytes: IntGaugeVec,
+    call_bytes_max: IntGaugeVec,
     closed: IntCounterVec,
     accept_failures: IntCounterVec,
 }
@@ -16,6 +18,9 @@ pub struct PortMetrics {
     pub port: &'static str,
     pub open: IntGauge,
     max: IntGauge,
+    /// Estimated memory of the open calls.
+    pub call_bytes: IntGauge,
+    call_bytes_max: IntGauge,
     /// Idle connections closed in favour of new ones.
     pub closed_idle: IntCounter,
     /// Connections closed in favour of new ones during a stream or a waiting call.
@@ -26,6 +31,8 @@ pub struct PortMetrics {
     pub closed_unreachable: IntCounter,
     /// Connections closed because their unread responses took too much memory.
     pub closed_unread: IntCounter,
+    /// Connections closed because their open calls took too much memory.
+    pub closed_for_memory: IntCounter,
     pub accept_failures: IntCounter,
 }
 
@@ -38,9 +45,11 @@ impl ConnectionMetrics {
         Self {
             open: gauge("holdfast_connections", "Open connections that clients or members made."),
             max: gauge("holdfast_connections_max", "Maximum number of connections; above it others are closed."),
+            call_bytes: gauge("holdfast_call_memory_bytes", "Estimated memory of open calls and their watchers."),
+            call_bytes_max: gauge("holdfast_call_memory_max_bytes", "Above it the largest connection is closed."),
             closed: counter(
                 "holdfast_connections_closed_total",
-                "Connections closed: idle, in use or rejected at the limit, client unreachable, or responses unread.",
+                "Connections closed: idle, in use or rejected at the limit, unreachable, responses unread, or memory.",
                 &["port", "reason"],
             ),
             accept_failures: counter(
@@ -57,19 +66,24 @@ impl ConnectionMetrics {
             port,
             open: self.open.with_label_values(&[port]),
             max: self.max.with_label_values(&[port]),
+            call_bytes: self.call_bytes.with_label_values(&[port]),
+            call_bytes_max: self.call_bytes_max.with_label_values(&[port]),
             closed_idle: closed("idle"),
             closed_in_use: closed("in_use"),
             rejected: closed("rejected"),
             closed_unreachable: closed("unreachable"),
             closed_unread: closed("unread"),
+            closed_for_memory: closed("call_memory"),
             accept_failures: self.accept_failures.with_label_values(&[port]),
         }
     }
 
     pub(super) fn register_in(&self, registry: &Registry) {
-        let collectors: [Box<dyn prometheus::core::Collector>; 4] = [
+        let collectors: [Box<dyn prometheus::core::Collector>; 6] = [
             Box::new(self.open.clone()),
             Box::new(self.max.clone()),
+            Box::new(self.call_bytes.clone()),
+            Box::new(self.call_bytes_max.clone()),
             Box::new(self.closed.clone()),
             Box::new(self.accept_failures.clone()),
         ];
@@ -86,7 +100,8 @@ impl Default for ConnectionMetrics {
 }
 
 impl PortMetrics {
-    pub fn set_max(&self, connections_max: usize) {
+    pub fn set_limits(&self, connections_max: usize, call_bytes_max: usize) {
+        self.call_bytes_max.set(i64::try_from(call_bytes_max).unwrap_or(i64::MAX));
         self.max.set(i64::try_from(connections_max).unwrap_or(i64::MAX));
     }
 }

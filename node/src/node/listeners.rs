@@ -67,8 +67,8 @@ impl PortOptions {
         } else {
             tracing::info!(open_files_max = budget.open_files_max, client_connections_max, "connection limits");
         }
-        let options = |port, connections_max| rt::ServerOptions {
-            connections: rt::Connections::new(connections_max, metrics.of_port(port)),
+        let options = |port, connections_max, call_bytes_max| rt::ServerOptions {
+            connections: rt::Connections::new(connections_max, call_bytes_max, metrics.of_port(port)),
             streams_max: settings.limits.streams_max,
             ping_interval: settings.keepalive.interval,
             ping_timeout: settings.keepalive.timeout,
@@ -78,8 +78,8 @@ impl PortOptions {
             is_peer_port: false,
         };
         Self {
-            client: options("client", client_connections_max),
-            metrics: options("metrics", budget.metrics_connections),
+            client: options("client", client_connections_max, settings.limits.call_bytes_max),
+            metrics: options("metrics", budget.metrics_connections, settings.limits.call_bytes_max),
             peer: rt::ServerOptions {
                 streams_max: None,
                 ping_interval: Some(PEER_PING_INTERVAL),
@@ -88,7 +88,7 @@ impl PortOptions {
                 partial_bytes_max: None,
                 unsent_bytes_max: None,
                 is_peer_port: true,
-                ..options("peer", budget.peer_connections)
+                ..options("peer", budget.peer_connections, usize::MAX)
             },
         }
     }

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use super::StartError;
 use super::open::{OpenedData, spawn_disk_work};
 use crate::apply::CorruptEntries;
+use crate::raft::is_applied;
 use crate::types::LogId;
 use crate::wal::CorruptEntry;
 
 /// Logs and returns the corrupt entries that must be fetched before they are applied.
 pub fn report_unapplied(corrupt_entries: &[CorruptEntry], applied: Option<LogId>) -> CorruptEntries {
-    // Index 0 also means that nothing is applied yet, as in `SnapshotFallback::is_covered`.
-    let applied = applied.filter(|last| last.index != 0);
     let log_ids = corrupt_entries.iter().copied().map(CorruptEntry::log_id);
-    let unapplied: Vec<_> = log_ids.filter(|entry| applied.is_none_or(|last| last.index < entry.index)).collect();
+    let unapplied: Vec<_> = log_ids.filter(|entry| !is_applied(*entry, applied.unwrap_or_default())).collect();
     if let Some(first) = unapplied.first() {
         let (entries, doc) = (unapplied.len(), "docs/OPERATIONS.md#raft-log-corrupt");
         tracing::error!(event = "damage", entries, %first, doc, "raft log corrupt");

@@ -53,6 +53,8 @@ pub use restore::{
 #[cfg(not(madsim))]
 pub use verify::{Finding, Integrity, bytes_to_verify, verify};
 
+use holdfast_proto::status_text::START_REPLACES_MEMBER;
+
 use crate::apply::{Applier, ApplyStops, KeyCounts, Markers, PendingParts};
 use crate::auth::TokenProvider;
 use crate::env::{Disk, DiskLock};
@@ -170,6 +172,7 @@ impl Node {
         let opening = open_member(&settings, &io, (&dial, &router), &startup, &early_metrics);
         let (resolved, opened, peers) = match opening.await {
             Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
+                startup.status().set_waiting(START_REPLACES_MEMBER, "waiting for a healthy leader");
                 self_replacement::run(&settings, &io, (&dial, &router), error).await?;
                 io.halt.restart("member replaced", "docs/OPERATIONS.md#automatic-rejoin");
                 std::future::pending().await

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_proto::status_text::START_NEEDS_SPACE;
+
 use super::bootstrap::join::{Joined, join};
 use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
@@ -249,7 +251,7 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
         if !is_no_space(&error) {
             return Err(error);
         }
-        status.set(format!("disk full, startup waiting: {error}"));
+        status.set_waiting(START_NEEDS_SPACE, &error);
         if !std::mem::replace(&mut is_reported, true) {
             tracing::error!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, startup waiting");
             // The log's reserve may be all that the start needs.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_proto::peer::HelloRequest;
+use holdfast_proto::status_text::START_NEEDS_REPAIR;
 
 use super::open::{OpenContext, ResolvedIdentity, open_log, spawn_disk_work};
 use super::restore::marker;
@@ -82,7 +83,7 @@ pub async fn recover(
     let index = log.purged.map_or(0, |purged| purged.index).max(log.last_corrupt.unwrap_or(0));
     let fetching = Box::pin(fetch_from_any(settings, &peers, &receiver, index, status, metrics));
     let Some(received) = rt::timeout(limit, fetching).await.unwrap_or(None) else { return Err(error) };
-    status.set("state corrupt: installing a snapshot from another member".to_owned());
+    status.set_waiting(START_NEEDS_REPAIR, "installing a snapshot from another member");
     let (engines, level) = (Arc::clone(&io.engines), settings.feature_level);
     spawn_disk_work(move || {
         let install = || {
@@ -147,7 +148,7 @@ async fn fetch_from_any(
         match fetched.await {
             Ok(dir) => return Some(dir),
             Err(failed) => {
-                status.set(format!("state corrupt, waiting for a snapshot from another member: {failed}"));
+                status.set_waiting(START_NEEDS_REPAIR, format!("waiting for a snapshot from another member: {failed}"));
                 attempts.wait(failed).await;
             }
         }

@@ -1,5 +1,7 @@
 //! The declared state of a member.
 
+use holdfast_proto::status_text::READ_STALLED;
+
 use super::{Ops, SpaceLevel};
 use crate::raft::AdmissionMode;
 use crate::types::LogId;
@@ -46,7 +48,7 @@ impl NodeState {
             NodeState::LogCorrupt { .. } => "log-corrupt",
             NodeState::StateCorrupt => "state-corrupt",
             NodeState::DiskStalled => "disk-stalled",
-            NodeState::ReadStalled => "read-stalled",
+            NodeState::ReadStalled => READ_STALLED,
             NodeState::SpacePaused => "space-paused",
             NodeState::DiskFull => "disk-full",
             NodeState::Lagging => "lagging",

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
+use holdfast_proto::status_text::{READ_STALLED, STALE_DISK};
 
 use super::availability::{self, Assessment, Availability};
 use super::catch_up::CatchUp;
@@ -25,8 +26,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// For the confirmation of a removal. The querying member waits twice as long.
 const REMOVAL_TIMEOUT_MS: u64 = 500;
-/// Health of a member with an older copy of its data directory.
-const STALE_DISK: &str = "stale(disk)";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberHealth {
@@ -286,6 +285,8 @@ pub fn zone_warnings(members: &MemberList) -> Vec<String> {
         return Vec::new();
     }
     let mut warnings: Vec<String> = match voters {
+        // A joint configuration lists old and new voters together, and no quorum is counted that way.
+        _ if members.is_joint => Vec::new(),
         // However they are spread, both are needed.
         2 => vec!["zone loss breaks quorum: there are only 2 voters; add a voter in another zone".to_owned()],
         _ => {
@@ -421,6 +422,11 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             || (state == NodeState::DiskFull.name() && matches!(row.catch_up, Some(CatchUp::NoSpace(_))))
     };
     Some(match &row.health {
+        // First, because a member that has lost entries is stale too.
+        _ if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
+            format!("member being replaced: {member} has lost its data, and leaves when its successor has caught up"),
+            Remedy::REJOIN,
+        ),
         MemberHealth::Reported(state) if state == STALE_DISK => (
             format!("stale data directory: member {member}; remove it, and add it again with an empty one"),
             Remedy::STALE_DISK,
@@ -436,17 +442,17 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
                 Remedy::MEMBERSHIP,
             )
         }
-        MemberHealth::Unreachable if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
-            format!("member being replaced: {member} has lost its data, and leaves when its successor has caught up"),
-            Remedy::REJOIN,
-        ),
         MemberHealth::Unreachable => (format!("member unreachable: {member}"), Remedy::MEMBER_DOWN),
         // Listed only in its own topology, which has a separate warning.
         MemberHealth::Reported(state) if state == NodeState::Removed.name() => return None,
         // The alarm is the cluster's, and in the summary.
         MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => return None,
         MemberHealth::Reported(state) if !is_ok(&row.health) && !is_behind(state) => {
-            (format!("member unhealthy: {member}, {state}"), Remedy::of_state(state))
+            let entries = (row.lag_entries > LAG_ENTRIES_MAX).then(|| format!("{} entries", row.lag_entries));
+            // Other states explain their lag.
+            let lag = row.catch_up.as_ref().map(CatchUp::to_string).or(entries).filter(|_| state == READ_STALLED);
+            let lag = lag.map(|lag| format!("; also lagging, {lag}")).unwrap_or_default();
+            (format!("member unhealthy: {member}, {state}{lag}"), Remedy::of_state(state))
         }
         MemberHealth::Reported(_) if row.is_replaying && !is_ok(&row.health) && row.catch_up.is_none() => (
             format!("member lagging: {member}, {} entries; it replays its log after a start", row.lag_entries),
@@ -516,6 +522,45 @@ mod tests {
         let found = warnings(&["a", "a", "b"]);
         assert!(found.len() == 1 && found[0].contains("a has 2 of 3 voters; spread them"), "{found:?}");
         assert_eq!(warnings(&["a", "b", "c"]), Vec::<String>::new());
+    }
+
+    #[test]
+    fn swap_of_voters_within_a_zone_causes_no_warning() {
+        let voters = ["a", "a", "b", "c"].iter().zip(1..).map(|(zone, id)| voter(id, zone, &["http://here"]));
+        assert_eq!(zone_warnings(&MemberList { members: voters.collect(), is_joint: true }), Vec::<String>::new());
+    }
+
+    fn row(entry: MemberEntry, state: &str, lag_entries: u64) -> TopologyMember {
+        TopologyMember {
+            entry,
+            is_leader: false,
+            health: MemberHealth::Reported(state.to_owned()),
+            health_age: None,
+            space: None,
+            version: String::new(),
+            applied_index: 0,
+            lag_entries,
+            is_apply_stalled: false,
+            is_replaying: false,
+            catch_up: None,
+        }
+    }
+
+    #[test]
+    fn stale_member_with_a_successor_needs_no_operator() {
+        let mut old = voter(1, "a", &[]);
+        old.member.peer_urls = vec!["http://here".to_owned()];
+        let mut new = MemberEntry { id: MemberId(2), is_voter: false, ..old.clone() };
+        new.member.is_pending_voter = true;
+        let rows = [row(old, STALE_DISK, 0), row(new, "ok", 0)];
+        let remedies = [&rows[..1], &rows].map(|rows| health_warning(&rows[0], rows).unwrap().1);
+        assert_eq!(remedies, [Remedy::STALE_DISK, Remedy::REJOIN]);
+    }
+
+    #[test]
+    fn read_stall_does_not_hide_the_lag() {
+        let text = |lag| health_warning(&row(voter(1, "a", &[]), READ_STALLED, lag), &[]).unwrap().0;
+        assert!(text(1).ends_with(READ_STALLED) && text(99_000).ends_with("also lagging, 99000 entries"));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use holdfast_proto::peer;
@@ -112,7 +112,7 @@ pub struct Acknowledged {
     /// 0 while unknown.
     history_id: AtomicU64,
     /// Notifies the task that writes the file.
-    history_learned: Arc<Notify>,
+    history_learned: Notify,
     members: Mutex<BTreeMap<u64, AckRecord>>,
     /// Members on an older copy of their disk, until their next acknowledgement.
     stale_disks: Mutex<BTreeMap<u64, StaleDisk>>,
@@ -139,7 +139,7 @@ impl Acknowledged {
 
     fn new(record: StoredAcks) -> Self {
         let StoredAcks { data_dir_id, history_id, members } = record;
-        let (stale_disks, own_log, history_learned) = (Mutex::default(), OnceLock::new(), Arc::default());
+        let (stale_disks, own_log, history_learned) = (Mutex::default(), OnceLock::new(), Notify::new());
         let (history_id, members) = (AtomicU64::new(history_id), Mutex::new(members));
         Self { data_dir_id, history_id, history_learned, members, stale_disks, names: Mutex::default(), own_log }
     }
@@ -396,7 +396,7 @@ impl AckSaver {
     /// The task runs until [`AckSaver::finish`], or until this is dropped.
     pub fn start(acknowledged: &Arc<Acknowledged>, disk: Arc<dyn Disk>, data_dir: PathBuf, halt: &Halt) -> Self {
         let (stop, stop_requests) = mpsc::channel(1);
-        let saving = run_saving(Arc::downgrade(acknowledged), disk, data_dir, stop_requests);
+        let saving = run_saving(Arc::clone(acknowledged), disk, data_dir, stop_requests);
         halt.supervise_job("acknowledged-positions", saving);
         Self { stop }
     }
@@ -409,21 +409,20 @@ impl AckSaver {
 }
 
 async fn run_saving(
-    acknowledged: Weak<Acknowledged>,
+    acknowledged: Arc<Acknowledged>,
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     mut stop_requests: mpsc::Receiver<()>,
 ) {
-    let Some(history_learned) = acknowledged.upgrade().map(|known| Arc::clone(&known.history_learned)) else { return };
     let (mut saved, mut is_last) = (StoredAcks::default(), false);
     while !is_last {
         is_last = tokio::select! {
             biased;
             // A node that was dropped may have released the lock of its directory.
             request = stop_requests.recv() => if request.is_some() { true } else { return },
-            _learned_or_due = rt::timeout(SAVE_INTERVAL, history_learned.notified()) => false,
+            _learned_or_due = rt::timeout(SAVE_INTERVAL, acknowledged.history_learned.notified()) => false,
         };
-        let Some(record) = acknowledged.upgrade().map(|known| known.record_to_save()) else { return };
+        let record = acknowledged.record_to_save();
         if record == saved {
             continue;
         }

@@ -342,6 +342,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<OpenraftEntry>> {
         let read = self.read(start, end, MESSAGE_BYTES_MAX).await;
         if let Ok(Err(WalReadError::CorruptEntry { log_id } | WalReadError::NewlyCorrupt { log_id, .. })) = &read {
+            sometimes!(UnreadableEntrySkipped);
             self.snapshot_fallback.add(*log_id);
             // openraft sends an empty message, at which `network.rs` ends the stream.
             return Ok(Vec::new());

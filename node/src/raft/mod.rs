@@ -88,6 +88,7 @@ pub use purge_hold::PurgeHold;
 pub use reachability::{STARTING, STARTING_STATE};
 pub use service::RaftService;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
+pub use snapshot_fallback::is_applied;
 pub use types::{EncodedBatch, Member};
 
 use crate::apply::{Applier, CommitIndex, CorruptEntries};

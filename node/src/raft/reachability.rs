@@ -22,7 +22,7 @@ const REJECTION_GAP: Duration = Duration::from_secs(60);
 /// The end of the message with which a member rejects calls until its data is open.
 pub const STARTING: &str = "member is starting; see its log";
 /// Its state in answers to Hello meanwhile.
-pub const STARTING_STATE: &str = "starting";
+pub const STARTING_STATE: &str = holdfast_proto::status_text::STARTING;
 /// The start of the message with which a member rejects calls while it shuts down or halts.
 pub(super) const STOPPING: &str = "member stopping";
 

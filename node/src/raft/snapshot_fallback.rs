@@ -26,7 +26,6 @@ use super::leadership::find_live_leader;
 use super::peers::PeerPool;
 use super::witness_log::WitnessLog;
 use crate::apply::CorruptEntries;
-use crate::env::sometimes;
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
 use crate::types::LogId;
@@ -34,6 +33,11 @@ use crate::types::LogId;
 /// Delay before the next request to openraft. Doubles up to `RETRY_INTERVAL_MAX`.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// Whether a state whose last entry is `applied` certainly has `entry`. Index 0 also means that nothing is applied yet.
+pub fn is_applied(entry: LogId, applied: LogId) -> bool {
+    applied.index != 0 && entry.index <= applied.index
+}
 
 /// The list of these entries. Cheap to clone; clones share the list.
 #[derive(Clone)]
@@ -71,7 +75,7 @@ impl SnapshotFallback {
         }
     }
 
-    /// Adds an entry that could not be read for a follower.
+    /// Adds an entry that could not be read.
     pub fn add(&self, log_id: LogId) {
         if !self.is_covered(log_id) {
             self.inner.corrupt_entries.add(log_id);
@@ -82,7 +86,6 @@ impl SnapshotFallback {
         drop(list);
         // Logs once until the next purge, because one damaged file can have thousands of entries.
         if is_first {
-            sometimes!(UnreadableEntrySkipped);
             let doc = "docs/OPERATIONS.md#raft-log-corrupt";
             tracing::error!(event = "damage", %log_id, doc, "applied log entry unreadable");
         }
@@ -93,9 +96,7 @@ impl SnapshotFallback {
 
     /// Whether this member's state has the entry.
     pub fn is_covered(&self, log_id: LogId) -> bool {
-        // Index 0 also means that nothing is applied yet.
-        let applied = self.inner.applied.borrow_watched().index;
-        applied != 0 && log_id.index <= applied
+        is_applied(log_id, *self.inner.applied.borrow_watched())
     }
 
     /// Whether the entry after `prev` is corrupt, or was purged early.

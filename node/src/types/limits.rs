@@ -45,6 +45,8 @@ pub struct Limits {
     pub streams_max: Option<u32>,
     /// `None`: as many as the limit of open files allows.
     pub client_connections_max: Option<usize>,
+    /// Estimated memory of the open calls of all clients, with their watchers.
+    pub call_bytes_max: usize,
     pub audit: AuditLimits,
 }
 
@@ -94,6 +96,7 @@ impl Default for Limits {
             request_deadline_ms: 5_000,
             streams_max: None,
             client_connections_max: None,
+            call_bytes_max: 512 * 1024 * 1024,
             audit: AuditLimits::default(),
         }
     }

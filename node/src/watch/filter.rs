@@ -11,8 +11,9 @@ use crate::types::KeyRange;
 /// became one on all following keys (the class of CVE-2026-33343).
 pub fn watched_range(request: &WatchCreateRequest) -> KeyRange {
     // The lowest key is a single zero byte in requests.
-    let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { request.key.clone() };
-    KeyRange::from_wire(key, request.range_end.clone())
+    let key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
+    // Copied, because a watcher would otherwise keep the whole buffer in which its request arrived.
+    KeyRange::from_wire(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end))
 }
 
 /// Event types left after the request's filters.
@@ -61,5 +62,21 @@ pub(super) struct WatchFilter {
 impl WatchFilter {
     pub fn of(request: &WatchCreateRequest) -> Self {
         Self { range: watched_range(request), event_types: EventTypes::after_filters(&request.filters) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn range_does_not_keep_the_buffer_of_its_request() {
+        let buffer = Bytes::from(vec![b'k'; 8192]);
+        let _range = watched_range(&WatchCreateRequest {
+            key: buffer.slice(..1),
+            range_end: buffer.slice(..2),
+            ..Default::default()
+        });
+        assert!(buffer.is_unique());
     }
 }

@@ -25,6 +25,10 @@ use crate::types::{Limits, Revision};
 
 /// Estimated size of an event's fixed fields in bytes.
 pub(super) const EVENT_OVERHEAD_BYTES: usize = 128;
+/// Bytes charged for a batch in each queue. Its events count only once, but it may wait in a million queues.
+const SLOT_BYTES: usize = size_of::<EventBatch>();
+/// Slots that an empty queue keeps.
+const IDLE_SLOTS_MAX: usize = 16;
 
 /// Bytes charged for an event.
 pub(super) fn event_bytes(event: &Event) -> usize {
@@ -86,6 +90,7 @@ impl EventQueue {
     fn push(&mut self, batch: EventBatch) {
         self.events += batch.events.len();
         self.bytes += batch.events.bytes;
+        batch.events.queued_bytes.fetch_add(SLOT_BYTES, Ordering::Relaxed);
         self.batches.push_back(batch);
     }
 
@@ -98,11 +103,23 @@ impl EventQueue {
         let batch = self.batches.pop_front()?;
         self.events -= batch.events.len();
         self.bytes -= batch.events.bytes;
+        batch.events.queued_bytes.fetch_sub(SLOT_BYTES, Ordering::Relaxed);
+        if self.batches.is_empty() {
+            self.batches.shrink_to(IDLE_SLOTS_MAX);
+        }
         Some(batch)
     }
 
     fn front(&self) -> Option<Revision> {
         self.batches.front().map(|batch| batch.revision)
+    }
+}
+
+impl Drop for EventQueue {
+    fn drop(&mut self) {
+        if let Some(batch) = self.batches.front() {
+            batch.events.queued_bytes.fetch_sub(self.batches.len() * SLOT_BYTES, Ordering::Relaxed);
+        }
     }
 }
 
@@ -199,5 +216,23 @@ impl WatcherQueue {
         } else {
             WatcherQueue::synced(next)
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_count_while_they_are_used_and_are_freed_afterwards() {
+        let queued_bytes = Arc::default();
+        let batch = EventBatch::new(Revision(2), Vec::new(), &queued_bytes);
+        let mut queues: [EventQueue; 2] = Default::default();
+        (0..1000).for_each(|number| queues[number % 2].push(batch.clone()));
+        assert_eq!(queued_bytes.load(Ordering::Relaxed), 1000 * SLOT_BYTES);
+        let [mut drained, dropped] = queues;
+        drop(dropped);
+        while drained.pop().is_some() {}
+        assert_eq!((queued_bytes.load(Ordering::Relaxed), drained.batches.capacity()), (0, IDLE_SLOTS_MAX));
     }
 }

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use holdfast_client::proto::status_text::{START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER};
 use holdfast_client::{Code, Error};
 
 use crate::advice::Advice;
@@ -195,8 +196,9 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
-        ("disk full, startup waiting", "free space on that member; see docs/OPERATIONS.md#disk-full"),
-        ("no leader: state corrupt", "that member needs a healthy peer; see docs/OPERATIONS.md#state-corrupt"),
+        (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/OPERATIONS.md#automatic-rejoin"),
+        (START_NEEDS_SPACE, "free space on that member; see docs/OPERATIONS.md#disk-full"),
+        (START_NEEDS_REPAIR, "that member needs a healthy peer; see docs/OPERATIONS.md#state-corrupt"),
         ("member is starting", "read the log of that member, or use the endpoint of another one"),
         (
             NO_LEADER,

@@ -15,7 +15,7 @@ use crate::raw_client;
 impl HungDisk {
     /// All rows of all members are in new files.
     async fn start_flushed() -> Self {
-        let mut disk = Self::start_working(3).await;
+        let mut disk = Self::start_working().await;
         disk.cluster.wait_equal_hashes().await;
         for endpoint in disk.cluster.endpoints() {
             disk.connect().defragment(&endpoint).await.unwrap();

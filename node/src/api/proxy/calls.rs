@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb::TxnRequest;
-use http::{HeaderMap, Request, Response};
-use http_body::{Body as _, Frame};
+use http::{Request, Response};
+use http_body::Body as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use prost::Message as _;
 use tonic::Status;
@@ -18,6 +18,7 @@ use tonic::body::Body;
 use super::methods::{self, MethodKind};
 use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
+use crate::api::response_stream::trailers;
 use crate::api::rpc::RequestHead;
 use crate::api::{grpc_status, message_bytes_max};
 use crate::env::{mutant_active, sometimes};
@@ -233,7 +234,6 @@ fn relay(mut body: Body, end: impl Future<Output = Status> + Send + 'static) -> 
                 None => return,
             }
         };
-        let mut trailers = HeaderMap::new();
-        yield status.add_header(&mut trailers).map(|()| Frame::trailers(trailers));
+        yield trailers(&status);
     }))
 }

@@ -19,6 +19,7 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{AcquireRequest, LockRecipe, deadline_of};
+use crate::api::response_stream::streamed;
 use crate::api::rpc::{CallContext, CallRecord, RequiredRole, RpcContext, RpcMethod, StreamCaller};
 use crate::api::shutdown::TerminationSignal;
 use crate::api::{ApiOptions, grpc_status};
@@ -120,7 +121,7 @@ impl Election for ElectionService {
             name: request.name,
             state: ObserverState::Unknown,
         };
-        Ok(Response::new(Box::pin(response_stream(observer, self.stopping.clone(), call_record))))
+        Ok(streamed(response_stream(observer, self.stopping.clone(), call_record)))
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! Responses are built only when the client reads, and the watchers' queues are bounded.
 
+mod memory;
 mod relay;
 mod session;
 
@@ -19,11 +20,15 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use holdfast_proto::etcdserverpb::watch_server::Watch;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use parking_lot::Mutex;
+use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::memory::{WatcherMemory, response_bytes};
 use self::relay::{Relay, Relayed};
 use self::session::{Session, SessionStep};
 use super::proxy::{Proxy, ProxyClient};
+use super::response_stream::streamed;
 use super::rpc::{RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status, transport};
@@ -65,22 +70,32 @@ impl Watch for WatchService {
     async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
         let (call_record, stream_caller) = self.watch.open_stream(&request).await?;
         let (metadata, extensions, requests) = request.into_parts();
+        let watcher_memory = Arc::new(Mutex::new(WatcherMemory::new(rt::call_memory(&extensions))));
+        let requests = requests.inspect_ok({
+            let memory = Arc::clone(&watcher_memory);
+            move |request| memory.lock().record_request(request)
+        });
         let requests = requests.map_err(transport::with_grpc_go_text).boxed();
         let mut stream = ClientStream {
             session: Session::new(self, stream_caller, &metadata, requests),
             client: self.proxy.client(metadata.as_ref(), &extensions),
             relay: None,
+            relay_memory: rt::call_memory(&extensions),
             should_move: upstream_after(self.context.ops(), std::future::ready(())),
         };
-        let mut stopping = self.stopping.clone();
-        Ok(transport::uncompressed(Box::pin(async_stream::stream! {
+        let (mut stopping, waiting_memory) = (self.stopping.clone(), rt::call_memory(&extensions));
+        Ok(streamed(async_stream::stream! {
             let failed = loop {
                 // A stream that always has events would never end by itself, and the shutdown would wait for it.
                 match stopping.or_stopped(stream.next()).await {
                     Ok(responses) => {
+                        // The first is encoded at once. The others wait here if the client does not read.
+                        waiting_memory.raise_to(responses.iter().skip(1).map(response_bytes).sum());
                         for response in responses {
+                            watcher_memory.lock().record_response(&response);
                             yield Ok(stream.session.complete_header(response));
                         }
+                        waiting_memory.set(0);
                     }
                     Err(status) => break status,
                 }
@@ -89,7 +104,7 @@ impl Watch for WatchService {
             let is_hung_up = failed.code() == tonic::Code::Cancelled;
             call_record.finish((!is_hung_up).then_some(&failed));
             yield Err(failed);
-        })))
+        }))
     }
 }
 
@@ -105,6 +120,8 @@ struct ClientStream {
     client: Option<ProxyClient>,
     /// Set while an upstream has the watchers.
     relay: Option<Relay>,
+    /// The gRPC library keeps a buffer for the largest relayed response.
+    relay_memory: rt::CallMemory,
     should_move: BoxFuture<'static, ()>,
 }
 
@@ -113,11 +130,15 @@ impl ClientStream {
         loop {
             if let Some(relay) = &mut self.relay {
                 match relay.next(&mut self.session.requests).await? {
-                    Relayed::Response(response) => return Ok(vec![response]),
+                    Relayed::Response(response) => {
+                        self.relay_memory.raise_to(response.encoded_len());
+                        return Ok(vec![response]);
+                    }
                     Relayed::Position(position) => self.session.resume(&position),
                 }
                 sometimes!(WatchReturned);
                 self.relay = None;
+                self.relay_memory.set(0);
             }
             let damage = match self.session.next(&mut self.should_move).await? {
                 SessionStep::Responses(responses) => return Ok(responses),

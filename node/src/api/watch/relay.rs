@@ -29,6 +29,7 @@ use super::WatchService;
 use super::session::{Requests, Session, SessionStep};
 use crate::api::grpc_status;
 use crate::api::proxy::ProxyClient;
+use crate::api::response_stream::streamed;
 use crate::ops::Ops;
 use crate::rt;
 use crate::types::MemberId;
@@ -118,7 +119,7 @@ impl proxy_server::Proxy for WatchService {
             call_record.finish(last.as_ref().err());
             yield last;
         };
-        Ok(Response::new(steps.map(|step| step.map(|step| ProxiedWatchResponse { step: Some(step) })).boxed()))
+        Ok(streamed(steps.map(|step| step.map(|step| ProxiedWatchResponse { step: Some(step) }))))
     }
 }
 

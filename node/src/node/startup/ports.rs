@@ -146,7 +146,7 @@ mod tests {
     ) -> (std::net::SocketAddr, oneshot::Sender<()>) {
         let options = rt::ServerOptions {
             is_peer_port: false,
-            connections: rt::Connections::new(connections_max, ConnectionMetrics::new().of_port("client")),
+            connections: rt::Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
             streams_max: None,
             ping_interval: None,
             ping_timeout: Duration::from_secs(20),

@@ -1,5 +1,6 @@
 //! What a starting member waits for, as clients and probes see it.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -14,13 +15,20 @@ pub struct StartupStatus {
 
 impl Default for StartupStatus {
     fn default() -> Self {
-        Self { step: Arc::new(RwLock::new(STARTING.to_owned())) }
+        let status = Self { step: Arc::default() };
+        status.clear();
+        status
     }
 }
 
 impl StartupStatus {
     pub fn set(&self, step: String) {
-        *self.step.write() = step;
+        *self.step.write() = format!("no leader: {step}");
+    }
+
+    /// `cause` is one of [`WAITING_STARTS`](holdfast_proto::status_text::WAITING_STARTS), for which clients have hints.
+    pub fn set_waiting(&self, cause: &'static str, detail: impl Display) {
+        *self.step.write() = format!("{cause}: {detail}");
     }
 
     /// The member no longer waits.
@@ -30,6 +38,6 @@ impl StartupStatus {
 
     /// Begins like etcd's error, so that clients repeat the request on another member.
     pub fn message(&self) -> String {
-        format!("etcdserver: no leader: {}", self.step.read())
+        format!("etcdserver: {}", self.step.read())
     }
 }

@@ -13,12 +13,15 @@ use pin_project_lite::pin_project;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::connections::Call;
+use super::connections::{Call, CallMemory};
 use super::partial::{IncomingMessage, PartialMessages};
 use super::run_queue::RunQueue;
 use super::server_connection::ConnectionInfo;
 use super::{Handler, PROXIED_CALL, handler, is_grpc, timeout_of};
 use crate::rt;
+
+/// Approximate memory of a header besides its name and value.
+const HEADER_BYTES: usize = 128;
 
 /// A request is active until its response was sent completely or dropped.
 pub struct ConnectionService {
@@ -44,14 +47,14 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
         if let Some(certificate) = &self.info.certificate {
             head.extensions.insert(certificate.clone());
         }
-        let call = Arc::new(Call::new(Arc::clone(&self.info.connection)));
+        let call = Arc::new(Call::new(Arc::clone(&self.info.connection), head_bytes(&head)));
         let body = if body.is_end_stream() {
             call.set_under_way();
             Body::empty()
         } else {
-            head.extensions.insert(UnreadCall(Arc::downgrade(&call)));
+            head.extensions.insert(RequestCall(Arc::downgrade(&call)));
             let arriving = self.partial.of_request(is_grpc(&head.headers));
-            Body::new(RequestBody { body, call: Arc::clone(&call), arriving })
+            Body::new(RequestBody { body, call: Arc::clone(&call), arriving, decompressed: None })
         };
         let timeout = timeout_of(&head.headers).map(rt::sleep);
         let response = self.handler.handle(http::Request::from_parts(head, body));
@@ -59,14 +62,28 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
     }
 }
 
-/// The call of a request whose body was not read completely.
+fn head_bytes(head: &http::request::Parts) -> usize {
+    let headers = head.headers.iter().map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+    head.uri.path_and_query().map_or(0, |path| path.as_str().len()) + headers.sum::<usize>()
+}
+
+/// The call of a request that has a body.
 #[derive(Clone, Debug)]
-struct UnreadCall(Weak<Call>);
+struct RequestCall(Weak<Call>);
+
+fn call_of(extensions: &http::Extensions) -> Option<Arc<Call>> {
+    extensions.get::<RequestCall>()?.0.upgrade()
+}
+
+/// For memory that a handler holds on behalf of this request. Without a connection or a body, nothing is counted.
+pub fn call_memory(extensions: &http::Extensions) -> CallMemory {
+    call_of(extensions).map(|call| call.further_memory()).unwrap_or_default()
+}
 
 /// Marks a call as active before its body is read. For handlers that wait first, because connections without an active
 /// call may be closed for new ones.
 pub fn set_call_under_way(extensions: &http::Extensions) {
-    if let Some(call) = extensions.get::<UnreadCall>().and_then(|unread| unread.0.upgrade()) {
+    if let Some(call) = call_of(extensions) {
         call.set_under_way();
     }
 }
@@ -107,6 +124,8 @@ struct RequestBody {
     body: Incoming,
     call: Arc<Call>,
     arriving: Option<IncomingMessage>,
+    /// The gRPC library keeps its buffer for decompression as long as this body.
+    decompressed: Option<CallMemory>,
 }
 
 impl http_body::Body for RequestBody {
@@ -121,17 +140,23 @@ impl http_body::Body for RequestBody {
         };
         let Some(frame) = frame else {
             this.call.set_under_way();
-            this.arriving = None;
+            this.call.memory.add(this.arriving.take().map_or(0, |arriving| arriving.held_bytes()));
             return Poll::Ready(None);
         };
-        // After the response has begun, a text is a stream of JSON values, and the gateway buffers one at a time.
+        // After the response has begun, a text is a stream of JSON values, and the gateway counts its buffers.
         if this.call.is_under_way() && this.arriving.as_ref().is_some_and(IncomingMessage::is_text) {
             this.arriving = None;
         }
         if let (Some(arriving), Ok(frame)) = (&mut this.arriving, &frame)
             && let Some(data) = frame.data_ref()
         {
+            let largest_before = arriving.largest_message_bytes();
             arriving.receive(data)?;
+            // The gRPC library keeps a buffer of that size until the call ends.
+            this.call.memory.add(arriving.largest_message_bytes() - largest_before);
+            if let Some(bytes) = arriving.decompressed_bytes_max() {
+                this.decompressed.get_or_insert_with(|| this.call.further_memory()).raise_to(bytes);
+            }
         }
         Poll::Ready(Some(frame.map_err(|error| Status::from_error(error.into()))))
     }

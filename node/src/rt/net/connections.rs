@@ -15,6 +15,7 @@
 //!   leaves no connection to close, the new one is rejected.
 //! - A connection counts until its descriptor is closed.
 
+mod call_memory;
 mod unsent;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +30,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+pub use self::call_memory::CallMemory;
 use super::log_limit::LogLimit;
 use crate::metrics::PortMetrics;
 use crate::rt;
@@ -46,6 +48,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle time before checking that the client is reachable.
 const IDLE_CHECK_AFTER: Duration = Duration::from_secs(20);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Approximate memory of a call without its request, and what a stream needs in addition.
+const CALL_BYTES: usize = 8 * 1024;
+const STREAM_BYTES: usize = 12 * 1024;
 
 /// One limit for all listeners of a kind. Cheap to clone.
 #[derive(Clone)]
@@ -63,6 +68,9 @@ struct Table {
     /// The sum of all connections.
     unsent_bytes: AtomicUsize,
     unsent_log: LogLimit,
+    /// Limit of `metrics.call_bytes`.
+    call_bytes_max: usize,
+    call_memory_log: LogLimit,
     created: rt::Instant,
 }
 
@@ -98,6 +106,8 @@ pub struct Connection {
     table: Arc<Table>,
     /// Responses that the HTTP library holds. `None` once the connection ends.
     unsent: Mutex<Option<unsent::Unsent>>,
+    /// The sum of its [`CallMemory`]. `None` once the connection ends.
+    call_bytes: Mutex<Option<i64>>,
     calls_open: AtomicUsize,
     /// Active calls whose response has begun and waits for more data.
     streams_open: AtomicUsize,
@@ -112,8 +122,8 @@ pub struct Connection {
 }
 
 impl Connections {
-    pub fn new(connections_max: usize, metrics: PortMetrics) -> Self {
-        metrics.set_max(connections_max);
+    pub fn new(connections_max: usize, call_bytes_max: usize, metrics: PortMetrics) -> Self {
+        metrics.set_limits(connections_max, call_bytes_max);
         let table = Table {
             connections_max: connections_max.max(1),
             metrics,
@@ -122,6 +132,8 @@ impl Connections {
             log: LogLimit::new(LOG_INTERVAL),
             unsent_bytes: AtomicUsize::new(0),
             unsent_log: LogLimit::new(LOG_INTERVAL),
+            call_bytes_max,
+            call_memory_log: LogLimit::new(LOG_INTERVAL),
             created: rt::now(),
         };
         Self { table: Arc::new(table) }
@@ -170,6 +182,7 @@ impl Connections {
             remote,
             table: Arc::clone(&self.table),
             unsent: Mutex::new(Some(unsent::Unsent::default())),
+            call_bytes: Mutex::new(Some(0)),
             calls_open: AtomicUsize::new(0),
             streams_open: AtomicUsize::new(0),
             has_called: AtomicBool::new(false),
@@ -251,6 +264,14 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl OpenConnections {
+    /// The connections with a weight above zero, the heaviest last. Reads each weight once, because it may change.
+    fn sorted_by<W: Copy + Default + Ord>(&self, weight_of: impl Fn(&Connection) -> W) -> Vec<&Connection> {
+        let weighted = self.by_id.values().map(|connection| (weight_of(connection), &**connection));
+        let mut weighted: Vec<_> = weighted.filter(|(weight, _)| *weight > W::default()).collect();
+        weighted.sort_by_key(|(weight, _)| *weight);
+        weighted.into_iter().map(|(_, connection)| connection).collect()
+    }
+
     fn longest_idle(&mut self, connections_max: usize) -> Option<Arc<Connection>> {
         // Scan again if all candidates are in use by now.
         for _ in 0..2 {
@@ -357,6 +378,7 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let table = &self.connection.table;
         self.connection.stop_counting_unsent();
+        self.connection.stop_counting_calls();
         table.open.lock().by_id.remove(&self.connection.id);
         table.metrics.open.dec();
         table.closed.notify_one();
@@ -370,11 +392,19 @@ pub struct Call {
     connection: Arc<Connection>,
     is_under_way: AtomicBool,
     is_stream: AtomicBool,
+    pub memory: CallMemory,
 }
 
 impl Call {
-    pub fn new(connection: Arc<Connection>) -> Self {
-        Self { connection, is_under_way: AtomicBool::new(false), is_stream: AtomicBool::new(false) }
+    pub fn new(connection: Arc<Connection>, head_bytes: usize) -> Self {
+        let memory = CallMemory::new(&connection);
+        memory.add(CALL_BYTES + head_bytes);
+        Self { connection, is_under_way: AtomicBool::new(false), is_stream: AtomicBool::new(false), memory }
+    }
+
+    /// For memory that its handler holds.
+    pub fn further_memory(&self) -> CallMemory {
+        CallMemory::new(&self.connection)
     }
 
     pub fn is_under_way(&self) -> bool {
@@ -394,6 +424,7 @@ impl Call {
     pub fn set_stream(&self) {
         if !self.is_stream.load(Ordering::Relaxed) && !self.is_stream.swap(true, Ordering::Relaxed) {
             self.connection.streams_open.fetch_add(1, Ordering::AcqRel);
+            self.memory.add(STREAM_BYTES);
         }
     }
 }

@@ -151,9 +151,9 @@ mod socket;
 #[cfg(not(madsim))]
 mod tcp;
 #[cfg(not(madsim))]
-pub use calls::set_call_under_way;
+pub use calls::{call_memory, set_call_under_way};
 #[cfg(not(madsim))]
-pub use connections::Connections;
+pub use connections::{CallMemory, Connections};
 #[cfg(not(madsim))]
 pub use dial::{connect, connect_for};
 #[cfg(not(madsim))]
@@ -175,4 +175,7 @@ pub use link_faults::{LinkFaults, set_link_faults};
 #[cfg(madsim)]
 pub use simulated::ClosedWindow;
 #[cfg(madsim)]
-pub use simulated::{BoundListener, Connections, Resolver, bind, connect, connect_for, serve, set_call_under_way};
+pub use simulated::{
+    BoundListener, CallMemory, Connections, Resolver, bind, call_memory, connect, connect_for, serve,
+    set_call_under_way,
+};

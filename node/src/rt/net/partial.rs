@@ -18,6 +18,9 @@ use crate::rt;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of a gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
+/// The highest ratio of deflate (RFC 1951), and the default limit of a decompressed message.
+const COMPRESSION_RATIO_MAX: usize = 1032;
+const DECOMPRESSED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The total of all requests of a port. Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
@@ -62,6 +65,22 @@ impl IncomingMessage {
         self.framing.is_none()
     }
 
+    /// The whole text so far, or the incomplete gRPC message.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Of the complete gRPC messages.
+    pub fn largest_message_bytes(&self) -> usize {
+        self.framing.as_ref().map_or(0, |framing| framing.largest_bytes)
+    }
+
+    /// What the largest message may take when it is decompressed. `None` if no message was compressed.
+    pub fn decompressed_bytes_max(&self) -> Option<usize> {
+        let framing = self.framing.as_ref().filter(|framing| framing.has_compressed)?;
+        Some(framing.largest_bytes.saturating_mul(COMPRESSION_RATIO_MAX).min(DECOMPRESSED_BYTES_MAX))
+    }
+
     /// Counts received bytes. Fails if the total exceeds the limit.
     pub fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
         let held_bytes = match &mut self.framing {
@@ -92,7 +111,7 @@ impl IncomingMessage {
 
     /// Ready when a gRPC message has timed out. Must be polled while no data is available.
     pub fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        if self.framing.is_none() || self.held_bytes == 0 {
+        if self.framing.as_ref().is_none_or(|framing| framing.prefix_bytes == 0) {
             return Poll::Pending;
         }
         let timeout = self.timeout.get_or_insert_with(|| Box::pin(rt::sleep(MESSAGE_TIMEOUT)));
@@ -117,6 +136,9 @@ struct Framing {
     /// Received bytes of the current, incomplete message.
     held_bytes: usize,
     missing_bytes: usize,
+    /// Both are of the complete messages.
+    largest_bytes: usize,
+    has_compressed: bool,
 }
 
 impl Framing {
@@ -138,7 +160,9 @@ impl Framing {
                 data = &data[taken..];
             }
             if self.prefix_bytes == PREFIX_BYTES && self.missing_bytes == 0 {
-                *self = Self::default();
+                self.largest_bytes = self.largest_bytes.max(self.held_bytes);
+                self.has_compressed |= self.prefix[0] != 0;
+                (self.prefix_bytes, self.held_bytes) = (0, 0);
                 is_complete = true;
             }
         }
@@ -161,7 +185,7 @@ mod tests {
                 framing.held_bytes
             };
             let held: Vec<usize> = body.chunks(piece).map(receive).collect();
-            assert_eq!(held.last(), Some(&4), "in pieces of {piece}");
+            assert_eq!((held.last(), framing.largest_bytes), (Some(&4), 256), "in pieces of {piece}");
             assert!(held.iter().all(|&held| held < 256), "{held:?}");
         }
     }
@@ -188,7 +212,7 @@ mod tests {
         let over = || Some(Box::pin(std::future::ready(())) as BoxFuture<'static, ()>);
         arriving.timeout = over();
         assert!(arriving.poll_timeout(&mut context).is_pending(), "no message has begun");
-        arriving.receive(&[0, 0, 0, 0, 2, 7]).unwrap();
+        arriving.receive(&[0, 0, 0, 0, 1]).unwrap();
         arriving.timeout = over();
         let Poll::Ready(status) = arriving.poll_timeout(&mut context) else { panic!("time is up") };
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);

@@ -225,13 +225,29 @@ impl Resolver {
 pub struct Connections;
 
 impl Connections {
-    pub fn new(_connections_max: usize, _metrics: PortMetrics) -> Self {
+    pub fn new(_connections_max: usize, _call_bytes_max: usize, _metrics: PortMetrics) -> Self {
         Self
     }
 }
 
 /// Without a connection limit, no connection is closed for others.
 pub fn set_call_under_way(_extensions: &http::Extensions) {}
+
+/// The memory of calls has no limit either.
+#[derive(Debug, Default)]
+pub struct CallMemory {}
+
+impl CallMemory {
+    pub fn set(&self, _bytes: usize) {}
+
+    pub fn add(&self, _bytes: usize) {}
+
+    pub fn raise_to(&self, _bytes: usize) {}
+}
+
+pub fn call_memory(_extensions: &http::Extensions) -> CallMemory {
+    CallMemory {}
+}
 
 pub struct BoundListener {
     endpoint: Endpoint,

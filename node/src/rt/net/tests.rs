@@ -24,7 +24,7 @@ type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 pub(super) fn options(connections_max: usize) -> ServerOptions {
     ServerOptions {
         is_peer_port: false,
-        connections: Connections::new(connections_max, ConnectionMetrics::new().of_port("client")),
+        connections: Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
         streams_max: None,
         ping_interval: None,
         ping_timeout: Duration::from_secs(20),

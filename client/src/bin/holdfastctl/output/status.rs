@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use holdfast_client::Diagnosis;
+use holdfast_client::proto::status_text::READ_STALLED;
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResponse};
@@ -30,7 +31,7 @@ fn reads(topology: &TopologyResponse) -> String {
     let answering = topology.members.iter().filter(|member| is_reachable(member) && member.role() != Role::Joining);
     let (replaying, serving): (Vec<_>, Vec<_>) =
         answering.filter(|member| member.member_role() != MemberRole::Witness).partition(|member| member.is_replaying);
-    let are_disks_stalled = !serving.is_empty() && serving.iter().all(|member| member.health == "read-stalled");
+    let are_disks_stalled = !serving.is_empty() && serving.iter().all(|member| member.health == READ_STALLED);
     if can_read(topology) && are_disks_stalled {
         "of cached keys; others wait for stalled disks".to_owned()
     } else if can_read(topology) {

@@ -86,11 +86,9 @@ impl Table {
         // Locked throughout, so that two threads do not close connections for the same bytes.
         let (open, now_ms) = (self.open.lock(), self.now_ms());
         let waited = |connection: &Connection| connection.unsent.lock().map_or(0, |all| all.waited_byte_ms(now_ms));
-        let mut waiting: Vec<_> = open.by_id.values().map(|connection| (waited(connection), connection)).collect();
-        waiting.retain(|(byte_ms, _)| *byte_ms > 0);
-        waiting.sort_unstable_by_key(|(byte_ms, _)| *byte_ms);
+        let mut waiting = open.sorted_by(waited);
         while self.unsent_bytes.load(Ordering::Relaxed) > total_bytes_max
-            && let Some((_, slowest)) = waiting.pop()
+            && let Some(slowest) = waiting.pop()
         {
             let unsent_bytes = slowest.stop_counting_unsent();
             self.metrics.closed_unread.inc();
@@ -114,10 +112,10 @@ mod tests {
     #[tokio::test]
     async fn small_stalled_clients_are_closed_before_a_reader_of_a_huge_response() {
         const BYTES_MAX: usize = 80_000;
-        let connections = Connections::new(100, ConnectionMetrics::new().of_port("client"));
+        let connections = Connections::new(100, usize::MAX, ConnectionMetrics::new().of_port("client"));
         let respond = async |bytes: usize| {
             let slot = connections.admit(([127, 0, 0, 1], 1).into()).await.unwrap();
-            (Call::new(Arc::clone(slot.connection())).count_until_sent(vec![0; bytes].into(), BYTES_MAX), slot)
+            (Call::new(Arc::clone(slot.connection()), 0).count_until_sent(vec![0; bytes].into(), BYTES_MAX), slot)
         };
         let stalled = futures::future::join_all((0..8).map(|_| respond(BYTES_MAX / 8 - FRAME_BYTES))).await;
         rt::sleep(Duration::from_millis(500)).await;

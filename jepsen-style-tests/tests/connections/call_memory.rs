@@ -1,0 +1,159 @@
+//! The memory that open streams and watchers keep on a member.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use futures::{StreamExt as _, stream};
+use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::{self, CancelRequest, CreateRequest};
+use holdfast_client::proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
+use holdfast_node::rt;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::{Status, Streaming};
+
+use super::metric;
+
+const MIB: usize = 1024 * 1024;
+const COUNTED: &str = r#"holdfast_call_memory_bytes{port="client"}"#;
+const CLOSED: &str = r#"holdfast_connections_closed_total{port="client",reason="call_memory"}"#;
+const RESIDENT: &str = "process_resident_memory_bytes";
+
+struct Member(ProcessCluster);
+
+impl Member {
+    async fn start() -> Self {
+        Self(ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-call-memory-bytes", "16MiB")).await)
+    }
+
+    fn connect(&self) -> WatchClient<rt::Channel> {
+        WatchClient::new(rt::connect(&self.0.endpoint(0), &rt::PeerTls::default()).unwrap())
+    }
+
+    fn metric(&self, series: &str) -> usize {
+        tokio::task::block_in_place(|| metric(&self.0.endpoint(0), series)).unwrap() as usize
+    }
+
+    async fn wait_for(&self, series: &str, is_expected: impl Fn(usize) -> bool) {
+        until(WAIT_TIMEOUT, series, || async {
+            let value = self.metric(series);
+            if is_expected(value) { Ok(()) } else { Err(format!("it is {value}")) }
+        })
+        .await;
+    }
+}
+
+fn create(key: impl Into<bytes::Bytes>) -> RequestUnion {
+    CreateRequest(WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() })
+}
+
+fn cancel(watch_id: i64) -> RequestUnion {
+    CancelRequest(WatchCancelRequest { watch_id })
+}
+
+/// Opens a stream, and reads the reply to each request.
+async fn open(
+    client: &mut WatchClient<rt::Channel>,
+    requests: Vec<RequestUnion>,
+) -> Result<Streaming<WatchResponse>, Status> {
+    let count = requests.len();
+    let requests = stream::iter(requests).map(|request| WatchRequest { request_union: Some(request) });
+    let mut responses = client.watch(requests.chain(stream::pending())).await?.into_inner();
+    for _ in 0..count {
+        let reply = responses.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        assert_ne!(reply.created, reply.canceled, "{reply:?}");
+    }
+    Ok(responses)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_that_leaks_is_disconnected_and_others_continue() {
+    let member = Member::start().await;
+    let mut other = open(&mut member.connect(), vec![create("k")]).await.unwrap();
+    // Each needs 20 MiB or more: streams, watchers, their keys, and the buffers of requests.
+    let leaks = [
+        (1000, vec![create("k")]),
+        (20, vec![create("k"); 1000]),
+        (1, vec![create(vec![b'k'; MIB / 8]); 100]),
+        (20, vec![create(vec![b'k'; MIB]), cancel(0)]),
+    ];
+    for (closed, (streams, requests)) in (1..).zip(leaks) {
+        let (mut client, mut leaked) = (member.connect(), Vec::new());
+        while leaked.len() < streams
+            && let Ok(stream) = open(&mut client, requests.clone()).await
+        {
+            leaked.push(stream);
+        }
+        member.wait_for(CLOSED, |count| count == closed).await;
+        drop((client, leaked));
+        member.wait_for(COUNTED, |bytes| bytes < MIB).await;
+    }
+    member.0.wait_for_log(0, "call memory limit reached").await;
+    member.0.client().put("k", "v").await.unwrap();
+    assert_eq!(other.message().await.unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn canceled_watchers_and_finished_calls_do_not_count() {
+    let member = Member::start().await;
+    let requests = (0..40).flat_map(|id| [create(vec![b'k'; MIB]), cancel(id)]);
+    let _open = open(&mut member.connect(), requests.collect()).await.unwrap();
+    let client = member.0.client();
+    for _ in 0..20 {
+        client.put("k", vec![0; MIB]).await.unwrap();
+    }
+    assert_eq!(member.metric(CLOSED), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_requests_on_json_streams_count() {
+    let member = Member::start().await;
+    let open = |_| {
+        let mut stream = TcpStream::connect(member.0.endpoint(0).trim_start_matches("http://")).unwrap();
+        let (length, first) = (8 * MIB, r#"{"create_request":{"key":"YQ=="}}"#);
+        write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{first}").unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        let _may_be_closed = stream.write_all(&vec![b'['; 4 * MIB]);
+        stream
+    };
+    let _streams: Vec<_> = tokio::task::block_in_place(|| (0..5).map(open).collect());
+    member.wait_for(CLOSED, |count| count > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_streams_free_the_memory_of_a_large_event() {
+    const STREAMS: usize = 200;
+    let member = Member::start().await;
+    let mut streams = Vec::new();
+    for _ in 0..STREAMS {
+        streams.push(open(&mut member.connect(), vec![create("k")]).await.unwrap());
+    }
+    let before = member.metric(RESIDENT);
+    member.0.client().put("k", vec![1; MIB]).await.unwrap();
+    for stream in &mut streams {
+        assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
+    }
+    member.wait_for(RESIDENT, |bytes| bytes < before + STREAMS * MIB / 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_request_counts_with_its_full_size() {
+    let member = Member::start().await;
+    let mut client = member.connect().send_compressed(Gzip).accept_compressed(Gzip);
+    let _open = open(&mut client, vec![create(vec![b'k'; MIB]), cancel(0)]).await.unwrap();
+    assert!(member.metric(COUNTED) > MIB);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_count_while_they_wait_for_their_client() {
+    const WATCHERS: usize = 400;
+    let member = Member::start().await;
+    let mut stream = open(&mut member.connect(), vec![create("k"); WATCHERS]).await.unwrap();
+    let threshold = member.metric(COUNTED) + MIB / 2;
+    member.0.client().put("k", vec![1; MIB / 8]).await.unwrap();
+    member.wait_for(COUNTED, |bytes| bytes > threshold).await;
+    for _ in 0..WATCHERS {
+        assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
+    }
+    member.wait_for(COUNTED, |bytes| bytes < threshold).await;
+}

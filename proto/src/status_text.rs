@@ -1,0 +1,14 @@
+//! Texts of the server that the client recognizes. Clients of other versions do so too, so a text never changes.
+
+/// Health of a member whose data is not open yet.
+pub const STARTING: &str = "starting";
+/// Health of a member with an older copy of its data directory.
+pub const STALE_DISK: &str = "stale(disk)";
+/// Health of a member whose disk does not answer reads.
+pub const READ_STALLED: &str = "read-stalled";
+
+/// A starting member rejects calls with `etcdserver: ` and one of these, if it waits for more than a quorum.
+pub const WAITING_STARTS: [&str; 3] = [START_NEEDS_SPACE, START_NEEDS_REPAIR, START_REPLACES_MEMBER];
+pub const START_NEEDS_SPACE: &str = "no leader: disk full, startup waiting";
+pub const START_NEEDS_REPAIR: &str = "no leader: state corrupt";
+pub const START_REPLACES_MEMBER: &str = "no leader: data lost, replacing this member";
