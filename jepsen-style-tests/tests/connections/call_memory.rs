@@ -30,6 +30,16 @@ impl Member {
         WatchClient::new(rt::connect(&self.0.endpoint(0), &rt::PeerTls::default()).unwrap())
     }
 
+    /// Sends the head of a long request over HTTP/1.1, and the start of its body.
+    fn begin_post(&self, path: &str, content_type: &str, body: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.0.endpoint(0).trim_start_matches("http://")).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        let headers = format!("Host: x\r\nContent-Type: {content_type}\r\nContent-Length: {}", 8 * MIB);
+        write!(stream, "POST {path} HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+        stream.write_all(body).unwrap();
+        stream
+    }
+
     fn metric(&self, series: &str) -> usize {
         tokio::task::block_in_place(|| metric(&self.0.endpoint(0), series)).unwrap() as usize
     }
@@ -109,9 +119,7 @@ async fn canceled_watchers_and_finished_calls_do_not_count() {
 async fn unfinished_requests_on_json_streams_count() {
     let member = Member::start().await;
     let open = |_| {
-        let mut stream = TcpStream::connect(member.0.endpoint(0).trim_start_matches("http://")).unwrap();
-        let (length, first) = (8 * MIB, r#"{"create_request":{"key":"YQ=="}}"#);
-        write!(stream, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{first}").unwrap();
+        let mut stream = member.begin_post("/v3/watch", "application/json", br#"{"create_request":{"key":"YQ=="}}"#);
         stream.read_exact(&mut [0]).unwrap();
         let _may_be_closed = stream.write_all(&vec![b'['; 4 * MIB]);
         stream
@@ -137,8 +145,13 @@ async fn open_streams_free_the_memory_of_a_large_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compressed_request_counts_with_its_full_size() {
+async fn decompression_counts_only_for_streams() {
     let member = Member::start().await;
+    let compressed = [&[1, 0, 2, 0, 0][..], &vec![0; MIB / 8]].concat();
+    let _unary = member.begin_post("/etcdserverpb.KV/Put", "application/grpc", &compressed);
+    member.wait_for(COUNTED, |bytes| bytes > compressed.len()).await;
+    assert!(member.metric(COUNTED) < MIB / 2);
+
     let mut client = member.connect().send_compressed(Gzip).accept_compressed(Gzip);
     let _open = open(&mut client, vec![create(vec![b'k'; MIB]), cancel(0)]).await.unwrap();
     assert!(member.metric(COUNTED) > MIB);

@@ -164,7 +164,7 @@ pub async fn copy_of_a_running_member() {
         ["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.2:0"].map(str::to_owned),
     );
     let ran = run(&holdfast_bin(), &args, "", REPLACEMENT_LIMIT);
-    expect_words(&ran, &["this data directory is a copy", "raft vote lost"]);
+    expect_words(&ran, &["automatic rejoin failed", "this data directory is a copy", "raft vote lost"]);
     assert_eq!(cluster.members().await, members);
     expect_values(&cluster, original).await;
 }

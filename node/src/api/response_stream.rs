@@ -26,7 +26,7 @@ const FRAME_BYTES: usize = 32 * 1024;
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Passes a body by the library. Extensions must be `Clone` and `Sync`.
+/// Carries a body through the library. Extensions must be `Clone` and `Sync`.
 #[derive(Clone)]
 struct StreamedBody(Arc<Mutex<Body>>);
 

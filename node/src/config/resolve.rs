@@ -301,9 +301,6 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         Some(_) => Some(reader.size("max-client-connections", 0, 1, u64::from(u32::MAX))?),
         None => default.client_connections_max,
     };
-    let call_bytes_min = (8 * request_bytes_max).max(16 * 1024 * 1024);
-    // On a small machine, a quarter would not hold the queues of writes.
-    let call_bytes_default = (memory_limit_bytes().unwrap_or(0) / 4).max(default.call_bytes_max as u64);
     let deadline = reader.duration("request-timeout", Duration::from_millis(default.request_deadline_ms))?;
     Ok(Limits {
         request_bytes_max: request_bytes_max as usize,
@@ -318,11 +315,24 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,
         client_connections_max,
-        call_bytes_max: reader.bytes("max-call-memory-bytes", call_bytes_default, call_bytes_min, isize::MAX as u64)?
-            as usize,
+        call_bytes_max: call_bytes_max(reader, request_bytes_max)?,
+        unsent_bytes_max: unsent_bytes_max(memory_limit_bytes()),
         audit: audit_limits(reader)?,
         ..default
     })
+}
+
+/// A quarter of the memory by default, unless that would not hold the queues of writes.
+fn call_bytes_max(reader: &FlagReader<'_>, request_bytes_max: u64) -> Result<usize, ConfigError> {
+    let default = (memory_limit_bytes().unwrap_or(0) / 4).max(Limits::default().call_bytes_max as u64);
+    let min = (8 * request_bytes_max).max(16 * 1024 * 1024);
+    Ok(reader.bytes("max-call-memory-bytes", default, min, isize::MAX as u64)? as usize)
+}
+
+/// A quarter of the memory on a small machine, which one client that stops reading could otherwise exhaust.
+pub(super) fn unsent_bytes_max(memory_bytes: Option<u64>) -> usize {
+    let default = Limits::default().unsent_bytes_max as u64;
+    memory_bytes.map_or(default, |bytes| (bytes / 4).clamp(default / 4, default)) as usize
 }
 
 fn audit_limits(reader: &FlagReader<'_>) -> Result<AuditLimits, ConfigError> {

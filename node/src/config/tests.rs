@@ -46,7 +46,11 @@ fn defaults_give_a_local_single_member_cluster() {
     assert_eq!(settings.auto_compaction, AutoCompaction::Periodic { keep_ms: 3_600_000 });
     let delete_keys_max = crate::metrics::memory_limit_bytes().unwrap_or(4 << 30) / 4096;
     let call_bytes_max = crate::metrics::memory_limit_bytes().unwrap_or(0).max(2 << 30) as usize / 4;
-    assert_eq!(settings.limits, crate::types::Limits { delete_keys_max, call_bytes_max, ..Default::default() });
+    let unsent_bytes_max = super::resolve::unsent_bytes_max(crate::metrics::memory_limit_bytes());
+    assert_eq!(
+        settings.limits,
+        crate::types::Limits { delete_keys_max, unsent_bytes_max, call_bytes_max, ..Default::default() }
+    );
     assert_eq!(config.warnings, Vec::<String>::new());
 }
 
@@ -176,6 +180,7 @@ fn invalid_settings_are_rejected_with_the_expected_format() {
         (&[("listen-peer-urls", "http://0.0.0.0:2380")], "--initial-advertise-peer-urls missing"),
         (&[("advertise-client-urls", "http://0.0.0.0:2379")], "others cannot reach \"http://0.0.0.0:2379\""),
         (&[("max-concurrent-streams", "0")], "max-concurrent-streams"),
+        (&[("max-call-memory-bytes", "32MiB"), ("max-request-bytes", "10MiB")], "at least 80MiB"),
         (&[("max-client-connections", "0")], "from 1 to"),
         (&[("initial-cluster", "n1=http://127.0.0.1:2380")], "has no member \"default\""),
         (&[("initial-cluster", "default=http://127.0.0.1:9")], "peer URL mismatch"),
@@ -374,4 +379,10 @@ fn snapshot_rate_is_unlimited_or_at_least_a_mebibyte() {
     let rate = |text| with(&[("max-snapshot-rate", text)]).settings.timing.snapshot_bytes_per_s_max;
     assert_eq!(["0", "1MiB"].map(rate), [0, 1 << 20]);
     assert!(rejection(&[("max-snapshot-rate", "32")]).contains("at least 1MiB, or 0"));
+}
+
+#[test]
+fn small_machine_buffers_fewer_responses() {
+    let memory = [Some(512 << 20), Some(2 << 30), Some(64 << 30), None];
+    assert_eq!(memory.map(|bytes| super::resolve::unsent_bytes_max(bytes) >> 20), [256, 512, 1024, 1024]);
 }

@@ -44,6 +44,8 @@ pub enum StartError {
     StaleDisk { dir: PathBuf, what: StaleDisk },
     #[error("wal entries lost: {dir}: {what}; replace the member")]
     EntriesLost { dir: PathBuf, what: StaleDisk },
+    #[error("automatic rejoin failed: {reason}; each start tries again. Without a rejoin: {loss}")]
+    RejoinFailed { reason: String, loss: Box<StartError> },
     #[error(
         "{what}: {dir}; the other members lost their data and bootstrapped a new cluster; to join it, empty this \
          directory; to keep this data, see docs/OPERATIONS.md#cluster-bootstrapped-twice"

@@ -24,8 +24,6 @@ const PEER_PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limit of partially received messages on one client listener, enough for some hundred of the largest.
 const PARTIAL_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Responses that wait for their clients, over all connections.
-const UNSENT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 pub struct Listeners {
     pub client: Vec<rt::BoundListener>,
@@ -74,7 +72,7 @@ impl PortOptions {
             ping_timeout: settings.keepalive.timeout,
             windows: rt::Windows::CLIENTS,
             partial_bytes_max: Some(PARTIAL_BYTES_MAX),
-            unsent_bytes_max: Some(UNSENT_BYTES_MAX),
+            unsent_bytes_max: Some(settings.limits.unsent_bytes_max),
             is_peer_port: false,
         };
         Self {

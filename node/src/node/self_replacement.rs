@@ -66,7 +66,7 @@ pub fn is_needed(error: &StartError) -> bool {
     }
 }
 
-/// Returns `error` if there are no other members, if they have no healthy leader, or if that rejects the change.
+/// Fails if there are no other members, if they have no healthy leader, or if that rejects the change.
 /// Meanwhile `router` serves what is left of the log.
 pub async fn run(
     settings: &Settings,
@@ -84,8 +84,8 @@ pub async fn run(
     let closed = || axum::Router::new().fallback(reject_early_request);
     let salvage = |known| salvage_routes(Arc::clone(&io.disk), settings.wal_dir.clone(), known);
     router.replace(known.as_ref().map_or_else(closed, salvage));
+    let mut reported = "no answer of the other members".to_owned();
     let replacing = async {
-        let mut reported = String::new();
         loop {
             match replace(settings, tls, known.as_ref()).await {
                 Ok(()) => return,
@@ -98,7 +98,9 @@ pub async fn run(
             rt::sleep(RETRY_INTERVAL).await;
         }
     };
-    let Ok(()) = rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await else { return Err(error) };
+    if rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await.is_err() {
+        return Err(StartError::RejoinFailed { reason: reported, loss: Box::new(error) });
+    }
     let (disk, dirs) = (Arc::clone(&io.disk), [settings.data_dir.clone(), settings.wal_dir.clone()]);
     spawn_disk_work(move || {
         let failed = |source| StartError::Directory { path: dirs[0].clone(), source };

@@ -42,7 +42,7 @@ remedies! {
     REPLAY "holdfastctl topology" "docs/OPERATIONS.md#member-lagging"
     SNAPSHOT_SPACE "df -h <data directory>" "docs/OPERATIONS.md#member-lagging"
     SPACE_ALARM "holdfastctl endpoint status --cluster" "docs/OPERATIONS.md#nospace-alarm"
-    STALE_DISK "holdfastctl member remove <id>" "docs/OPERATIONS.md#stale-data-directory"
+    STALE_DISK "journalctl -u holdfast -n 50" "docs/OPERATIONS.md#stale-data-directory"
     STALLED "holdfastctl events --kind overload,disk" "docs/OPERATIONS.md#member-lagging"
     STANDBY "holdfastctl topology" "docs/ZONES.md#standbys"
     STATE_CORRUPT "dmesg | tail" "docs/OPERATIONS.md#state-corrupt"

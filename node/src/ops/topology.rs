@@ -428,7 +428,11 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             Remedy::REJOIN,
         ),
         MemberHealth::Reported(state) if state == STALE_DISK => (
-            format!("stale data directory: member {member}; remove it, and add it again with an empty one"),
+            // Only the member knows whether its log is damaged.
+            format!(
+                "stale data directory: member {member}; if it has logged `replacing this member`, it rejoins when it \
+                 runs beside a leader; otherwise run `holdfastctl member remove {id}`, and add it with an empty one"
+            ),
             Remedy::STALE_DISK,
         ),
         // The member that it replaces has a warning.

@@ -47,6 +47,8 @@ pub struct Limits {
     pub client_connections_max: Option<usize>,
     /// Estimated memory of the open calls of all clients, with their watchers.
     pub call_bytes_max: usize,
+    /// Encoded responses that wait for their clients, over all connections.
+    pub unsent_bytes_max: usize,
     pub audit: AuditLimits,
 }
 
@@ -97,6 +99,7 @@ impl Default for Limits {
             streams_max: None,
             client_connections_max: None,
             call_bytes_max: 512 * 1024 * 1024,
+            unsent_bytes_max: 1024 * 1024 * 1024,
             audit: AuditLimits::default(),
         }
     }

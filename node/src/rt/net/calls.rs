@@ -154,7 +154,8 @@ impl http_body::Body for RequestBody {
             arriving.receive(data)?;
             // The gRPC library keeps a buffer of that size until the call ends.
             this.call.memory.add(arriving.largest_message_bytes() - largest_before);
-            if let Some(bytes) = arriving.decompressed_bytes_max() {
+            // Only for streams. A few hundred small unary requests would reach the limit with this estimate.
+            if let Some(bytes) = arriving.decompressed_bytes_max().filter(|_| this.call.is_under_way()) {
                 this.decompressed.get_or_insert_with(|| this.call.further_memory()).raise_to(bytes);
             }
         }

@@ -122,6 +122,7 @@ pub struct Connection {
 }
 
 impl Connections {
+    /// `call_bytes_max` limits the sum of all [`CallMemory`].
     pub fn new(connections_max: usize, call_bytes_max: usize, metrics: PortMetrics) -> Self {
         metrics.set_limits(connections_max, call_bytes_max);
         let table = Table {
