@@ -249,5 +249,6 @@ mod tests {
         let steps = ["disk full, startup waiting: no space", "state corrupt: waiting for n2: connection refused"];
         let doc = |step| explain("n1", &Status::unavailable(format!("etcdserver: no leader: {step}"))).doc;
         assert_eq!(steps.map(doc), [DISK_FULL, STATE_CORRUPT]);
+        assert_eq!(doc("state corrupt, waiting for n2: connection refused"), STATE_CORRUPT, "of earlier servers");
     }
 }

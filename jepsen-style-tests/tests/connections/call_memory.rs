@@ -95,6 +95,10 @@ async fn client_that_leaks_is_disconnected_and_others_continue() {
             leaked.push(stream);
         }
         member.wait_for(CLOSED, |count| count == closed).await;
+        if let Some(first) = leaked.first_mut() {
+            let ended = tokio::time::timeout(WAIT_TIMEOUT, first.message()).await.expect("its connection is closed");
+            assert!(!matches!(ended, Ok(Some(_))), "{ended:?}");
+        }
         drop((client, leaked));
         member.wait_for(COUNTED, |bytes| bytes < MIB).await;
     }

@@ -289,7 +289,7 @@ fn snapshot_rate(text: &str) -> Result<u64, values::InvalidValue> {
 }
 
 fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
-    let default = Limits::default();
+    let (default, memory_bytes) = (Limits::default(), memory_limit_bytes());
     let request_bytes_max =
         reader.bytes("max-request-bytes", default.request_bytes_max as u64, 1, REQUEST_BYTES_MAX)?;
     let quota = reader.bytes("quota-backend-bytes", 0, 0, i64::MAX as u64)?;
@@ -306,7 +306,7 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_bytes_max: request_bytes_max as usize,
         txn_ops_max: reader.size("max-txn-ops", default.txn_ops_max, 1, 1_000_000)?,
         delete_keys_max: match reader.number("max-delete-keys", 0, 0, u64::MAX)? {
-            0 => memory_limit_bytes().map_or(default.delete_keys_max, |bytes| bytes / MEMORY_BYTES_PER_DELETED_KEY),
+            0 => memory_bytes.map_or(default.delete_keys_max, |bytes| bytes / MEMORY_BYTES_PER_DELETED_KEY),
             keys => keys,
         },
         // As in etcd, 0 means the default.
@@ -315,16 +315,20 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,
         client_connections_max,
-        call_bytes_max: call_bytes_max(reader, request_bytes_max)?,
-        unsent_bytes_max: unsent_bytes_max(memory_limit_bytes()),
+        call_bytes_max: call_bytes_max(reader, request_bytes_max, memory_bytes)?,
+        unsent_bytes_max: unsent_bytes_max(memory_bytes),
         audit: audit_limits(reader)?,
         ..default
     })
 }
 
 /// A quarter of the memory by default, unless that would not hold the queues of writes.
-fn call_bytes_max(reader: &FlagReader<'_>, request_bytes_max: u64) -> Result<usize, ConfigError> {
-    let default = (memory_limit_bytes().unwrap_or(0) / 4).max(Limits::default().call_bytes_max as u64);
+fn call_bytes_max(
+    reader: &FlagReader<'_>,
+    request_bytes_max: u64,
+    memory_bytes: Option<u64>,
+) -> Result<usize, ConfigError> {
+    let default = (memory_bytes.unwrap_or(0) / 4).max(Limits::default().call_bytes_max as u64);
     let min = (8 * request_bytes_max).max(16 * 1024 * 1024);
     Ok(reader.bytes("max-call-memory-bytes", default, min, isize::MAX as u64)? as usize)
 }

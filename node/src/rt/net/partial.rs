@@ -212,7 +212,9 @@ mod tests {
         let over = || Some(Box::pin(std::future::ready(())) as BoxFuture<'static, ()>);
         arriving.timeout = over();
         assert!(arriving.poll_timeout(&mut context).is_pending(), "no message has begun");
-        arriving.receive(&[0, 0, 0, 0, 1]).unwrap();
+        arriving.receive(&[0, 0, 0, 0, 2]).unwrap();
+        assert!(arriving.poll_timeout(&mut context).is_ready(), "a prefix begins a message");
+        arriving.receive(&[7]).unwrap();
         arriving.timeout = over();
         let Poll::Ready(status) = arriving.poll_timeout(&mut context) else { panic!("time is up") };
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded);
