@@ -6,6 +6,8 @@
 #                  Functions that have changed since then get no profile.
 #   BENCH_BIN      the load generator; by default it is built
 #   LLVM_PROFDATA  of the LLVM version that `rustc -vV` shows; default: that of `rustup component add llvm-tools`
+#   PGO_CLANG      clang++ of the same major version, for RocksDB; default: clang++-<version> or clang++.
+#                  Without one, only the Rust code is optimized.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,27 +23,49 @@ fi
 [ -z "${PGO_PROFILE:-}" ] || "$profdata" show "$profile" >/dev/null
 export CARGO_TARGET_DIR=target
 rm -rf "$work" "$out/at-exit" "$out/holdfast"
-mkdir -p "$work/counters"
+mkdir -p "$work"
 
-build() { # <file> <flag for all crates> [flags for the program]
+# Both languages write their counters through the runtime of rustc, whose format changes with the version of LLVM.
+llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+clang=${PGO_CLANG:-$(command -v "clang++-$llvm" || echo clang++)}
+if [[ $("$clang" -dumpversion) = "$llvm".* ]]; then
+    export PGO_CLANG=$clang
+    # So that .cargo/cxx runs, which reads it.
+    unset CXX
+elif [ -n "${PGO_CLANG:-}" ]; then
+    echo "$PGO_CLANG is not clang $llvm; check PGO_CLANG" >&2
+    exit 1
+else
+    echo "clang++-$llvm is missing; going on without a profile for RocksDB" >&2
+fi
+
+build() { # <file> <option for all code> [flags for the program]
+    [ -z "${PGO_CLANG:-}" ] || local -x CXXFLAGS="${CXXFLAGS:-} '-f$2'" CC_SHELL_ESCAPED_FLAGS=1
     # With --target, build scripts get no flags, and the ordinary release build stays cached.
-    CARGO_ENCODED_RUSTFLAGS=$2 cargo rustc --release --locked --target "$host" -p holdfast-node --bin holdfast -- "${@:3}"
+    # Without the limit, LLVM inlines the startup and apply into two functions that take most of the build's time.
+    CARGO_ENCODED_RUSTFLAGS=-C$2 cargo rustc --release --locked --target "$host" -p holdfast-node --bin holdfast -- \
+        -Cllvm-args=-inline-max-stacksize=4096 "${@:3}"
     cp "target/$host/release/holdfast" "$1"
 }
 
-train() { # <arguments of the benchmark>
-    PGO_COUNTERS=$work/counters "$bench" "$@" --only holdfast --holdfast "$work/instrumented" --rounds 1 --seed 7 >/dev/null
+train() { # <folder for the counters> <arguments of the benchmark>
+    mkdir -p "$work/$1"
+    PGO_COUNTERS=$work/$1 "$bench" "${@:2}" --only holdfast --holdfast "$work/instrumented" --seed 7 >/dev/null
 }
 
 if [ -z "${PGO_PROFILE:-}" ]; then
     [ -n "${BENCH_BIN:-}" ] || cargo build --release --locked --workspace --bin bench
     [ -x "$bench" ] || { echo "$bench is not a program; check BENCH_BIN" >&2; exit 1; }
     cc -c -fPIE -o "$out/writer.o" deploy/pgo-writer.c
-    build "$work/instrumented" "-Cprofile-generate=$out/at-exit" "-Clink-arg=$out/writer.o"
-    train --no-ceiling --seconds 2 --clients 1,200 --value-bytes 300
-    train --no-ceiling --seconds 2 --clients 200 --value-bytes 3000 --workload put,get --keys 2000
-    train kubernetes --no-maximum --seconds 10 --nodes 2000 --pods 5000
-    "$profdata" merge --output "$profile" "$work"/counters/*.profraw
+    build "$work/instrumented" "profile-generate=$out/at-exit" "-Clink-arg=$out/writer.o"
+    train small --rounds 1 --no-ceiling --seconds 2 --clients 1,200 --value-bytes 300
+    train small --rounds 1 --no-ceiling --seconds 2 --clients 200 --value-bytes 3000 --workload put,get --keys 2000
+    train small kubernetes --rounds 1 --no-maximum --seconds 10 --nodes 2000 --pods 5000
+    # For compactions and reads of files, because code that never runs is optimized for size.
+    train large overhead growth --pairs 2 --seconds 1 --value-bytes 300 --keys 600000
+    # Filling that state runs far more code than the requests, which would then count as cold.
+    "$profdata" merge --output "$work/small.profdata" "$work"/small/*.profraw
+    "$profdata" merge --output "$profile" --weighted-input=10,"$work/small.profdata" "$work"/large/*.profraw
 fi
 
 # Cargo compares flags, so a name with the digest makes it rebuild all crates for another profile.
@@ -56,5 +80,5 @@ if ! rustc - -o "$work/probe" "${order[@]}" <<<'fn main() {}' 2>/dev/null; then
     order=()
 fi
 
-build "$out/holdfast" "-Cprofile-use=$used" "${order[@]}" "$@"
+build "$out/holdfast" "profile-use=$used" "${order[@]}" "$@"
 echo "built target/pgo/holdfast"

@@ -2,6 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
@@ -10,7 +11,7 @@ use holdfast_client::proto::etcdserverpb::{WatchCancelRequest, WatchCreateReques
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use holdfast_node::rt;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::{Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::metric;
 
@@ -61,13 +62,17 @@ fn cancel(watch_id: i64) -> RequestUnion {
     CancelRequest(WatchCancelRequest { watch_id })
 }
 
+fn watch_request(request: RequestUnion) -> WatchRequest {
+    WatchRequest { request_union: Some(request) }
+}
+
 /// Opens a stream, and reads the reply to each request.
 async fn open(
     client: &mut WatchClient<rt::Channel>,
     requests: Vec<RequestUnion>,
 ) -> Result<Streaming<WatchResponse>, Status> {
     let count = requests.len();
-    let requests = stream::iter(requests).map(|request| WatchRequest { request_union: Some(request) });
+    let requests = stream::iter(requests).map(watch_request);
     let mut responses = client.watch(requests.chain(stream::pending())).await?.into_inner();
     for _ in 0..count {
         let reply = responses.message().await?.ok_or_else(|| Status::unavailable("the stream has ended"))?;
@@ -173,4 +178,39 @@ async fn responses_count_while_they_wait_for_their_client() {
         assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
     }
     member.wait_for(COUNTED, |bytes| bytes < threshold).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_ends_at_its_deadline_and_frees_its_watchers() {
+    let member = Member::start().await;
+    let watch = async |key_bytes, timeout: &str| {
+        let mut request = Request::new(stream::iter([watch_request(create(vec![b'k'; key_bytes]))]));
+        request.metadata_mut().insert("grpc-timeout", timeout.parse().unwrap());
+        let mut responses = member.connect().watch(request).await.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+        responses
+    };
+    let started = rt::now();
+    let (mut longest, mut short) = (watch(1, "99999999H").await, watch(MIB, "5S").await);
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, short.message()).await.expect("the server ends it");
+    assert_eq!(ended.unwrap_err().code(), Code::DeadlineExceeded);
+    assert!(rt::elapsed_since(started) >= Duration::from_secs(5));
+    member.wait_for(COUNTED, |bytes| bytes < MIB).await;
+    member.0.client().put("k", "v").await.unwrap();
+    assert_eq!(longest.message().await.unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_and_responses_of_json_streams_count() {
+    let member = Member::start().await;
+    let mut request = Request::new(stream::pending());
+    request.metadata_mut().insert("padding", "a".repeat(MIB / 8).parse().unwrap());
+    let _open = member.connect().watch(request).await.unwrap();
+    assert!((MIB / 8..MIB / 2).contains(&member.metric(COUNTED)));
+
+    let mut json = member.begin_post("/v3/watch", "application/json", br#"{"create_request":{"key":"YQ=="}}"#);
+    tokio::task::block_in_place(|| json.read_exact(&mut [0])).unwrap();
+    member.0.client().put("a", vec![1; MIB]).await.unwrap();
+    tokio::task::block_in_place(|| json.read_exact(&mut vec![0; MIB])).unwrap();
+    assert!(member.metric(COUNTED) > MIB);
 }

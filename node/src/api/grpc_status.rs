@@ -18,6 +18,7 @@ use crate::auth::AccessError;
 use crate::mvcc::ReadError;
 use crate::ops::{NO_SPACE, OpsError};
 use crate::raft::MemberChangeError;
+use crate::rt;
 use crate::state::ReadTxnError;
 use crate::state::validate::InvalidRequest;
 use crate::storage::{CheckpointError, EngineError};
@@ -392,7 +393,7 @@ pub fn as_deadline_exceeded(status: Status) -> Status {
         return status;
     }
     let metadata = status.metadata().clone();
-    Status::with_metadata(Code::DeadlineExceeded, "context deadline exceeded", metadata)
+    Status::with_metadata(Code::DeadlineExceeded, rt::deadline_exceeded().message(), metadata)
 }
 
 /// Whether the request may have been executed.

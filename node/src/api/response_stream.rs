@@ -19,32 +19,50 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::grpc_status::as_deadline_exceeded;
 use super::transport::encode_message;
+use crate::ops::Deadline;
+use crate::rt;
 
 /// Responses that are ready together share a frame, until it has this size.
 const FRAME_BYTES: usize = 32 * 1024;
 
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
+type IntoBody = Box<dyn FnOnce(Option<Deadline>) -> Body + Send>;
 
 /// Carries a body through the library. Extensions must be `Clone` and `Sync`.
 #[derive(Clone)]
-struct StreamedBody(Arc<Mutex<Body>>);
+struct StreamedBody(Arc<Mutex<Option<IntoBody>>>);
 
 /// The response of a streaming call. The library gets an empty stream, which [`with_streamed_body`] replaces.
 pub fn streamed<T: Message + 'static>(
     messages: impl Stream<Item = Result<T, Status>> + Send + 'static,
 ) -> tonic::Response<Messages<T>> {
-    let body = Body::new(MessageBody::Open(messages.boxed()));
+    let messages = messages.boxed();
+    let into_body: IntoBody = Box::new(|deadline| Body::new(MessageBody::Open(until(deadline, messages))));
     let mut response = tonic::Response::new(stream::empty().boxed());
-    response.extensions_mut().insert(StreamedBody(Arc::new(Mutex::new(body))));
+    response.extensions_mut().insert(StreamedBody(Arc::new(Mutex::new(Some(into_body)))));
     response
 }
 
-pub fn with_streamed_body(mut response: Response<Body>) -> Response<Body> {
-    if let Some(StreamedBody(body)) = response.extensions_mut().remove() {
-        *response.body_mut() = std::mem::take(&mut *body.lock());
+/// The stream ends at the client's `deadline`. Most libraries cancel it then, but a proxy may not pass that on.
+pub fn with_streamed_body(mut response: Response<Body>, deadline: Option<Deadline>) -> Response<Body> {
+    if let Some(into_body) = response.extensions_mut().remove().and_then(|StreamedBody(body)| body.lock().take()) {
+        *response.body_mut() = into_body(deadline);
     }
     response
+}
+
+/// Checks the deadline first, because a busy stream always has a message.
+fn until<T: 'static>(deadline: Option<Deadline>, mut messages: Messages<T>) -> Messages<T> {
+    let Some(deadline) = deadline else { return messages };
+    let mut timeout = Box::pin(rt::sleep(deadline.remaining()));
+    // A stream with its own check of the deadline may fail before this timer fires.
+    let on_error = move |status| if deadline.is_expired() { as_deadline_exceeded(status) } else { status };
+    Box::pin(stream::poll_fn(move |context| match timeout.as_mut().poll(context) {
+        Poll::Ready(()) => Poll::Ready(Some(Err(rt::deadline_exceeded()))),
+        Poll::Pending => messages.poll_next_unpin(context).map_err(on_error),
+    }))
 }
 
 enum MessageBody<T> {
@@ -111,5 +129,23 @@ mod tests {
             assert_eq!(sent.trailers().unwrap()[Status::GRPC_STATUS], code);
             assert_eq!(sent.to_bytes().len(), bytes);
         }
+    }
+
+    #[tokio::test]
+    async fn busy_stream_ends_at_its_deadline() {
+        let mut messages = until(Some(Deadline::after_ms(1)), stream::repeat(Ok(())).boxed());
+        rt::sleep(std::time::Duration::from_millis(10)).await;
+        assert_eq!(messages.next().await.unwrap().unwrap_err().code(), tonic::Code::DeadlineExceeded);
+    }
+
+    #[tokio::test]
+    async fn own_timeout_of_a_stream_is_reported_as_its_deadline() {
+        let deadline = Deadline::after_ms(5);
+        let fail_at_deadline = stream::repeat_with(move || {
+            while !deadline.is_expired() {}
+            Err::<(), _>(crate::api::grpc_status::timed_out())
+        });
+        let ended = until(Some(deadline), fail_at_deadline.boxed()).next().await.unwrap();
+        assert_eq!(ended.unwrap_err().code(), tonic::Code::DeadlineExceeded);
     }
 }

@@ -3,7 +3,7 @@
 //! - Undecodable requests never reach a service. They are counted, but not logged, as any client can send them.
 //! - A response is compressed only if its request was.
 //! - Large responses are encoded outside the async threads (`large_response.rs`).
-//! - Streams keep no buffer of their responses (`response_stream.rs`).
+//! - Streams keep no buffer of their responses, and end at their deadline (`response_stream.rs`).
 
 use futures::TryFutureExt as _;
 use http::{HeaderValue, Request, Response};
@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 use super::large_response::with_encoded_body;
 use super::response_stream::with_streamed_body;
 use crate::metrics::GrpcMetrics;
+use crate::ops::Deadline;
 use crate::rt;
 
 /// The prefix of a gRPC message: compression flag and length.
@@ -53,14 +54,17 @@ pub fn encode_message(message: &impl Message, out: &mut Vec<u8>) -> Result<(), S
 
 pub fn wrap(services: rt::Handler, metrics: &GrpcMetrics) -> rt::Handler {
     let unreadable = metrics.unreadable.clone();
-    let on_response = move |response: Response<Body>| {
+    let on_response = move |response: Response<Body>, deadline| {
         let Some(status) = response.extensions().get::<Status>().filter(|status| is_unreadable(status)) else {
-            return with_streamed_body(with_encoded_body(response));
+            return with_streamed_body(with_encoded_body(response), deadline);
         };
         unreadable.inc();
         with_grpc_go_text(status.clone()).into_http()
     };
-    rt::Handler::new(move |request| Box::pin(services.handle(choose_compression(request)).map_ok(on_response.clone())))
+    rt::Handler::new(move |request| {
+        let (deadline, on_response) = (rt::timeout_of(request.headers()).map(Deadline::after), on_response.clone());
+        Box::pin(services.handle(choose_compression(request)).map_ok(move |response| on_response(response, deadline)))
+    })
 }
 
 /// By default the library compresses whenever the client accepts it, which Go clients always do.

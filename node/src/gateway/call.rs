@@ -148,8 +148,7 @@ impl ClientTimeout {
         let Some(deadline) = self.0 else { return work.await.map_err(E::into) };
         match rt::timeout(deadline.remaining(), work).await {
             Ok(done) => done.map_err(E::into),
-            // As in Go and etcd.
-            Err(_elapsed) => Err(HttpError::new(Code::DeadlineExceeded, "context deadline exceeded")),
+            Err(_elapsed) => Err(rt::deadline_exceeded().into()),
         }
     }
 }
@@ -240,8 +239,10 @@ fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {
     for (name, value) in headers {
         let Ok(value) = AsciiMetadataValue::try_from(value.as_bytes()) else { continue };
         if let Some(name) = name.as_str().strip_prefix(METADATA_PREFIX) {
-            // Binary metadata is not supported.
-            if let Ok(key) = AsciiMetadataKey::from_bytes(name.as_bytes()) {
+            // Binary metadata is not supported. As in etcd, only the header below sets a timeout.
+            if let Ok(key) = AsciiMetadataKey::from_bytes(name.as_bytes())
+                && name != TIMEOUT_HEADER
+            {
                 metadata.append(key, value);
             }
         } else if name == header::AUTHORIZATION {
@@ -372,6 +373,7 @@ mod tests {
         assert_eq!(metadata.get("hasleader").unwrap(), "true");
         assert_eq!(metadata.get("grpc-timeout").unwrap(), "500m");
         assert_eq!(metadata.len(), 2);
+        assert!(of(&[("grpc-metadata-grpc-timeout", "1S")]).unwrap().is_empty());
         assert_eq!(of(&[("grpc-timeout", "soon")]).unwrap_err().message, "invalid grpc-timeout: soon");
     }
 }

@@ -127,7 +127,9 @@ const ROWS: [Row; 32] = [
     }),
     ("holdfast_members", "Members of the cluster.", |f| number(f.members)),
     ("holdfast_voters", "Members with a vote.", |f| number(f.voters)),
-    ("holdfast_quorum_critical_zones", "Zones whose loss breaks the quorum.", |f| number(f.quorum_critical_zones)),
+    ("holdfast_quorum_critical_zones", "Zones with at least half of the voters, up or down.", |f| {
+        number(f.quorum_critical_zones)
+    }),
     ("etcd_network_known_peers", "Other members of the cluster.", |f| number(f.members.saturating_sub(1))),
     ("etcd_server_health_state", "1 while the state of this member is ok.", |f| i64::from(f.state == "ok")),
 ];

@@ -25,7 +25,7 @@ pub(super) fn choose(
 ) -> Option<&MemberEntry> {
     let (zone, critical) = (&members.get(lost)?.member.zone, members.quorum_critical_zones().len());
     let keeps_layout = |standby: &&MemberEntry| {
-        let mut after = members.clone();
+        let mut after = MemberList { members: members.members.clone(), joint_voters: None };
         after.members.retain(|member| member.id != lost);
         after.members.iter_mut().for_each(|member| member.is_voter |= member.id == standby.id);
         after.quorum_critical_zones().len() <= critical
@@ -92,7 +92,7 @@ mod tests {
             let member = Member { zone: (*zone).to_owned(), role: MemberRole::Standby, ..Member::default() };
             MemberEntry { id: MemberId(id), member, is_voter: id <= voters.len() as u64 }
         });
-        let members = MemberList { members: entries.collect(), is_joint: false };
+        let members = MemberList { members: entries.collect(), joint_voters: None };
         choose(&members, MemberId(1), |_| true).map(|standby| standby.member.zone.clone())
     }
 

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
-use holdfast_proto::status_text::{READ_STALLED, STALE_DISK};
+use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
 
 use super::availability::{self, Assessment, Availability};
 use super::catch_up::CatchUp;
@@ -16,8 +16,8 @@ use super::disk_space::is_above_quota;
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
 use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus, standby};
-use crate::raft::{Incarnation, Member, MemberEntry, MemberList, member_to_wire};
-use crate::types::{ByteSize, MemberId};
+use crate::raft::{CriticalZone, Incarnation, Member, MemberEntry, MemberList, member_to_wire};
+use crate::types::{ByteSize, MemberId, MemberRole};
 use crate::{policy, rt};
 
 /// Then a member counts as unreachable.
@@ -285,13 +285,9 @@ pub fn zone_warnings(members: &MemberList) -> Vec<String> {
         return Vec::new();
     }
     let mut warnings: Vec<String> = match voters {
-        // A joint configuration lists old and new voters together, and no quorum is counted that way.
-        _ if members.is_joint => Vec::new(),
         // However they are spread, both are needed.
-        2 => vec!["zone loss breaks quorum: there are only 2 voters; add a voter in another zone".to_owned()],
-        _ => {
-            members.quorum_critical_zones().iter().map(|(zone, inside)| spread_advice(zone, *inside, voters)).collect()
-        }
+        2 => vec![format!("zone loss breaks quorum: there are only 2 voters; {}", third_voter_advice(members))],
+        _ => members.quorum_critical_zones().into_iter().map(spread_advice).collect(),
     };
     // Initial members have a name before they publish zone and client URLs.
     let without = members.voters().filter(|voter| voter.member.zone.is_empty() && !voter.member.client_urls.is_empty());
@@ -306,10 +302,16 @@ pub fn zone_warnings(members: &MemberList) -> Vec<String> {
     warnings
 }
 
-fn spread_advice(zone: &str, inside: usize, voters: usize) -> String {
-    format!(
-        "zone loss breaks quorum: {zone} has {inside} of {voters} voters; spread them so that no zone has half or more"
-    )
+fn third_voter_advice(members: &MemberList) -> String {
+    match members.learners().find(|learner| learner.member.role == MemberRole::Data) {
+        Some(learner) => format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id),
+        None => "add a voter in another zone".to_owned(),
+    }
+}
+
+fn spread_advice(CriticalZone { name, voters, all_voters }: CriticalZone) -> String {
+    let advice = "spread them so that no zone has half or more";
+    format!("zone loss breaks quorum: {name} has {voters} of {all_voters} voters; {advice}")
 }
 
 /// Without tenants and reasons, because the topology does not need the role root.
@@ -421,9 +423,10 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         state == NodeState::Lagging.name()
             || (state == NodeState::DiskFull.name() && matches!(row.catch_up, Some(CatchUp::NoSpace(_))))
     };
+    // A member that has lost entries is stale too. With any other state, it runs under its old ID.
+    let is_gone = !matches!(&row.health, MemberHealth::Reported(state) if state != STALE_DISK && state != STARTING);
     Some(match &row.health {
-        // First, because a member that has lost entries is stale too.
-        _ if rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
+        _ if is_gone && rows.iter().any(|other| other.entry.replaces(&row.entry)) => (
             format!("member being replaced: {member} has lost its data, and leaves when its successor has caught up"),
             Remedy::REJOIN,
         ),
@@ -503,11 +506,11 @@ mod tests {
     fn started_voters_without_a_zone_cause_a_warning() {
         let client_urls = ["http://here"];
         let silent =
-            MemberList { members: vec![voter(1, "", &[]), voter(2, "", &[]), voter(3, "", &[])], is_joint: false };
+            MemberList { members: vec![voter(1, "", &[]), voter(2, "", &[]), voter(3, "", &[])], joint_voters: None };
         assert_eq!(zone_warnings(&silent), Vec::<String>::new());
         let one = MemberList {
             members: vec![voter(1, "a", &client_urls), voter(2, "", &client_urls), voter(3, "", &[])],
-            is_joint: false,
+            joint_voters: None,
         };
         let warnings = zone_warnings(&one);
         assert!(warnings.len() == 1 && warnings[0].starts_with("voters without zone: 1 of 3 (n2)"), "{warnings:?}");
@@ -517,7 +520,7 @@ mod tests {
     fn warning_about_zones_names_the_remedy() {
         let warnings = |zones: &[&str]| {
             let voters = zones.iter().zip(1..).map(|(zone, id)| voter(id, zone, &["http://here"]));
-            zone_warnings(&MemberList { members: voters.collect(), is_joint: false })
+            zone_warnings(&MemberList { members: voters.collect(), joint_voters: None })
         };
         for two in [["a", "b"], ["a", "a"]] {
             let found = warnings(&two);
@@ -529,9 +532,17 @@ mod tests {
     }
 
     #[test]
+    fn learner_beside_two_voters_should_be_promoted() {
+        let mut members = MemberList { members: (1..=3).map(|id| voter(id, "a", &[])).collect(), joint_voters: None };
+        members.members[2].is_voter = false;
+        assert!(zone_warnings(&members)[0].ends_with(&format!("member promote {}`", MemberId(3))));
+    }
+
+    #[test]
     fn swap_of_voters_within_a_zone_causes_no_warning() {
         let voters = ["a", "a", "b", "c"].iter().zip(1..).map(|(zone, id)| voter(id, zone, &["http://here"]));
-        assert_eq!(zone_warnings(&MemberList { members: voters.collect(), is_joint: true }), Vec::<String>::new());
+        let joint_voters = Some([[1, 3, 4], [2, 3, 4]].map(|set| set.map(MemberId).into()).into());
+        assert_eq!(zone_warnings(&MemberList { members: voters.collect(), joint_voters }), Vec::<String>::new());
     }
 
     fn row(entry: MemberEntry, state: &str, lag_entries: u64) -> TopologyMember {
@@ -559,6 +570,8 @@ mod tests {
         let rows = [row(old, STALE_DISK, 0), row(new, "ok", 0)];
         let remedies = [&rows[..1], &rows].map(|rows| health_warning(&rows[0], rows).unwrap().1);
         assert_eq!(remedies, [Remedy::STALE_DISK, Remedy::REJOIN]);
+        let running = row(rows[0].entry.clone(), READ_STALLED, 0);
+        assert!(health_warning(&running, &rows).unwrap().0.ends_with(READ_STALLED));
     }
 
     #[test]
@@ -569,7 +582,7 @@ mod tests {
 
     #[test]
     fn running_member_that_others_cannot_reach_causes_a_warning() {
-        let members = MemberList { members: (1..=4).map(|id| voter(id, "a", &[])).collect(), is_joint: false };
+        let members = MemberList { members: (1..=4).map(|id| voter(id, "a", &[])).collect(), joint_voters: None };
         let answer = |unreachable: &[u64]| {
             Some(peer::HelloResponse { unreachable: unreachable.to_vec(), ..peer::HelloResponse::default() })
         };
@@ -581,8 +594,8 @@ mod tests {
 
     #[test]
     fn stopped_member_behind_the_log_of_the_witness_causes_a_warning() {
-        let mut members = MemberList { members: (1..=3).map(|id| voter(id, "a", &[])).collect(), is_joint: false };
-        members.members[2].member.role = crate::types::MemberRole::Witness;
+        let mut members = MemberList { members: (1..=3).map(|id| voter(id, "a", &[])).collect(), joint_voters: None };
+        members.members[2].member.role = MemberRole::Witness;
         let answer = |witness_purged_index| Some(peer::HelloResponse { witness_purged_index, ..Default::default() });
         let warnings = |last| witness_log_warnings(&members, &[answer(0), None, answer(50)], |_| last);
         assert!(warnings(Some(49))[0].text.contains("purged entries that n2 lacks"));

@@ -58,7 +58,7 @@ mod tests {
 
     /// Member 9 is to replace `old` at the URL `a`.
     fn replace(members: &[MemberEntry], old: u64) -> Result<Option<ChangeMembers<u64, Member>>, MemberChangeError> {
-        let members = MemberList { members: members.to_vec(), is_joint: false };
+        let members = MemberList { members: members.to_vec(), joint_voters: None };
         add_successor(&members, MemberId(old), MemberId(9), vec!["a".to_owned()])
     }
 
@@ -72,7 +72,7 @@ mod tests {
         let (old, other, successor) = (entry(1, "a", "voter"), entry(2, "b", "voter"), entry(9, "a", "pending, new"));
         let kept = ChangeMembers::SetNodes(BTreeMap::from([(1, old.member.clone())]));
         assert_eq!(replace(&[old.clone(), other.clone()], 1), Ok(with_successor(kept, "pending, new")));
-        let members = MemberList { members: vec![old, other, successor.clone()], is_joint: false };
+        let members = MemberList { members: vec![old, other, successor.clone()], joint_voters: None };
         assert_eq!(replace(&members.members, 1), Ok(None), "a repeated request");
         assert_eq!(replaced_voters(&members, &[&successor]), BTreeSet::from([1]));
         assert!(replaced_voters(&members, &[&entry(4, "d", "pending")]).is_empty());

@@ -67,8 +67,17 @@ impl MemberEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberList {
     pub members: Vec<MemberEntry>,
-    /// In a joint configuration, which needs quorums of both old and new voters.
-    pub is_joint: bool,
+    /// The old and the new voters of a joint configuration, which needs a quorum of each.
+    pub joint_voters: Option<Vec<BTreeSet<MemberId>>>,
+}
+
+/// A zone whose loss leaves no quorum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CriticalZone {
+    pub name: String,
+    /// It has this many of `all_voters`.
+    pub voters: usize,
+    pub all_voters: usize,
 }
 
 impl MemberList {
@@ -79,7 +88,7 @@ impl MemberList {
             member: member.clone(),
             is_voter: voters.contains(id),
         });
-        Self { members: members.collect(), is_joint: is_joint(membership) }
+        Self { members: members.collect(), joint_voters: is_joint(membership).then(|| voter_sets(membership)) }
     }
 
     /// From the last applied membership entry.
@@ -90,7 +99,9 @@ impl MemberList {
             member: member_from_wire(info.clone()),
             is_voter: votes(info.id),
         };
-        Self { members: wire.members.iter().map(view).collect(), is_joint: wire.configs.len() > 1 }
+        let sets = wire.configs.iter().map(|set| set.member_ids.iter().copied().map(MemberId).collect());
+        let joint_voters = (sets.len() > 1).then(|| sets.collect());
+        Self { members: wire.members.iter().map(view).collect(), joint_voters }
     }
 
     /// The members that Raft uses after a start: those of the newest entry, even if it is not applied yet.
@@ -149,21 +160,21 @@ impl MemberList {
         self.members.iter().map(|view| (view.id.0, view.member.name.clone())).collect()
     }
 
-    /// Members without a zone count as a zone each, named by id.
-    pub fn voters_by_zone(&self) -> BTreeMap<String, usize> {
-        let mut zones = BTreeMap::new();
-        for voter in self.voters() {
-            *zones.entry(zone_of(voter)).or_insert(0) += 1;
-        }
-        zones
+    /// Sorted by name. Members without a zone count as a zone each, named by id.
+    pub fn quorum_critical_zones(&self) -> Vec<CriticalZone> {
+        let sets = self.joint_voters.clone().unwrap_or_else(|| vec![self.voters().map(|voter| voter.id).collect()]);
+        let critical = |name: String| {
+            sets.iter().find_map(|set| {
+                let voters = self.voters().filter(|voter| set.contains(&voter.id) && zone_of(voter) == name).count();
+                (2 * voters >= set.len()).then(|| CriticalZone { name: name.clone(), voters, all_voters: set.len() })
+            })
+        };
+        self.voters().map(zone_of).collect::<BTreeSet<_>>().into_iter().filter_map(critical).collect()
     }
+}
 
-    /// Zones whose loss leaves no quorum, with their number of voters.
-    pub fn quorum_critical_zones(&self) -> Vec<(String, usize)> {
-        let voters = self.voters().count();
-        let quorum = voters / 2 + 1;
-        self.voters_by_zone().into_iter().filter(|(_, inside)| voters - inside < quorum).collect()
-    }
+fn voter_sets(membership: &OpenraftMembership) -> Vec<BTreeSet<MemberId>> {
+    membership.get_joint_config().iter().map(|set| set.iter().copied().map(MemberId).collect()).collect()
 }
 
 /// The member's zone, or a unique name if it has none.
@@ -251,10 +262,7 @@ impl Replica {
 
     /// The voter sets: one, or two in a joint configuration. A quorum is a majority of each.
     pub fn voter_sets(&self) -> Vec<BTreeSet<MemberId>> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let sets = metrics.membership_config.membership().get_joint_config().iter();
-        sets.map(|set| set.iter().copied().map(MemberId).collect()).collect()
+        voter_sets(self.raft.server_metrics().borrow_watched().membership_config.membership())
     }
 
     pub fn has_member(&self, id: MemberId) -> bool {
@@ -504,7 +512,7 @@ mod tests {
             member: Member { zone: (*zone).to_owned(), ..Member::default() },
             is_voter: true,
         });
-        MemberList { members: members.collect(), is_joint: false }
+        MemberList { members: members.collect(), joint_voters: None }
     }
 
     #[test]
@@ -596,6 +604,22 @@ mod tests {
         assert_eq!(lack(["a", "b", "c"]), MemberChangeError::UnhealthyCluster);
     }
 
+    fn critical(name: &str, voters: usize, all_voters: usize) -> CriticalZone {
+        CriticalZone { name: name.to_owned(), voters, all_voters }
+    }
+
+    #[test]
+    fn joint_configuration_counts_old_and_new_voters_apart() {
+        let zones = |sets: [[u64; 3]; 2]| {
+            let joint_voters = Some(sets.map(|set| set.map(MemberId).into()).into());
+            MemberList { joint_voters, ..layout(&["a", "a", "b", "c"]) }.quorum_critical_zones()
+        };
+        assert_eq!(zones([[1, 3, 4], [2, 3, 4]]), []);
+        for sets in [[[1, 3, 4], [1, 2, 4]], [[1, 2, 4], [1, 3, 4]], [[1, 2, 3], [1, 2, 4]]] {
+            assert_eq!(zones(sets), [critical("a", 2, 3)]);
+        }
+    }
+
     #[test]
     fn balanced_zones_are_not_quorum_critical() {
         assert_eq!(layout(&["a", "b", "c"]).quorum_critical_zones(), vec![]);
@@ -604,14 +628,14 @@ mod tests {
 
     #[test]
     fn quorum_critical_zone_is_found() {
-        assert_eq!(layout(&["a", "a", "b"]).quorum_critical_zones(), vec![("a".to_owned(), 2)]);
+        assert_eq!(layout(&["a", "a", "b"]).quorum_critical_zones(), [critical("a", 2, 3)]);
         // Without two of four voters, there is no quorum.
-        assert_eq!(layout(&["a", "a", "b", "c"]).quorum_critical_zones(), vec![("a".to_owned(), 2)]);
+        assert_eq!(layout(&["a", "a", "b", "c"]).quorum_critical_zones(), [critical("a", 2, 4)]);
     }
 
     #[test]
     fn members_without_a_zone_count_as_separate_zones() {
         assert_eq!(layout(&["", "", ""]).quorum_critical_zones(), vec![]);
-        assert_eq!(layout(&[""]).quorum_critical_zones(), vec![("(none:1)".to_owned(), 1)]);
+        assert_eq!(layout(&[""]).quorum_critical_zones(), [critical("(none:1)", 1, 1)]);
     }
 }

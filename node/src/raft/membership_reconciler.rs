@@ -61,7 +61,7 @@ pub enum PendingMemberChange {
 }
 
 fn pending_change(members: &MemberList) -> Option<PendingMemberChange> {
-    if members.is_joint {
+    if members.joint_voters.is_some() {
         return Some(PendingMemberChange::Joint);
     }
     let joining: Vec<MemberId> =
@@ -182,9 +182,10 @@ mod tests {
 
     #[test]
     fn joint_configuration_is_completed_before_promotions() {
-        let mut members = MemberList { members: vec![joining(4)], is_joint: true };
+        let joint_voters = Some(vec![[MemberId(1)].into(), [MemberId(2)].into()]);
+        let mut members = MemberList { members: vec![joining(4)], joint_voters };
         assert_eq!(pending_change(&members), Some(PendingMemberChange::Joint));
-        members.is_joint = false;
+        members.joint_voters = None;
         assert_eq!(pending_change(&members), Some(PendingMemberChange::PendingVoters(vec![MemberId(4)])));
         members.members[0].is_voter = true;
         assert_eq!(pending_change(&members), None);

@@ -81,7 +81,7 @@ pub use entry_copies::{EntryCopy, is_uncommitted};
 pub use entry_repair::salvage_wanted;
 pub use fsync_monitor::FsyncMonitor;
 pub use leadership::{Leadership, is_quorum};
-pub use membership::{MemberChange, MemberChangeError, MemberEntry, MemberList};
+pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use membership_reconciler::PendingMemberChange;
 pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
 pub use purge_hold::PurgeHold;

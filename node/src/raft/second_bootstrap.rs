@@ -72,7 +72,7 @@ mod tests {
         let peers = PeerPool::in_memory();
         peers.acknowledged().set_history_id(OWN);
         let voter = |id| MemberEntry { id: MemberId(id), member: Member::default(), is_voter: true };
-        let members = MemberList { members: (1..=voters).map(voter).collect(), is_joint: false };
+        let members = MemberList { members: (1..=voters).map(voter).collect(), joint_voters: None };
         peers.check_bootstrapped_once(&members, answers).is_err()
     }
 

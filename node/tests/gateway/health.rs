@@ -146,3 +146,17 @@ async fn grpc_reflection_lists_services() {
     assert!(found, "{answer:?}");
     server.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_reflection_ends_its_stream_at_a_large_request() {
+    let server = server::start().await;
+    let mut client = v1::server_reflection_client::ServerReflectionClient::new(channel(&server));
+    let requests = [4000, 5000, 0].map(|bytes| {
+        let list = v1::server_reflection_request::MessageRequest::ListServices(String::new());
+        v1::ServerReflectionRequest { host: "h".repeat(bytes), message_request: Some(list) }
+    });
+    let answers = client.server_reflection_info(futures::stream::iter(requests)).await.unwrap().into_inner();
+    let answered = answers.filter_map(async |answer| answer.ok()).map(|answer| answer.valid_host.len());
+    assert_eq!(answered.collect::<Vec<_>>().await, [4000]);
+    server.node.stop().await;
+}

@@ -54,7 +54,7 @@ pub(super) async fn wait_within(
 }
 
 pub(super) fn has_stable_voters(members: &MemberList, voters: usize) -> bool {
-    !members.is_joint && members.voters().count() == voters
+    members.joint_voters.is_none() && members.voters().count() == voters
 }
 
 /// The leader loses power when a follower has the joint configuration. The next leader must complete the change.
@@ -69,7 +69,9 @@ pub async fn interrupted_membership_change(trace: Trace) {
     let others =
         move |cluster: &SimCluster| (0..cluster.len()).filter(move |index| *index != leader).collect::<Vec<_>>();
     wait_for(&cluster, "a joint configuration at a follower", |cluster| {
-        others(cluster).into_iter().any(|index| cluster.members(index).is_some_and(|members| members.is_joint))
+        others(cluster)
+            .into_iter()
+            .any(|index| cluster.members(index).is_some_and(|members| members.joint_voters.is_some()))
     })
     .await;
     trace.log("a follower knows the joint configuration");

@@ -357,7 +357,8 @@ impl Testbed for SimTestbed {
 
     fn is_membership_stable(&self) -> BoxFuture<'_, bool> {
         let known = self.cluster.leader().and_then(|leader| self.cluster.stable_members(leader));
-        let votes = known.is_some_and(|known| !known.is_joint && known.voters().count() == self.member_indexes().len());
+        let votes = known
+            .is_some_and(|known| known.joint_voters.is_none() && known.voters().count() == self.member_indexes().len());
         Box::pin(async move { votes })
     }
 

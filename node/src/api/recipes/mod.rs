@@ -136,7 +136,7 @@ impl LockRecipe {
             () = sleep_until_deadline(deadline) => answered.close(),
         }
         // Either the task has sent its result by now, or it deletes the key.
-        answered.try_recv().unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")))
+        answered.try_recv().unwrap_or_else(|_| Err(rt::deadline_exceeded()))
     }
 
     async fn run(

@@ -17,7 +17,7 @@ use super::connections::{Call, CallMemory};
 use super::partial::{IncomingMessage, PartialMessages};
 use super::run_queue::RunQueue;
 use super::server_connection::ConnectionInfo;
-use super::{Handler, PROXIED_CALL, handler, is_grpc, timeout_of};
+use super::{Handler, PROXIED_CALL, deadline_exceeded, handler, is_grpc, timeout_of};
 use crate::rt;
 
 /// Approximate memory of a header besides its name and value.
@@ -109,8 +109,7 @@ impl Future for ResponseFuture {
             (Poll::Pending, None) => return Poll::Pending,
             (Poll::Pending, Some(timeout)) => {
                 ready!(timeout.poll(context));
-                // As grpc-go.
-                Status::deadline_exceeded("context deadline exceeded").into_http()
+                deadline_exceeded().into_http()
             }
         };
         this.call.set_under_way();

@@ -9,6 +9,11 @@ pub fn timeout_of(headers: &http::HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(TIMEOUT_HEADER)?.as_bytes())
 }
 
+/// The status at the end of that timeout, as in grpc-go.
+pub fn deadline_exceeded() -> tonic::Status {
+    tonic::Status::deadline_exceeded("context deadline exceeded")
+}
+
 /// Parses up to eight digits and a unit. `None` if invalid.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;

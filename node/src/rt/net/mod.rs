@@ -109,7 +109,7 @@ mod grpc_timeout;
 mod handler;
 mod log_limit;
 mod tls;
-pub use grpc_timeout::{TIMEOUT_HEADER, parse_timeout, timeout_of};
+pub use grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, timeout_of};
 pub use handler::{Handler, is_grpc};
 pub use log_limit::{KeyedLogLimit, LogLimit};
 pub use tls::{PeerTls, ServerTls, ServerTlsConfig};
