@@ -44,5 +44,3 @@ pub mod tls;
 pub mod types;
 pub mod wal;
 pub mod watch;
-
-pub use admission::P0_IDLE_TIME;

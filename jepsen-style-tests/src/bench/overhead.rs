@@ -1,9 +1,7 @@
-//! What the archive, the audit, idempotency keys, a large state and long log entries cost clients.
+//! What the archive, the audit, idempotency keys and a large state cost clients.
 //!
 //! The cost is smaller than the difference between two equal runs. So this takes many short pairs of runs, one with the
 //! feature and one without, and reports the geometric mean of their ratios with its confidence interval.
-
-mod long_entries;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -59,13 +57,13 @@ pub struct OverheadArgs {
     /// For the audit: at the end, time a whole one at the pace of the daily one; 10 GiB take hours
     #[arg(long)]
     whole: bool,
-    /// For growth and long entries: keys in the large state
+    /// For growth: keys in the large state
     #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u32).range(i64::from(KEYS)..=100_000_000))]
     keys: u32,
-    /// For growth and long entries: size of the values
+    /// For growth: size of the values
     #[arg(long, default_value_t = VALUE_BYTES, value_parser = value_parser!(u32).range(1..=BALLAST_BYTES as i64))]
     value_bytes: u32,
-    /// For growth and long entries: compact history that is older
+    /// For growth: compact history that is older
     #[arg(long, default_value_t = 3600, value_parser = value_parser!(u32).range(1..))]
     retention_seconds: u32,
     #[command(flatten)]
@@ -82,8 +80,6 @@ enum Feature {
     IdempotencyKeys,
     /// A state with many keys, against one with 10,000
     Growth,
-    /// On a state with many keys, against the short entries beside writes of P0
-    LongEntries,
 }
 
 /// The runs of one workload.
@@ -97,10 +93,6 @@ struct Pairs {
 impl Pairs {
     fn new(case: BenchCase) -> Self {
         Self { case, without: Vec::new(), with: Vec::new() }
-    }
-
-    fn push(&mut self, has_feature: bool, run: Measured) {
-        if has_feature { &mut self.with } else { &mut self.without }.push(run);
     }
 
     fn ratio(&self, value: fn(&Measured) -> f64) -> String {
@@ -126,19 +118,16 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
         Feature::Audit => "audit-overhead",
         Feature::IdempotencyKeys => "keys-overhead",
         Feature::Growth => "growth-overhead",
-        Feature::LongEntries => "long-entries",
     };
     let output = BenchOutput::open(&args.setup, section)?;
     let folder = create_data_folder(&args.setup)?;
-    let is_large = matches!(args.feature, Feature::Growth | Feature::LongEntries);
-    let dataset = Dataset::new(KEYS, if is_large { args.value_bytes } else { VALUE_BYTES }, args.setup.seed);
+    let dataset = Dataset::new(KEYS, VALUE_BYTES, args.setup.seed);
     let mut bench = Overhead { args, dataset, folder: folder.path(), ports: Ports::new() };
     let (all, text) = match bench.args.feature {
         Feature::Archive => bench.archive().await?,
         Feature::Audit => bench.audit().await?,
         Feature::IdempotencyKeys => bench.idempotency_keys().await?,
         Feature::Growth => bench.growth().await?,
-        Feature::LongEntries => bench.long_entries().await?,
     };
     output.write(&text, &all)?;
     Ok(all.iter().flat_map(|pairs| pairs.with.iter().chain(&pairs.without)).map(Measured::error_count).sum())
@@ -172,7 +161,7 @@ impl Overhead<'_> {
         for round in 0..self.args.pairs {
             for at in target_order(2, round) {
                 let measured = self.run(&clusters[at], PUTS, round).await?;
-                pairs.push(at == 1, measured);
+                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
             }
         }
         let (client, url) = connect(&clusters[1]).await?;
@@ -216,7 +205,7 @@ impl Overhead<'_> {
             for round in first_round..first_round + self.args.pairs {
                 for at in target_order(2, round) {
                     let load = BenchLoad { is_keyed: at == 1, ..self.load(&cluster, pairs.case, round).await? };
-                    pairs.push(load.is_keyed, run_and_log(load).await?);
+                    if load.is_keyed { &mut pairs.with } else { &mut pairs.without }.push(run_and_log(load).await?);
                 }
             }
         }
@@ -226,10 +215,15 @@ impl Overhead<'_> {
 
     /// Two clusters. The idle one is stopped, so that its compactions do not run during the turn of the other.
     async fn growth(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
-        let OverheadArgs { keys, value_bytes, .. } = self.args;
-        let small = self.start("small", &self.growth_flags()).await?;
-        let (large, many) = self.start_large().await?;
-        let (mut clusters, few) = ([small, large], Arc::clone(&self.dataset));
+        let OverheadArgs { keys, value_bytes, retention_seconds, .. } = self.args;
+        let [few, many] = [KEYS, keys].map(|keys| Dataset::new(keys, value_bytes, self.args.setup.seed));
+        self.dataset = Arc::clone(&few);
+        let flags = large_state_flags((u64::from(keys) * u64::from(value_bytes)) >> 20);
+        let flags = format!("{flags} --auto-compaction-retention={retention_seconds}s");
+        let mut clusters = [self.start("small", &flags).await?, self.start("large", &flags).await?];
+        let (client, url) = connect(&clusters[1]).await?;
+        let puts = many.scattered().map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
+        fill(&client, puts).await.map_err(|error| failed("fill", &url, error))?;
         let (both, growing) = ([BenchWorkload::Put, BenchWorkload::Get], many.growing());
         let parts = [
             (format!("use {keys} of {keys} keys"), [&few, &many], &both[..]),
@@ -251,22 +245,6 @@ impl Overhead<'_> {
         Ok((all, text))
     }
 
-    /// Returns the cluster and all of its keys.
-    async fn start_large(&mut self) -> Result<(BenchCluster, Arc<Dataset>), BenchError> {
-        let many = Dataset::new(self.args.keys, self.args.value_bytes, self.args.setup.seed);
-        let cluster = self.start("large", &self.growth_flags()).await?;
-        let (client, url) = connect(&cluster).await?;
-        let puts = many.scattered().map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
-        fill(&client, puts).await.map_err(|error| failed("fill", &url, error))?;
-        Ok((cluster, many))
-    }
-
-    fn growth_flags(&self) -> String {
-        let OverheadArgs { keys, value_bytes, retention_seconds, .. } = self.args;
-        let flags = large_state_flags((u64::from(keys) * u64::from(value_bytes)) >> 20);
-        format!("{flags} --auto-compaction-retention={retention_seconds}s")
-    }
-
     async fn take_turns(
         &self,
         clusters: &mut [BenchCluster; 2],
@@ -281,7 +259,7 @@ impl Overhead<'_> {
                 clusters[at].resume().await?;
                 let load = self.load(&clusters[at], pairs.case, round).await?;
                 let measured = run_and_log(BenchLoad { dataset: Arc::clone(datasets[at]), ..load }).await?;
-                pairs.push(at == 1, measured);
+                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use holdfast_client::proto::v1::inject_fault_request::Fault;
-use holdfast_client::{Client, Priority, Put, Txn};
+use holdfast_client::{Client, Put, Txn};
 use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
@@ -94,22 +94,6 @@ pub async fn slower_follower() {
         lags.push(status.raft_index.saturating_sub(status.raft_applied_index));
     }
     assert!(lags[30..].iter().any(|lag| *lag <= 4), "the follower stays behind: {lags:?}");
-}
-
-/// One follower gets a write of P0, and the other learns of it from the leader.
-pub async fn long_entries() {
-    let cluster = started(&ProcessClusterSpec::holdfast(3)).await;
-    cluster.move_leader(0).await;
-    let client = |node| cluster.client_of(node, WAIT_TIMEOUT);
-    for (priority, expected) in [(Priority::P1, 1.0), (Priority::P0, 0.0)] {
-        until(WAIT_TIMEOUT, "the size of entries on all members", || async {
-            client(1).with_priority(priority).put("k", "").await.map_err(|error| error.to_string())?;
-            client(2).put("k", "").await.map_err(|error| error.to_string())?;
-            let allowed = [0, 1, 2].map(|node| metric(&cluster, node, "holdfast_long_entries_allowed"));
-            if allowed == [expected; 3] { Ok(()) } else { Err(format!("{allowed:?}")) }
-        })
-        .await;
-    }
 }
 
 /// Creates 100 keys, and returns a write that compares them.

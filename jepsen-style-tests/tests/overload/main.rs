@@ -107,8 +107,3 @@ async fn short_timeouts_do_not_fill_the_log() {
 async fn leader_waits_for_a_slower_follower() {
     floods::slower_follower().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn entries_are_long_until_any_member_gets_a_write_of_p0() {
-    floods::long_entries().await;
-}

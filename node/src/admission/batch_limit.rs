@@ -5,9 +5,6 @@
 //! bandwidth-delay product of BBR (Cardwell et al., 2016), with apply as the bottleneck. A slow disk or a far zone
 //! raises the limit, because all writes of an entry share its sync and its round trip.
 //!
-//! Short entries only help P0, and their syncs and messages cost a fifth of the rate if apply must read files. So
-//! entries are longer while the leader gets no writes of P0.
-//!
 //! The cost of a sudden flood is not known before its first writes are applied. So the limit is at most twice what
 //! recent entries have used, as in TCP's slow start with window validation (RFC 7661).
 
@@ -20,11 +17,6 @@ use crate::rt::{self, Instant};
 
 /// An entry may take this long in apply, however fast commits are. The fixed cost of shorter ones lowers throughput.
 const APPLY_TIME_MIN: Duration = Duration::from_millis(2);
-/// After this time without writes of P0, an entry may take `LONG_ENTRY_TIME` in apply.
-pub const P0_IDLE_TIME: Duration = Duration::from_secs(30);
-const LONG_ENTRY_TIME: Duration = Duration::from_millis(8);
-/// More would save little, and would let more writes of a sudden flood into the log.
-const LONG_ENTRY_COMMANDS_MAX: f64 = 128.0;
 /// Callers get their outcomes at the end of a group of entries, so a group may take only this long in apply.
 const GROUP_TIME_MAX: Duration = Duration::from_millis(1);
 /// The limit that a slow start begins with is that for this cost, and at least [`LIMIT_INITIAL_MIN`].
@@ -43,14 +35,6 @@ const DECAY: f64 = 7.0 / 8.0;
 #[derive(Clone, Debug, Default)]
 pub struct BatchLimit(Arc<Mutex<Averages>>);
 
-/// What the leader sends to the other members, so that they size their batches like its entries.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct EntrySizing {
-    /// The average.
-    pub commit_time: Duration,
-    pub allows_long_entries: bool,
-}
-
 #[derive(Debug, Default)]
 struct Averages {
     /// Decaying sums over the last steps of apply.
@@ -63,10 +47,7 @@ struct Averages {
     /// Of one command, in each of the last steps.
     last_costs: [Duration; 3],
     last_step: Option<Instant>,
-    last_urgent: Option<Instant>,
-    sizing: EntrySizing,
-    /// When a follower got `sizing`. `None` on the leader.
-    sizing_received: Option<Instant>,
+    commit_time: Duration,
     /// To the leader.
     round_trip: Duration,
 }
@@ -105,21 +86,18 @@ impl BatchLimit {
 
     /// On the leader: from the proposal of an entry to its commit.
     pub fn record_commit(&self, time: Duration) {
-        self.0.lock().record_commit(time, rt::now());
+        self.0.lock().record_commit(time);
     }
 
-    /// For a batch of P0 that is proposed now.
-    pub fn record_urgent(&self) {
-        self.0.lock().record_urgent(rt::now());
-    }
-
-    pub fn sizing(&self) -> EntrySizing {
-        self.0.lock().sizing
+    /// The leader's average, which it sends to the other members.
+    pub fn commit_time(&self) -> Duration {
+        self.0.lock().commit_time
     }
 
     /// On a follower, after a response of the leader. `round_trip` is without the time that the leader took.
-    pub fn record_forward(&self, sizing: EntrySizing, round_trip: Duration) {
-        self.0.lock().record_forward(sizing, round_trip, rt::now());
+    pub fn record_forward(&self, commit_time: Duration, round_trip: Duration) {
+        let mut averages = self.0.lock();
+        (averages.commit_time, averages.round_trip) = (commit_time, average(averages.round_trip, round_trip));
     }
 
     /// Full batches that keep apply busy. A far follower needs more of them. Larger ones would delay P0 on all members.
@@ -140,29 +118,18 @@ fn average(past: Duration, sample: Duration) -> Duration {
 
 impl Averages {
     fn budget_s(&self) -> f64 {
-        (self.sizing.commit_time / 2).max(APPLY_TIME_MIN).as_secs_f64()
-    }
-
-    /// The time of a full entry in apply.
-    fn entry_s(&self) -> f64 {
-        if !self.sizing.allows_long_entries || self.whole_apply_s == 0.0 {
-            return self.budget_s();
-        }
-        // By their whole time, because `apply_s` would let four writes of any cost into a long entry.
-        let commands = LONG_ENTRY_TIME.as_secs_f64() * self.commands / self.whole_apply_s;
-        self.budget_s().max(commands.min(LONG_ENTRY_COMMANDS_MAX) * self.apply_s / self.commands)
+        (self.commit_time / 2).max(APPLY_TIME_MIN).as_secs_f64()
     }
 
     fn batches_in_flight(&self) -> usize {
-        let entry_s = self.entry_s();
-        let on_the_way = (self.round_trip.as_secs_f64() / entry_s) as usize;
-        let on_the_leader = (2.0 * self.sizing.commit_time.as_secs_f64() / entry_s).round() as usize;
+        let on_the_way = (self.round_trip.as_secs_f64() / self.budget_s()) as usize;
+        let on_the_leader = (2.0 * self.commit_time.as_secs_f64() / self.budget_s()).round() as usize;
         (on_the_leader.max(BATCHES_IN_FLIGHT_MIN) + on_the_way).min(BATCHES_IN_FLIGHT_MAX)
     }
 
     fn limit(&self, now: Instant) -> usize {
         let initial = ((self.budget_s() / COST_ASSUMED.as_secs_f64()) as usize).max(LIMIT_INITIAL_MIN);
-        self.commands_in(self.entry_s()).min(initial.max((2.0 * self.used(now)) as usize))
+        self.commands_in(self.budget_s()).min(initial.max((2.0 * self.used(now)) as usize))
     }
 
     /// The commands that take this long in apply, at least one.
@@ -176,8 +143,7 @@ impl Averages {
 
     /// The largest recent step, or 0 after a calm time.
     fn used(&self, now: Instant) -> f64 {
-        let is_busy =
-            self.last_step.is_some_and(|last_step| now - last_step <= CALM_TIME + 2 * self.sizing.commit_time);
+        let is_busy = self.last_step.is_some_and(|last_step| now - last_step <= CALM_TIME + 2 * self.commit_time);
         if is_busy { self.largest_step } else { 0.0 }
     }
 
@@ -194,27 +160,10 @@ impl Averages {
         self.last_costs.rotate_right(1);
         self.last_costs[0] = time.div_f64(commands as f64);
         self.last_step = Some(now);
-        // A follower that applies faster than the leader waits for no response, and would miss the end of long entries.
-        self.sizing.allows_long_entries &= self.sizing_received.is_none_or(|at| now - at <= CALM_TIME);
     }
 
-    fn record_commit(&mut self, time: Duration, now: Instant) {
-        let allows_long_entries = self.last_urgent.is_none_or(|at| now - at >= P0_IDLE_TIME);
-        self.sizing = EntrySizing { commit_time: average(self.sizing.commit_time, time), allows_long_entries };
-        (self.sizing_received, self.round_trip) = (None, Duration::ZERO);
-    }
-
-    fn record_forward(&mut self, sizing: EntrySizing, round_trip: Duration, now: Instant) {
-        // In case this member becomes the leader. One without a commit has not decided yet.
-        if !sizing.allows_long_entries && !sizing.commit_time.is_zero() {
-            self.last_urgent = Some(now);
-        }
-        (self.sizing, self.sizing_received) = (sizing, Some(now));
-        self.round_trip = average(self.round_trip, round_trip);
-    }
-
-    fn record_urgent(&mut self, now: Instant) {
-        (self.last_urgent, self.sizing.allows_long_entries) = (Some(now), false);
+    fn record_commit(&mut self, time: Duration) {
+        (self.commit_time, self.round_trip) = (average(self.commit_time, time), Duration::ZERO);
     }
 }
 
@@ -224,16 +173,12 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Entries that are as large as the limit allows, beside writes of P0. Returns the limit after them.
+    /// Entries that are as large as the limit allows. Returns the limit after them.
     fn run(averages: &mut Averages, entries: usize, commit_time: Duration, cost: Duration) -> usize {
-        averages.record_urgent(rt::now());
-        run_at(rt::now(), averages, entries, commit_time, cost)
-    }
-
-    fn run_at(now: Instant, averages: &mut Averages, entries: usize, commit_time: Duration, cost: Duration) -> usize {
+        let now = rt::now();
         for _ in 0..entries {
             let commands = averages.limit(now);
-            averages.record_commit(commit_time, now);
+            averages.record_commit(commit_time);
             averages.record_apply(commands, cost * commands as u32, now);
         }
         averages.limit(now)
@@ -272,8 +217,7 @@ mod tests {
     #[test]
     fn far_follower_has_a_round_trip_of_batches_in_flight() {
         let limit = BatchLimit::default();
-        let sizing = EntrySizing { commit_time: 2 * MS, allows_long_entries: false };
-        (0..100).for_each(|_| limit.record_forward(sizing, 81 * MS));
+        (0..100).for_each(|_| limit.record_forward(2 * MS, 81 * MS));
         assert_eq!(limit.batches_in_flight(), 42);
         limit.record_commit(2 * MS);
         assert_eq!(limit.batches_in_flight(), 2, "as the leader");
@@ -293,48 +237,5 @@ mod tests {
         let mut averages = Averages::default();
         (0..100).for_each(|_| averages.record_apply(1, MS / 100, rt::now()));
         assert_eq!([0, 1, 1, 4].map(|entries| run(&mut averages, entries, 2 * MS, MS / 100)), [4, 8, 16, 200]);
-    }
-
-    #[test]
-    fn long_entries_change_nothing_for_cheap_or_very_costly_writes() {
-        let limit = |cost| run_at(rt::now(), &mut Averages::default(), 100, 2 * MS, cost);
-        assert_eq!([MS / 100, MS / 20, MS / 10, MS, 4 * MS, 100 * MS].map(limit), [200, 128, 80, 8, 2, 1]);
-    }
-
-    #[test]
-    fn write_of_p0_shortens_entries_at_once_and_for_a_while() {
-        let (mut averages, start) = (Averages::default(), rt::now());
-        assert_eq!(run_at(start, &mut averages, 100, 2 * MS, MS / 10), 80);
-        averages.record_urgent(start);
-        assert_eq!(averages.limit(start), 20);
-        let limit_after = |time| run_at(start + time, &mut averages, 100, 2 * MS, MS / 10);
-        assert_eq!([P0_IDLE_TIME - MS, P0_IDLE_TIME].map(limit_after), [20, 80]);
-    }
-
-    #[test]
-    fn far_follower_has_fewer_long_batches_in_flight() {
-        let limit = BatchLimit::default();
-        limit.record_apply(100, 10 * MS);
-        let sizing = EntrySizing { commit_time: 2 * MS, allows_long_entries: true };
-        (0..100).for_each(|_| limit.record_forward(sizing, 81 * MS));
-        assert_eq!(limit.batches_in_flight(), 12);
-    }
-
-    #[test]
-    fn follower_without_responses_returns_to_short_batches() {
-        let (mut averages, start) = (Averages::default(), rt::now());
-        averages.record_forward(EntrySizing { commit_time: 2 * MS, allows_long_entries: true }, MS, start);
-        let limit_after = |time| {
-            averages.record_apply(100, 10 * MS, start + time);
-            averages.limit(start + time)
-        };
-        assert_eq!([MS, CALM_TIME + MS].map(limit_after), [80, 20]);
-    }
-
-    #[test]
-    fn new_leader_keeps_the_short_entries_of_the_last() {
-        let (mut averages, now) = (Averages::default(), rt::now());
-        averages.record_forward(EntrySizing { commit_time: 2 * MS, allows_long_entries: false }, MS, now);
-        assert_eq!(run_at(now, &mut averages, 100, 2 * MS, MS / 10), 20);
     }
 }

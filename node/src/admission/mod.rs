@@ -17,7 +17,7 @@ mod tenants;
 mod token_bucket;
 mod write_gate;
 
-pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit, EntrySizing, P0_IDLE_TIME};
+pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
 pub use pacer::Pacer;
 pub use release_allowance::{Hold, ReleaseAllowance};
 pub use tenants::{OverRate, Rates, Tenants};

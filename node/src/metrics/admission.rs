@@ -21,7 +21,6 @@ pub struct AdmissionMetrics {
     /// By priority and reason.
     rejected: [[IntCounter; REASON_NAMES.len()]; 3],
     pub write_limit: IntGauge,
-    pub long_entries: IntGauge,
     pub replays: IntCounter,
     /// By kind of key.
     pub record_bytes: IntGaugeVec,
@@ -43,7 +42,6 @@ impl AdmissionMetrics {
             rejected: Priority::ALL
                 .map(|priority| REASON_NAMES.map(|reason| rejected.with_label_values(&[priority.name(), reason]))),
             write_limit: gauge("holdfast_write_concurrency_limit", "Writes of P1 and P2 that may run at a time."),
-            long_entries: gauge("holdfast_long_entries_allowed", "1 on a leader without recent writes of P0."),
             replays: register(registry, replays),
             record_bytes: gauges("holdfast_idempotency_record_bytes", "Size of the stored outcomes.", "kind"),
             record_bytes_max: gauge("holdfast_idempotency_record_max_bytes", "Limit for each kind of stored outcomes."),

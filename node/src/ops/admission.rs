@@ -184,16 +184,12 @@ impl Ops {
         Ok(!self.auth_cache().is_enabled() || auth::is_permitted(&*self.store().engine().view(), caller, needs)?)
     }
 
-    /// Counts a batch that is proposed now, for the size and spacing of the leader's entries.
+    /// Counts a batch that is proposed now, for the spacing of the leader's entries.
     pub(super) fn record_batch(&self, lane: Lane, commands: usize) {
-        let Admission { batch_limit, pacer, .. } = &self.inner.admission;
-        if lane == Lane::Urgent {
-            batch_limit.record_urgent();
-        }
-        self.state_metrics().admission.long_entries.set(batch_limit.sizing().allows_long_entries.into());
         if !self.replica().is_leader() {
             return;
         }
+        let Admission { batch_limit, pacer, .. } = &self.inner.admission;
         let (cost, apply_wait) = (batch_limit.cost(commands), self.replica().longest_apply_wait());
         match lane {
             Lane::Normal => pacer.lock().record(cost, apply_wait, rt::now()),

@@ -6,7 +6,6 @@ use prost::Message as _;
 
 use super::proposal_queue::{CommandBatch, Lane, ProposalOrigin, ProposalResult};
 use super::{Deadline, Ops, OpsError, WriteDeadlines};
-use crate::admission::EntrySizing;
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 
@@ -50,16 +49,9 @@ impl Ops {
             }
             Err(error) => return Err(error),
         };
-        let EntrySizing { commit_time, allows_long_entries } = self.inner.admission.batch_limit.sizing();
-        let commit_time_us = commit_time.as_micros() as u64;
+        let commit_time_us = self.inner.admission.batch_limit.commit_time().as_micros() as u64;
         let held_us = rt::elapsed_since(received_at).as_micros() as u64;
-        Ok(ProposeResponse {
-            leader_clock_ms: clock.own_ms(),
-            commit_time_us,
-            held_us,
-            allows_long_entries,
-            ..response
-        })
+        Ok(ProposeResponse { leader_clock_ms: clock.own_ms(), commit_time_us, held_us, ..response })
     }
 }
 

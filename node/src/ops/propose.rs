@@ -37,7 +37,7 @@ use super::proposal_queue::{
     command_count,
 };
 use super::{Deadline, Ops, OpsError, WriteDeadlines};
-use crate::admission::{BATCHES_IN_FLIGHT_MIN, EntrySizing};
+use crate::admission::BATCHES_IN_FLIGHT_MIN;
 use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
 use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
@@ -377,7 +377,9 @@ async fn forward(
     let (answer, wait) = match called {
         Some(Ok(Ok(response))) => {
             let response = response.into_inner();
-            record_response(ops, term, &response, rt::elapsed_since(sent_at));
+            ops.clocks().record_leader(term, response.leader_clock_ms);
+            let round_trip = rt::elapsed_since(sent_at).saturating_sub(Duration::from_micros(response.held_us));
+            ops.inner.admission.batch_limit.record_forward(Duration::from_micros(response.commit_time_us), round_trip);
             if response.is_late {
                 return Err(OpsError::DeadlineExceeded);
             }
@@ -406,14 +408,6 @@ async fn forward(
         }
     };
     known_answer(rt::timeout(wait.min(deadline.remaining()), part.outcome()).await.ok(), answer)
-}
-
-/// Takes the leader's clock, and the size of the next batches.
-fn record_response(ops: &Ops, term: u64, response: &peer::ProposeResponse, took: Duration) {
-    let &peer::ProposeResponse { leader_clock_ms, commit_time_us, held_us, allows_long_entries, .. } = response;
-    ops.clocks().record_leader(term, leader_clock_ms);
-    let sizing = EntrySizing { commit_time: Duration::from_micros(commit_time_us), allows_long_entries };
-    ops.inner.admission.batch_limit.record_forward(sizing, took.saturating_sub(Duration::from_micros(held_us)));
 }
 
 /// The leader's answer, unless this member found the outcome itself.
