@@ -525,6 +525,21 @@ fn watch_on_lagging_member_under_many_seeds() {
 }
 
 #[test]
+fn proxied_reads_change_upstream_in_order_under_many_seeds() {
+    under_many_seeds(sim::proxied_reads_change_upstream_in_order);
+}
+
+#[test]
+fn proxied_reads_outlast_their_upstreams_under_many_seeds() {
+    under_many_seeds(sim::proxied_reads_outlast_their_upstreams);
+}
+
+#[test]
+fn proxied_reads_return_in_order_under_many_seeds() {
+    under_many_seeds(sim::proxied_reads_return_in_order);
+}
+
+#[test]
 fn hung_disks_under_many_seeds() {
     under_many_seeds(sim::hung_disk);
 }

@@ -49,6 +49,9 @@ pub struct BenchRun {
     pub measured: Measured,
     /// Resident memory of all members, one warm-up time after the load and before history is compacted.
     pub idle_resident_bytes: u64,
+    /// CPU time of all members for each put, from the end of the load until history is compacted and they are idle.
+    /// `None` without puts, or if they stayed busy.
+    pub cleanup_cpu_us: Option<f64>,
     /// The leader or its term changed, so part of the run is an outage.
     pub leader_changed: bool,
     pub background: BackgroundLoad,
@@ -205,7 +208,8 @@ impl BenchRunner<'_> {
         };
 
         let baseline = CpuBaseline::sample(&idle, &cluster.pids());
-        let measured = load::run(load).await?;
+        let mut measured = load::run(load).await?;
+        let cpu_after_load = proc_stat::cpu(&cluster.pids());
         let background = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
 
         cluster.check()?;
@@ -214,13 +218,17 @@ impl BenchRunner<'_> {
         let kind = cluster.contender.kind;
         tokio::time::sleep(self.plan.warm_up).await;
         let idle_resident_bytes = proc_stat::resident_bytes(&cluster.pids());
-        let mut run = BenchRun { kind, case: *case, round, measured, idle_resident_bytes, leader_changed, background };
+        let mut cleanup_cpu_us = None;
         if kind != BenchKind::Null && case.workload.writes() {
-            if let Some(lost) = lost_writes(run.measured.acknowledged_puts, before.revision, after.revision) {
-                add_errors(&mut run.measured.errors, "lost", lost);
+            if let Some(lost) = lost_writes(measured.acknowledged_puts, before.revision, after.revision) {
+                add_errors(&mut measured.errors, "lost", lost);
             }
-            cluster.compact(after.revision).await?;
+            let cleanup = cluster.compact(after.revision).await?.map(|idle_from| idle_from - cpu_after_load);
+            cleanup_cpu_us = cleanup.map(|cpu| cpu.duration().as_micros() as f64 / measured.acknowledged_puts as f64);
         }
+        let case = *case;
+        let run =
+            BenchRun { kind, case, round, measured, idle_resident_bytes, cleanup_cpu_us, leader_changed, background };
         announce(&run, self.plan.rounds);
         Ok(run)
     }
@@ -267,6 +275,7 @@ impl BenchRun {
             round,
             measured,
             idle_resident_bytes: 0,
+            cleanup_cpu_us: None,
             leader_changed: false,
             background: BackgroundLoad { idle_servers: 0.0, elsewhere: 0.0 },
         }

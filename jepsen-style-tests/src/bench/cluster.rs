@@ -16,6 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::bench::dataset::Dataset;
 use crate::bench::disk_usage::allocated_bytes;
 use crate::bench::error::BenchError;
+use crate::bench::proc_stat::{self, Cpu, IdleDetector};
 use crate::bench::process::{BenchProcess, Ports};
 use crate::bench::target::{BenchKind, BenchNode, BenchTarget};
 
@@ -24,6 +25,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_LIMIT: Duration = Duration::from_secs(300);
 const COMPACTION_LIMIT: Duration = Duration::from_secs(120);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(15);
 pub const CALL_LIMIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Members that were stopped have missed heartbeats, and may elect another leader.
@@ -213,19 +215,28 @@ impl BenchCluster {
         filled.await.unwrap_or_else(|_| Err(self.members[0].failed("fill", "timeout")))
     }
 
-    /// Compacts all history and waits for it, so that each run starts with the same amount of data, and no compaction
-    /// runs during another cluster's turn.
-    pub async fn compact(&self, revision: i64) -> Result<(), BenchError> {
-        if self.contender.kind == BenchKind::Null {
-            return Ok(());
-        }
+    /// Compacts all history, so that each run starts with the same amount of data. Then waits until the members are
+    /// idle, because the response only waits for the GC of one member, and for no rewrite of files.
+    ///
+    /// Returns their CPU counters at the end of that work, or `None` if they stay busy.
+    pub async fn compact(&self, revision: i64) -> Result<Option<Cpu>, BenchError> {
         let member = &self.members[0];
         let request = CompactionRequest { revision, physical: true };
         let mut kv = KvClient::new(member.channel.clone());
         match timeout(COMPACTION_LIMIT, kv.compact(request)).await {
             Ok(answer) => answer.map(|_| ()).map_err(|status| member.failed("compact", describe(&status))),
             Err(_) => Err(member.failed("compact", "timeout")),
+        }?;
+        let (pids, begun) = (self.pids(), Instant::now());
+        let mut detector = IdleDetector::new(proc_stat::cpu(&pids));
+        while begun.elapsed() < IDLE_WAIT_MAX {
+            sleep(IdleDetector::INTERVAL).await;
+            if let Some(idle_from) = detector.sample(proc_stat::cpu(&pids)) {
+                return Ok(Some(idle_from));
+            }
         }
+        eprintln!("bench: {} is still busy after its compaction, which slows its next run", self.contender.label);
+        Ok(None)
     }
 
     /// Values written through one member must be read through every member.

@@ -40,6 +40,35 @@ impl Sum for Cpu {
     }
 }
 
+/// Finds the end of background work, from a sample of the CPU counters every [`Self::INTERVAL`].
+pub struct IdleDetector {
+    last: Cpu,
+    idle_from: Cpu,
+    idle_samples: u32,
+}
+
+impl IdleDetector {
+    pub const INTERVAL: Duration = Duration::from_millis(500);
+    /// In one interval. Heartbeats need less.
+    const IDLE_CPU_MAX: Duration = Duration::from_millis(100);
+    /// Holdfast checks once a second whether GC is due, and the same for the rewrite that follows it.
+    const IDLE_SAMPLES_MIN: u32 = 5;
+
+    pub fn new(now: Cpu) -> Self {
+        Self { last: now, idle_from: now, idle_samples: 0 }
+    }
+
+    /// Once the processes have been idle for long enough, returns their counters from the start of that time.
+    pub fn sample(&mut self, now: Cpu) -> Option<Cpu> {
+        if (now - self.last).duration() > Self::IDLE_CPU_MAX {
+            *self = Self::new(now);
+        } else {
+            (self.last, self.idle_samples) = (now, self.idle_samples + 1);
+        }
+        (self.idle_samples >= Self::IDLE_SAMPLES_MIN).then_some(self.idle_from)
+    }
+}
+
 /// Processes that have exited count as zero.
 pub fn cpu(pids: &[u32]) -> Cpu {
     pids.iter().filter_map(|pid| parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).sum()
@@ -90,6 +119,15 @@ mod tests {
             "42 (a) S 9 (b)) R 1 42 42 0 -1 4194304 100 0 0 0 250 150 7 9 20 0 4 0 1234 5000 60 18446744073709551615";
         assert_eq!(parse_stat(line).map(Cpu::duration), Some(Duration::from_secs(4)));
         assert_eq!(parse_stat("42 (a"), None);
+    }
+
+    #[test]
+    fn pause_between_gc_and_rewrite_is_not_the_end_of_the_work() {
+        let mut detector = IdleDetector::new(Cpu::default());
+        for ticks in [50, 54, 58, 62, 66, 160, 164, 168, 172, 176] {
+            assert_eq!(detector.sample(Cpu { ticks }), None, "{ticks}");
+        }
+        assert_eq!(detector.sample(Cpu { ticks: 180 }), Some(Cpu { ticks: 160 }));
     }
 
     #[test]

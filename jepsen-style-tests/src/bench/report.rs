@@ -64,7 +64,8 @@ fn section(text: &mut String, record: &BenchRecord, workload: BenchWorkload, cas
     let mut details = Table::new(
         ["value", "clients", "server", "op/s by round", "p99.9 ms", "max ms", "server CPU µs/op"]
             .into_iter()
-            .chain(["generator CPU µs/op", "server RSS MiB", "RSS afterwards", "errors", "leader changes"])
+            .chain(["cleanup CPU µs/put", "generator CPU µs/op", "server RSS MiB", "RSS afterwards"])
+            .chain(["errors", "leader changes"])
             .map(str::to_owned)
             .collect(),
     );
@@ -153,6 +154,7 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
     let rates: Vec<_> = rounds.0.iter().map(|run| number(run.measured.rate(), 0)).collect();
     let longest = rounds.0.iter().map(|run| ms(run.measured.latency.max_us)).fold(0.0, f64::max);
     let errors: u64 = rounds.0.iter().map(|run| run.measured.error_count()).sum();
+    let cleanups: Option<Vec<_>> = rounds.0.iter().map(|run| run.cleanup_cpu_us).collect();
     let changes = rounds.0.iter().filter(|run| run.leader_changed).count();
     vec![
         bytes(case.value_bytes),
@@ -162,6 +164,7 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
         number(rounds.median(|run| ms(run.measured.latency.p999_us)), 1),
         number(longest, 1),
         number(rounds.median(|run| run.measured.server_cpu_us()), 0),
+        number(median(cleanups.unwrap_or_default()), 0),
         number(rounds.median(|run| run.measured.generator_cpu_us()), 0),
         number(rounds.median(|run| run.measured.server_resident_bytes as f64 / f64::from(1 << 20)), 0),
         number(rounds.median(|run| run.idle_resident_bytes as f64 / f64::from(1 << 20)), 0),

@@ -208,8 +208,9 @@ async fn metadata_and_responses_of_json_streams_count() {
     let _open = member.connect().watch(request).await.unwrap();
     assert!((MIB / 8..MIB / 2).contains(&member.metric(COUNTED)));
 
-    let mut json = member.begin_post("/v3/watch", "application/json", br#"{"create_request":{"key":"YQ=="}}"#);
-    tokio::task::block_in_place(|| json.read_exact(&mut [0])).unwrap();
+    // With a revision, because the put may come before the watcher.
+    let create = br#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    let mut json = member.begin_post("/v3/watch", "application/json", create);
     member.0.client().put("a", vec![1; MIB]).await.unwrap();
     tokio::task::block_in_place(|| json.read_exact(&mut vec![0; MIB])).unwrap();
     assert!(member.metric(COUNTED) > MIB);

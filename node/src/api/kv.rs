@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use holdfast_proto::etcdserverpb::kv_server::Kv;
 use holdfast_proto::etcdserverpb::request_op::Request as Operation;
@@ -118,7 +119,7 @@ impl KvService {
         let is_cheap = request.range_end.is_empty() && request.revision <= 0;
         let kind = || range_kind(&request);
         match (request.serializable, is_cheap) {
-            (true, _) => {}
+            (true, _) => self.context.serializable_barrier(&call).await,
             (false, true) => self.context.read_barrier(&call).await?,
             (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
         }
@@ -255,7 +256,9 @@ impl KvService {
     ) -> Result<T, Status> {
         let needs = || auth::required_access(KeyRequest::Txn(&request));
         let tenants = self.context.ops().admit_tenants(call.requester(), needs)?;
-        if !validate::is_serializable(&request) {
+        if validate::is_serializable(&request) {
+            self.context.serializable_barrier(&call).await;
+        } else {
             self.context.range_barrier(None, &call).await?;
         }
         let (context, class, start_by) = (self.context.clone(), call.class, call.deadline);
@@ -334,7 +337,10 @@ impl Kv for KvService {
             call_record.finish(Some(&status));
             return Err(status);
         }
-        Ok(streamed(range_stream::chunks(reader, self.range_stream.clone(), call_record)))
+        let mut chunks = Box::pin(range_stream::chunks(reader, self.range_stream.clone(), call_record).peekable());
+        // The first chunk too. It also chooses the revision, and an upstream's headers must not report an older one.
+        chunks.as_mut().peek().await;
+        Ok(streamed(chunks))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

@@ -181,6 +181,11 @@ impl RpcContext {
         grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage_without_waiting(detail)).is_some()
     }
 
+    /// Waits briefly until a local read is not older than earlier responses through the client's member.
+    pub async fn serializable_barrier(&self, call: &CallContext) {
+        self.ops().wait_for_served_revision(call.client_revision, call.deadline).await;
+    }
+
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
         rt::Trace::in_span(call.trace.as_ref(), "read index", self.ops().read_barrier(call.deadline)).await.map_err(

@@ -92,7 +92,9 @@ impl RangeStreamReader {
         let needs = || auth::required_access(KeyRequest::Range(&self.request));
         self.context.ops().admit_tenants(self.call.requester(), needs)?;
         self.context.ops().state_metrics().ranges.inc();
-        if !self.request.serializable {
+        if self.request.serializable {
+            self.context.serializable_barrier(&self.call).await;
+        } else {
             self.context.read_barrier(&self.call).await?;
         }
         Ok(())

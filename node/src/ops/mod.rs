@@ -48,6 +48,7 @@ mod peer_query;
 mod problem;
 mod proposal_queue;
 mod propose;
+mod proxied_revision;
 mod read_index;
 mod read_stall;
 mod reads;
@@ -200,6 +201,7 @@ struct Inner {
     /// The state last reported to a peer, and since when.
     reported_state: Mutex<(&'static str, rt::Instant)>,
     upstreams: upstreams::Upstreams,
+    proxied_revision: proxied_revision::ProxiedRevision,
 }
 
 impl Ops {
@@ -254,6 +256,7 @@ impl Ops {
             removal: removal::Removal::default(),
             audit: audit::AuditState::new(deps.markers),
             apply_lag: apply_lag::ApplyLag::default(),
+            proxied_revision: proxied_revision::ProxiedRevision::default(),
             reported_state: Mutex::new(("", rt::now())),
             upstreams: upstreams::Upstreams::new(),
         });

@@ -303,7 +303,9 @@ pub fn zone_warnings(members: &MemberList) -> Vec<String> {
 }
 
 fn third_voter_advice(members: &MemberList) -> String {
-    match members.learners().find(|learner| learner.member.role == MemberRole::Data) {
+    // A learner that has not started has no zone yet.
+    let is_other_zone = |zone: &str| zone.is_empty() || members.voters().all(|voter| voter.member.zone != zone);
+    match members.learners().find(|it| it.member.role == MemberRole::Data && is_other_zone(&it.member.zone)) {
         Some(learner) => format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id),
         None => "add a voter in another zone".to_owned(),
     }
@@ -532,10 +534,14 @@ mod tests {
     }
 
     #[test]
-    fn learner_beside_two_voters_should_be_promoted() {
-        let mut members = MemberList { members: (1..=3).map(|id| voter(id, "a", &[])).collect(), joint_voters: None };
-        members.members[2].is_voter = false;
-        assert!(zone_warnings(&members)[0].ends_with(&format!("member promote {}`", MemberId(3))));
+    fn learner_beside_two_voters_should_be_promoted_if_it_adds_a_zone() {
+        let promote = format!("member promote {}`", MemberId(3));
+        for (zone, advice) in [("c", promote.as_str()), ("", &promote), ("a", "add a voter in another zone")] {
+            let learner = MemberEntry { is_voter: false, ..voter(3, zone, &[]) };
+            let members = vec![voter(1, "a", &[]), voter(2, "b", &[]), learner];
+            let found = zone_warnings(&MemberList { members, joint_voters: None });
+            assert!(found[0].ends_with(advice), "{zone}: {found:?}");
+        }
     }
 
     #[test]

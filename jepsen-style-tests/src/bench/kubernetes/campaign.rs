@@ -119,7 +119,7 @@ async fn fill(cluster: &BenchCluster, plan: &KubernetesPlan, values: &Arc<Random
         Ok(())
     });
     filling.await.unwrap_or_else(|_| Err(failed("timeout".to_owned())))?;
-    cluster.compact(cluster.wait_replicated().await?.revision).await
+    cluster.compact(cluster.wait_replicated().await?.revision).await.map(drop)
 }
 
 struct KubernetesRunner<'a> {

@@ -31,6 +31,7 @@ mod object_store;
 mod overload;
 mod policy;
 mod power_loss;
+mod proxied_reads;
 mod replacement;
 mod scenarios;
 mod seed_sweep;
@@ -66,6 +67,9 @@ pub use overload::{
     renewal_beside_slow_apply,
 };
 pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
+pub use proxied_reads::{
+    proxied_reads_change_upstream_in_order, proxied_reads_outlast_their_upstreams, proxied_reads_return_in_order,
+};
 pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};

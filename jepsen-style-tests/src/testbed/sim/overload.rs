@@ -38,7 +38,7 @@ pub enum Keys {
 }
 
 pub(super) struct PutResult {
-    revision: i64,
+    pub revision: i64,
     is_replayed: bool,
 }
 

@@ -18,7 +18,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_REVISION: i64 = 2;
 
 /// The keys of all events. Each put has a revision of its own, so the watcher fails at any gap or duplicate.
-fn watch_all(cluster: &SimCluster, index: NodeIndex) -> mpsc::UnboundedReceiver<bytes::Bytes> {
+pub(super) fn watch_all(cluster: &SimCluster, index: NodeIndex) -> mpsc::UnboundedReceiver<bytes::Bytes> {
     let (keys, received) = mpsc::unbounded_channel();
     cluster.client().spawn(async move {
         let (key, range_end) = ("\0".into(), "\0".into());

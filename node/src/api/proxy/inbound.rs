@@ -15,6 +15,7 @@ use super::{ACCEPTED, PROXIED_CALL, Proxied};
 use crate::api::authenticator::Credentials;
 use crate::api::rpc::RpcContext;
 use crate::rt;
+use crate::types::Revision;
 
 /// The proxied calls that this member is answering. Cheap to clone.
 #[derive(Clone, Default)]
@@ -41,10 +42,10 @@ pub fn accept_proxied(
         if let Err(rejection) = admit(&context, &mut request) {
             return std::future::ready(Ok(rejection.into_http())).boxed();
         }
-        let in_progress = Arc::clone(&calls.0).try_read_owned();
-        Box::pin(services.handle(request).map_ok(|mut response| {
+        let (in_progress, ops) = (Arc::clone(&calls.0).try_read_owned(), context.ops().clone());
+        Box::pin(services.handle(request).map_ok(move |mut response| {
             drop(in_progress);
-            response.headers_mut().insert(ACCEPTED, HeaderValue::from_static("1"));
+            response.headers_mut().insert(ACCEPTED, HeaderValue::from(ops.revision().unwrap_or_default().0));
             response
         }))
     })
@@ -67,7 +68,11 @@ fn admit(context: &RpcContext, request: &mut Request<Body>) -> Result<(), Status
         return Err(Status::unavailable("holdfast: member takes no proxied calls"));
     }
     let extensions = request.extensions_mut();
-    extensions.insert(Proxied { client_address: call.client_address.parse().ok(), deadline_ms: call.deadline_ms });
+    extensions.insert(Proxied {
+        client_address: call.client_address.parse().ok(),
+        deadline_ms: call.deadline_ms,
+        served_revision: Revision(call.served_revision),
+    });
     match call.certificate_name {
         Some(common_name) => extensions.insert(rt::ClientCertificate { common_name }),
         None => extensions.remove::<rt::ClientCertificate>(),

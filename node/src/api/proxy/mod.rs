@@ -44,9 +44,10 @@ use crate::metrics::GrpcMetrics;
 use crate::ops::Deadline;
 use crate::raft::Purpose;
 use crate::rt::{self, PROXIED_CALL};
-use crate::types::MemberId;
+use crate::types::{MemberId, Revision};
 
-/// Response metadata of an upstream that accepted the call.
+/// Response metadata of an upstream that accepted the call. Its value is the upstream's revision after the call, or 1
+/// from older versions.
 const ACCEPTED: &str = "holdfast-proxied";
 /// Calls at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].
 const CALLS_MAX: usize = 2048;
@@ -60,6 +61,12 @@ const METADATA_BYTES_MAX: usize = 64 * 1024;
 struct Proxied {
     client_address: Option<SocketAddr>,
     deadline_ms: Option<u64>,
+    served_revision: Revision,
+}
+
+/// The newest revision that the client may have seen, if another member has its connection.
+pub fn client_revision(extensions: &Extensions) -> Option<Revision> {
+    extensions.get::<Proxied>().map(|proxied| proxied.served_revision)
 }
 
 /// The client's deadline on this member's clock, if another member has its connection.
@@ -164,9 +171,12 @@ impl ProxyClient {
             peers.record_failure(upstream.0, Purpose::Proxy);
             SendError::NotAccepted
         })?;
-        if !response.headers().contains_key(ACCEPTED) {
+        let Some(accepted) = response.headers().get(ACCEPTED) else {
             let is_rejected = Status::from_header_map(response.headers()).as_ref().is_some_and(inbound::is_rejection);
             return Err(if is_rejected { SendError::NotAccepted } else { SendError::NoResponse });
+        };
+        if let Some(revision) = accepted.to_str().ok().and_then(|revision| revision.parse().ok()) {
+            self.proxy.context.ops().record_proxied_revision(Revision(revision));
         }
         self.proxy.metrics.proxied.inc();
         let to_retryable = move |_: Status| {
@@ -182,6 +192,7 @@ impl ProxyClient {
             envelope: Some(context.ops().peers().envelope(upstream.0)),
             client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
             deadline_ms: deadline.and_then(|deadline| context.ops().clocks().to_upstream_ms(upstream, deadline)),
+            served_revision: context.ops().served_revision().0,
             ..ProxiedCall::default()
         };
         match &self.credentials {

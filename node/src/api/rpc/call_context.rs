@@ -8,7 +8,7 @@ use super::idempotency::KeyedCall;
 use crate::auth::Caller;
 use crate::ops::{Deadline, Requester};
 use crate::rt;
-use crate::types::RequestClass;
+use crate::types::{RequestClass, Revision};
 
 /// Maximum deadline of a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +28,8 @@ pub struct CallContext {
     pub long_deadline: Deadline,
     /// Set if the member needs the outcome of a write also after the deadline.
     pub outcome_by: Option<Deadline>,
+    /// Set if another member has passed the call on: the newest revision that its client may have seen.
+    pub client_revision: Option<Revision>,
     pub request_bytes: usize,
     pub class: RequestClass,
     pub idempotency: Option<Arc<KeyedCall>>,
@@ -53,6 +55,7 @@ impl CallContext {
             request_bytes,
             class: RequestClass::Essential,
             outcome_by: None,
+            client_revision: None,
             idempotency: None,
             trace: None,
         }

@@ -36,6 +36,7 @@ use crate::env::sometimes;
 use crate::metrics::RpcKind::BidiStream;
 use crate::ops::Ops;
 use crate::rt;
+use crate::types::Revision;
 
 /// Minimum time between two attempts to move a stream to an upstream.
 const MOVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -132,6 +133,8 @@ impl ClientStream {
                 match relay.next(&mut self.session.requests).await? {
                     Relayed::Response(response) => {
                         self.relay_memory.raise_to(response.encoded_len());
+                        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                        self.session.context.ops().record_proxied_revision(Revision(revision));
                         return Ok(vec![response]);
                     }
                     Relayed::Position(position) => self.session.resume(&position),
