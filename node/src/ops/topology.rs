@@ -303,12 +303,16 @@ pub fn zone_warnings(members: &MemberList) -> Vec<String> {
 }
 
 fn third_voter_advice(members: &MemberList) -> String {
-    // A learner that has not started has no zone yet.
-    let is_other_zone = |zone: &str| zone.is_empty() || members.voters().all(|voter| voter.member.zone != zone);
-    match members.learners().find(|it| it.member.role == MemberRole::Data && is_other_zone(&it.member.zone)) {
-        Some(learner) => format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id),
-        None => "add a voter in another zone".to_owned(),
+    let Some(learner) = members.learners().find(|learner| learner.member.role == MemberRole::Data) else {
+        return "add a voter in another zone".to_owned();
+    };
+    let promote = format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id);
+    let zone = &learner.member.zone;
+    if zone.is_empty() || members.voters().all(|voter| voter.member.zone != *zone) {
+        return promote;
     }
+    // In this order, because a second learner is rejected by default.
+    format!("{promote}; then replace a voter in {zone} with one in another zone")
 }
 
 fn spread_advice(CriticalZone { name, voters, all_voters }: CriticalZone) -> String {
@@ -534,9 +538,10 @@ mod tests {
     }
 
     #[test]
-    fn learner_beside_two_voters_should_be_promoted_if_it_adds_a_zone() {
+    fn learner_beside_two_voters_should_be_promoted() {
         let promote = format!("member promote {}`", MemberId(3));
-        for (zone, advice) in [("c", promote.as_str()), ("", &promote), ("a", "add a voter in another zone")] {
+        let replace = format!("{promote}; then replace a voter in a with one in another zone");
+        for (zone, advice) in [("c", promote.as_str()), ("", &promote), ("a", &replace)] {
             let learner = MemberEntry { is_voter: false, ..voter(3, zone, &[]) };
             let members = vec![voter(1, "a", &[]), voter(2, "b", &[]), learner];
             let found = zone_warnings(&MemberList { members, joint_voters: None });
