@@ -95,6 +95,10 @@ impl Pairs {
         Self { case, without: Vec::new(), with: Vec::new() }
     }
 
+    fn push(&mut self, has_feature: bool, run: Measured) {
+        if has_feature { &mut self.with } else { &mut self.without }.push(run);
+    }
+
     fn ratio(&self, value: fn(&Measured) -> f64) -> String {
         let ratios: Vec<f64> = self.with.iter().zip(&self.without).map(|(a, b)| value(a) / value(b)).collect();
         let [low, mean, high] = geometric_mean(&ratios);
@@ -161,7 +165,7 @@ impl Overhead<'_> {
         for round in 0..self.args.pairs {
             for at in target_order(2, round) {
                 let measured = self.run(&clusters[at], PUTS, round).await?;
-                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
+                pairs.push(at == 1, measured);
             }
         }
         let (client, url) = connect(&clusters[1]).await?;
@@ -205,7 +209,7 @@ impl Overhead<'_> {
             for round in first_round..first_round + self.args.pairs {
                 for at in target_order(2, round) {
                     let load = BenchLoad { is_keyed: at == 1, ..self.load(&cluster, pairs.case, round).await? };
-                    if load.is_keyed { &mut pairs.with } else { &mut pairs.without }.push(run_and_log(load).await?);
+                    pairs.push(load.is_keyed, run_and_log(load).await?);
                 }
             }
         }
@@ -259,7 +263,7 @@ impl Overhead<'_> {
                 clusters[at].resume().await?;
                 let load = self.load(&clusters[at], pairs.case, round).await?;
                 let measured = run_and_log(BenchLoad { dataset: Arc::clone(datasets[at]), ..load }).await?;
-                if at == 0 { &mut pairs.without } else { &mut pairs.with }.push(measured);
+                pairs.push(at == 1, measured);
             }
         }
         Ok(())

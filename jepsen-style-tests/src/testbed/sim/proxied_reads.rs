@@ -37,7 +37,7 @@ async fn read(cluster: &SimCluster, node: NodeIndex, timeout: Duration) -> Respo
     header.await.expect("the client runs").expect("a serializable read needs no other member").expect("a header")
 }
 
-/// The disk of a slow follower hangs twice under writes. It is behind whenever it takes its calls back.
+/// The disk of a slow follower hangs three times under writes. It is behind whenever it takes its calls back.
 pub async fn proxied_reads_return_in_order(trace: Trace) {
     let cluster = start(&trace).await;
     let leader = cluster.wait_leader(None).await;
@@ -51,7 +51,7 @@ pub async fn proxied_reads_return_in_order(trace: Trace) {
         }
     });
     let (mut seen, mut moves) = (read(&cluster, follower, TIMEOUT).await, 0);
-    for is_stalled in [true, false].repeat(2) {
+    for is_stalled in [true, false].repeat(3) {
         nemesis::set_disk_stalled(cluster.machine_id(follower), is_stalled);
         let since = rt::now();
         while rt::elapsed_since(since) < Duration::from_secs(2) {
