@@ -54,3 +54,12 @@ fn overload_is_served_in_part_and_rejected_in_part() {
     assert!(phase["baseline"]["capacity"].as_f64() <= Some(100.0), "each write waits for 10 ms: {phase}");
     assert!(phase["baseline"]["unloaded"]["locks"]["p50_us"].as_u64() >= Some(10_000), "two syncs: {phase}");
 }
+
+#[test]
+fn history_is_compacted_under_load() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let options = "--only holdfast --no-ceiling --workload put --clients 4 --value-bytes 256 --keys 10 --rounds 1 \
+                   --warm-up 0 --seconds 4 --compact-seconds 1";
+    let run = &bench(options, folder.path())["runs"][0];
+    assert!(matches!(run["compactions"].as_u64(), Some(1..=3)), "{run}");
+}

@@ -57,6 +57,9 @@ pub struct Args {
     /// Runs of each case, for each contender [default: 3]
     #[arg(long, value_parser = value_parser!(u32).range(1..=100))]
     pub rounds: Option<u32>,
+    /// Compact all history at this interval in runs with writes that last longer [default: only between runs]
+    #[arg(long, value_parser = value_parser!(u32).range(1..=600))]
+    pub compact_seconds: Option<u32>,
     /// Short run: 1 and 64 clients, 256 bytes, one round of one second; explicit options take precedence
     #[arg(long)]
     pub quick: bool,
@@ -167,6 +170,7 @@ pub struct BenchPlan {
     pub rounds: u32,
     pub warm_up: Duration,
     pub window: Duration,
+    pub compaction_interval: Option<Duration>,
 }
 
 impl Args {
@@ -189,6 +193,7 @@ impl Args {
             rounds: self.rounds.unwrap_or(if self.quick { 1 } else { 3 }),
             warm_up: Duration::from_secs(self.warm_up.unwrap_or(1).into()),
             window: Duration::from_secs(self.seconds.unwrap_or(if self.quick { 1 } else { 3 }).into()),
+            compaction_interval: self.compact_seconds.map(|seconds| Duration::from_secs(seconds.into())),
         }
     }
 
@@ -205,7 +210,12 @@ impl Args {
         }
         let lists = [("clients", &self.clients), ("value-bytes", &self.value_bytes)];
         words.extend(lists.iter().filter(|(_, l)| !l.is_empty()).map(|(name, l)| format!("--{name} {}", list(l))));
-        let counts = [("seconds", self.seconds), ("warm-up", self.warm_up), ("rounds", self.rounds)];
+        let counts = [
+            ("seconds", self.seconds),
+            ("warm-up", self.warm_up),
+            ("rounds", self.rounds),
+            ("compact-seconds", self.compact_seconds),
+        ];
         words.extend(counts.iter().filter_map(|(name, count)| count.map(|count| format!("--{name} {count}"))));
         words.push(format!("--keys {} --connections {} {}", self.keys, self.connections, self.setup.options()));
         let switches = [(self.target_leader, "--target-leader"), (self.no_ceiling, "--no-ceiling")];

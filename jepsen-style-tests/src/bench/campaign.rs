@@ -47,6 +47,8 @@ pub struct BenchRun {
     pub case: BenchCase,
     pub round: u32,
     pub measured: Measured,
+    /// During the load.
+    pub compactions: u32,
     /// Resident memory of all members, one warm-up time after the load and before history is compacted.
     pub idle_resident_bytes: u64,
     /// CPU time of all members for each put, from the end of the load until history is compacted and they are idle.
@@ -208,18 +210,23 @@ impl BenchRunner<'_> {
         };
 
         let baseline = CpuBaseline::sample(&idle, &cluster.pids());
-        let mut measured = load::run(load).await?;
+        let kind = cluster.contender.kind;
+        let has_history = kind != BenchKind::Null && case.workload.writes();
+        let compacting = async {
+            let Some(interval) = self.plan.compaction_interval.filter(|_| has_history) else { return Ok(0) };
+            cluster.compact_periodically(interval, self.plan.warm_up + self.plan.window).await
+        };
+        let (mut measured, compactions) = futures::try_join!(load::run(load), compacting)?;
         let cpu_after_load = proc_stat::cpu(&cluster.pids());
         let background = baseline.compare(&CpuBaseline::sample(&idle, &cluster.pids()));
 
         cluster.check()?;
         let after = cluster.wait_replicated().await?;
         let leader_changed = before.leader != after.leader;
-        let kind = cluster.contender.kind;
         tokio::time::sleep(self.plan.warm_up).await;
         let idle_resident_bytes = proc_stat::resident_bytes(&cluster.pids());
         let mut cleanup_cpu_us = None;
-        if kind != BenchKind::Null && case.workload.writes() {
+        if has_history {
             if let Some(lost) = lost_writes(measured.acknowledged_puts, before.revision, after.revision) {
                 add_errors(&mut measured.errors, "lost", lost);
             }
@@ -227,8 +234,17 @@ impl BenchRunner<'_> {
             cleanup_cpu_us = cleanup.map(|cpu| cpu.duration().as_micros() as f64 / measured.acknowledged_puts as f64);
         }
         let case = *case;
-        let run =
-            BenchRun { kind, case, round, measured, idle_resident_bytes, cleanup_cpu_us, leader_changed, background };
+        let run = BenchRun {
+            kind,
+            case,
+            round,
+            measured,
+            compactions,
+            idle_resident_bytes,
+            cleanup_cpu_us,
+            leader_changed,
+            background,
+        };
         announce(&run, self.plan.rounds);
         Ok(run)
     }
@@ -274,6 +290,7 @@ impl BenchRun {
             case,
             round,
             measured,
+            compactions: 0,
             idle_resident_bytes: 0,
             cleanup_cpu_us: None,
             leader_changed: false,

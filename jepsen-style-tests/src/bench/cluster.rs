@@ -215,18 +215,28 @@ impl BenchCluster {
         filled.await.unwrap_or_else(|_| Err(self.members[0].failed("fill", "timeout")))
     }
 
+    /// Compacts history during a run of this `duration`, without waiting for GC. Returns the number of compactions.
+    pub async fn compact_periodically(&self, interval: Duration, duration: Duration) -> Result<u32, BenchError> {
+        let (member, begun, mut compactions) = (&self.members[0], Instant::now(), 0);
+        let mut compacted = member.get(b"ready", Consistency::Serializable).await?.revision;
+        for due in (1..).map(|number| interval * number).take_while(|due| *due < duration) {
+            sleep(due.saturating_sub(begun.elapsed())).await;
+            // Not the newest revision, which the compaction after the run may need.
+            let revision = member.get(b"ready", Consistency::Serializable).await?.revision - 1;
+            if revision > compacted {
+                member.compact(CompactionRequest { revision, physical: false }).await?;
+                (compacted, compactions) = (revision, compactions + 1);
+            }
+        }
+        Ok(compactions)
+    }
+
     /// Compacts all history, so that each run starts with the same amount of data. Then waits until the members are
     /// idle, because the response only waits for the GC of one member, and for no rewrite of files.
     ///
     /// Returns their CPU counters at the end of that work, or `None` if they stay busy.
     pub async fn compact(&self, revision: i64) -> Result<Option<Cpu>, BenchError> {
-        let member = &self.members[0];
-        let request = CompactionRequest { revision, physical: true };
-        let mut kv = KvClient::new(member.channel.clone());
-        match timeout(COMPACTION_LIMIT, kv.compact(request)).await {
-            Ok(answer) => answer.map(|_| ()).map_err(|status| member.failed("compact", describe(&status))),
-            Err(_) => Err(member.failed("compact", "timeout")),
-        }?;
+        self.members[0].compact(CompactionRequest { revision, physical: true }).await?;
         let (pids, begun) = (self.pids(), Instant::now());
         let mut detector = IdleDetector::new(proc_stat::cpu(&pids));
         while begun.elapsed() < IDLE_WAIT_MAX {
@@ -271,6 +281,13 @@ enum Consistency {
 }
 
 impl Member {
+    async fn compact(&self, request: CompactionRequest) -> Result<(), BenchError> {
+        match timeout(COMPACTION_LIMIT, KvClient::new(self.channel.clone()).compact(request)).await {
+            Ok(answer) => answer.map(|_| ()).map_err(|status| self.failed("compact", describe(&status))),
+            Err(_) => Err(self.failed("compact", "timeout")),
+        }
+    }
+
     fn failed(&self, what: &'static str, why: impl ToString) -> BenchError {
         BenchError::Call { what, url: self.url.clone(), why: why.to_string() }
     }

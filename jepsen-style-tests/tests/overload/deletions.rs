@@ -75,6 +75,19 @@ async fn full_lease_takes_no_further_key() {
     client.lease_revoke(lease).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn long_keys_count_several_times() {
+    let cluster = started(&spec()).await;
+    let client = cluster.client();
+    let lease = client.lease_grant(3600).await.unwrap().id;
+    let [first, second] = ["a", "b"].map(|letter| letter.repeat(5 * 128 + 1));
+    client.put(first, "").lease(lease).await.unwrap();
+    expect_error(client.put(&*second, "").lease(lease).await, "lease too large");
+    client.put(second, "").await.unwrap();
+    expect_error(client.delete("").prefix().await, TOO_LARGE);
+    assert_eq!(client.delete("b").prefix().await.unwrap().deleted, 1);
+}
+
 /// After a restart, all leases with the same TTL end at the same moment.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_leases_expire_one_after_another() {

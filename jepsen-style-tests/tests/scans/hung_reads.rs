@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
+use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
 use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
-use holdfast_client::proto::etcdserverpb::{AlarmType, WatchCreateRequest, WatchRequest};
+use holdfast_client::proto::etcdserverpb::{AlarmType, RangeRequest, WatchCreateRequest, WatchRequest};
 use holdfast_client::{
     Access, Client, Compare, Error, Limit, Login, Options, PermittedKeys, Put, Switch, Tenant, Update, Watch,
 };
@@ -191,6 +192,17 @@ async fn range_behind_a_hung_watch_of_the_history_is_passed_on() {
     let _watch = disk.connect().watch("other").start_revision(1).await.unwrap();
     disk.wait_for_hung_reads(1).await;
     assert_eq!(disk.connect().get("o").prefix().await.unwrap().kvs[0].value, "old");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_stream_whose_first_read_hangs_is_passed_on() {
+    let disk = HungDisk::start_with_detected_stall().await;
+    let channel = rt::connect(&disk.cluster.endpoint(disk.leader), &rt::PeerTls::default()).unwrap();
+    let request = RangeRequest { key: "o".into(), range_end: "p".into(), ..RangeRequest::default() };
+    let first = async { KvClient::new(channel).range_stream(request).await?.into_inner().message().await };
+    let chunk = tokio::time::timeout(LIMIT, first).await.unwrap().unwrap().unwrap();
+    assert_eq!(chunk.range_response.unwrap().kvs[0].value, "old");
+    assert!(disk.hung_reads() > 0);
 }
 
 /// After many misses in a row, most gets go to the pool without a look at the caches.

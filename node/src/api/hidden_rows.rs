@@ -3,7 +3,7 @@
 //! Apply holds all rows of an entry at once. A member that runs out of memory for that would do so again after its
 //! restart, and so would all others. Apply must not reject a command for a local limit, so the checks come first:
 //!
-//! - A deletion of too many keys is rejected.
+//! - A deletion of too many keys is rejected. Each key counts with its [`deletion_weight`].
 //! - So are more keys than that for one lease, because an expiry cannot be rejected.
 //! - So are puts that would write too many existing values again, and deletions of ranges that would return as many.
 //! - Each command gets an estimate, so that large ones do not share an entry.
@@ -26,9 +26,10 @@ use crate::apply::KeyCounts;
 use crate::mvcc::{self, AsOf, KeyMeta, ReadError};
 use crate::state;
 use crate::storage::{CountedView, View};
-use crate::types::{ByteSize, DELETED_KEY_MEMORY_BYTES, KeyRange, LeaseId, Limits, Priority, RequestClass};
-
-const OR_RAISE: &str = "or raise --max-delete-keys if every member has 2 kB of free memory for each key";
+use crate::types::{
+    ByteSize, DELETED_KEY_MEMORY_BYTES, DELETED_KEY_PART_BYTES, KeyRange, LeaseId, Limits, Priority, RequestClass,
+    deletion_weight,
+};
 
 /// Values that one command may keep or return with any setting.
 const LOWEST_VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -85,9 +86,17 @@ impl HiddenRows {
 
     /// Without the ranges.
     fn estimate(&self, counts: &KeyCounts, limits: &Limits) -> u64 {
-        let revoked_keys = self.revoked.map_or(0, |id| counts.of_lease(id).unwrap_or(limits.delete_keys_max));
+        let revoked_keys = self.revoked.map_or(0, |id| counts.lease_weight(id).unwrap_or(limits.delete_keys_max));
         deletion_bytes(revoked_keys).saturating_add(self.kept_bytes_bound(limits))
     }
+}
+
+/// The end of an error about the limit of keys.
+fn limit_advice(keys_max: u64, remedy: &str) -> String {
+    format!(
+        "{keys_max} keys (a key counts once for each {DELETED_KEY_PART_BYTES} bytes); {remedy}, or raise \
+         --max-delete-keys if every member has 2 kB of free memory for each count"
+    )
 }
 
 fn deletion_bytes(keys: u64) -> u64 {
@@ -103,14 +112,15 @@ pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) 
     if rows.kept_bytes_bound(limits) > value_bytes_max {
         Box::pin(require_small_values(context, command, call, rows.kept, value_bytes_max)).await?;
     }
-    let added = rows.attached.len() as u64;
+    let added = rows.attached.iter().map(|(_, key)| deletion_weight(key) as u64).sum();
     if rows.attached.iter().any(|(id, _)| !has_space(counts, *id, added, limits.delete_keys_max)) {
         Box::pin(require_small_leases(context, command, call, rows.attached)).await?;
     }
     if !rows.deleted_ranges.is_empty() {
         let keys = counts.total().unwrap_or(u64::MAX);
         let may_return_too_much = keys.saturating_mul(limits.request_bytes_max as u64) > value_bytes_max;
-        let counted = if keys > limits.delete_keys_max { rows.deleted_ranges } else { Vec::new() };
+        let may_delete_too_much = counts.total_weight().is_none_or(|weight| weight > limits.delete_keys_max);
+        let counted = if may_delete_too_much { rows.deleted_ranges } else { Vec::new() };
         let returned = if may_return_too_much { rows.returned_ranges } else { Vec::new() };
         let deletion = require_small_deletion(context, command, call, counted, returned, value_bytes_max);
         bytes = bytes.saturating_add(Box::pin(deletion).await?);
@@ -119,8 +129,8 @@ pub async fn check(context: &RpcContext, command: &Command, call: &CallContext) 
 }
 
 /// A lease counts as empty until its keys are counted.
-fn has_space(counts: &KeyCounts, id: LeaseId, added_keys: u64, keys_max: u64) -> bool {
-    counts.of_lease(id).unwrap_or(0) + added_keys <= keys_max
+fn has_space(counts: &KeyCounts, id: LeaseId, added_weight: u64, keys_max: u64) -> bool {
+    counts.lease_weight(id).unwrap_or(0) + added_weight <= keys_max
 }
 
 async fn require_small_leases(
@@ -137,11 +147,13 @@ async fn require_small_leases(
                 added.entry(*id).or_default().insert(key);
             }
         }
-        Ok(added.iter().find(|(id, keys)| !has_space(&counts, **id, keys.len() as u64, keys_max)).map(|(id, _)| *id))
+        let weight = |keys: &BTreeSet<&Bytes>| keys.iter().map(|key| deletion_weight(key) as u64).sum();
+        Ok(added.iter().find(|(id, keys)| !has_space(&counts, **id, weight(keys), keys_max)).map(|(id, _)| *id))
     };
     let Some(id) = read_before(context, command, call, find_full).await? else { return Ok(()) };
     Err(Status::invalid_argument(format!(
-        "holdfast: lease too large: lease {id} may have {keys_max} keys; use another lease, {OR_RAISE}"
+        "holdfast: lease too large: lease {id} may have {}",
+        limit_advice(keys_max, "use another lease")
     )))
 }
 
@@ -185,13 +197,14 @@ async fn require_small_deletion(
     }
     let keys_max = context.ops().limits().delete_keys_max;
     let measure = move |view: &dyn View| {
-        let keys = sum_over(view, &counted, keys_max, |_, _| Ok(1))?;
+        let keys = sum_over(view, &counted, keys_max, |key, _| Ok(deletion_weight(key)))?;
         let size = |key: &[u8], meta: &KeyMeta| Ok(key.len() + mvcc::read_value(view, key, meta)?.value.len());
         Ok((keys, if keys > keys_max { 0 } else { sum_over(view, &returned, bytes_max, size)? }))
     };
     match read_before(context, command, call, measure).await? {
         (keys, _) if keys > keys_max => Err(Status::invalid_argument(format!(
-            "holdfast: deletion too large: more than {keys_max} keys; delete them in parts, {OR_RAISE}"
+            "holdfast: deletion too large: more than {}",
+            limit_advice(keys_max, "delete them in parts")
         ))),
         (_, bytes) if bytes > bytes_max => Err(Status::invalid_argument(format!(
             "holdfast: deletion too large: prev_kv would return more than {}; delete in parts or without prev_kv, or \

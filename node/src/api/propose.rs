@@ -183,7 +183,7 @@ impl RpcContext {
 
     /// Waits briefly until a local read is not older than earlier responses through the client's member.
     pub async fn serializable_barrier(&self, call: &CallContext) {
-        self.ops().wait_for_served_revision(call.client_revision, call.deadline).await;
+        self.ops().wait_for_served_revision(call.served_revision, call.deadline).await;
     }
 
     /// Waits until a local read is linearizable.

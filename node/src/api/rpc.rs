@@ -303,8 +303,9 @@ impl RpcMethod {
         let mut call_record = self.start(subject, proxy::client_address(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
         call.required_role = self.required_role;
-        call.client_revision = proxy::client_revision(extensions);
-        if let Some(deadline_ms) = proxy::client_deadline_ms(extensions) {
+        let proxied = extensions.get::<proxy::Proxied>();
+        call.served_revision = proxied.map(|proxied| proxied.served_revision);
+        if let Some(deadline_ms) = proxied.and_then(|proxied| proxied.deadline_ms) {
             call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
             call.deadline = call.deadline.min(call.long_deadline);
         }

@@ -1,4 +1,5 @@
-//! The number of keys in the state, and of each lease. They bound what a deletion may need in apply.
+//! The number of keys in the state, and their [`deletion_weight`]: in total and for each lease. The weights bound what
+//! a deletion may need in apply.
 //!
 //! The keys of a new state are counted in the background. Apply adds its changes meanwhile, and from then on.
 
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use crate::mvcc::EventKind;
 use crate::state::Effects;
 use crate::storage::{Column, Engine, EngineError, Scan, View};
-use crate::types::LeaseId;
+use crate::types::{LeaseId, deletion_weight};
 use crate::{lease, rt};
 
 /// Leases whose counts are added at once, so that async threads wait only briefly.
@@ -39,19 +40,37 @@ pub struct KeyCounts {
 struct Counts {
     /// Increases with each new state, so that the count of a replaced one is discarded.
     state_id: u64,
-    total: i64,
+    total: KeyTotal,
     has_total: bool,
     /// Without zeros.
     by_lease: BTreeMap<LeaseId, i64>,
     has_leases: bool,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct KeyTotal {
+    keys: i64,
+    weight: i64,
+}
+
+impl KeyTotal {
+    /// `change` is 1 for a new key, and -1 for a deleted one.
+    fn count(&mut self, key: &[u8], change: i64) {
+        self.add(Self { keys: change, weight: change * deletion_weight(key) as i64 });
+    }
+
+    fn add(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.weight += other.weight;
+    }
+}
+
 impl Counts {
     fn add_to_leases(&mut self, changes: &[(LeaseId, i64)]) {
         for &(id, change) in changes {
-            let keys = self.by_lease.entry(id).or_default();
-            *keys += change;
-            if *keys == 0 {
+            let weight = self.by_lease.entry(id).or_default();
+            *weight += change;
+            if *weight == 0 {
                 self.by_lease.remove(&id);
             }
         }
@@ -62,21 +81,28 @@ impl KeyCounts {
     /// `None` while the keys are counted.
     pub fn total(&self) -> Option<u64> {
         let counts = self.counts.lock();
-        u64::try_from(counts.total).ok().filter(|_| counts.has_total)
+        u64::try_from(counts.total.keys).ok().filter(|_| counts.has_total)
     }
 
     /// `None` while the keys are counted.
-    pub fn of_lease(&self, id: LeaseId) -> Option<u64> {
+    pub fn total_weight(&self) -> Option<u64> {
+        let counts = self.counts.lock();
+        u64::try_from(counts.total.weight).ok().filter(|_| counts.has_total)
+    }
+
+    /// `None` while the keys are counted.
+    pub fn lease_weight(&self, id: LeaseId) -> Option<u64> {
         let counts = self.counts.lock();
         u64::try_from(counts.by_lease.get(&id).copied().unwrap_or(0)).ok().filter(|_| counts.has_leases)
     }
 
     /// After the write of `effects`. The caller holds the state's lock.
     pub(crate) fn record(&self, effects: &Effects) {
-        let events = effects.events.iter().flat_map(|revision| &revision.events);
-        let added = events.map(|event| if event.kind == EventKind::Put { i64::from(event.version == 1) } else { -1 });
-        let added: i64 = added.sum();
-        self.counts.lock().total += added;
+        let mut added = KeyTotal::default();
+        for event in effects.events.iter().flat_map(|revision| &revision.events) {
+            added.count(&event.key, if event.kind == EventKind::Put { i64::from(event.version == 1) } else { -1 });
+        }
+        self.counts.lock().total.add(added);
         for some in effects.lease_key_changes.chunks(LOCKED_LEASES_MAX) {
             self.counts.lock().add_to_leases(some);
         }
@@ -137,16 +163,19 @@ impl KeyCounts {
                 let mut changes = BTreeMap::new();
                 self.change(state_id, |counts| changes = std::mem::take(&mut counts.by_lease));
                 drop((unchanged, changes));
-                for some in lease::key_counts(&*view)?.chunks(LOCKED_LEASES_MAX) {
+                for some in lease::key_weights(&*view)?.chunks(LOCKED_LEASES_MAX) {
                     self.change(state_id, |counts| counts.add_to_leases(some));
                 }
                 self.change(state_id, |counts| counts.has_leases = true);
             }
             CountScope::Total => {
-                self.change(state_id, |counts| counts.total = 0);
+                self.change(state_id, |counts| counts.total = KeyTotal::default());
                 drop(unchanged);
                 let total = count_all(&*view)?;
-                self.change(state_id, |counts| (counts.total, counts.has_total) = (counts.total + total, true));
+                self.change(state_id, |counts| {
+                    counts.total.add(total);
+                    counts.has_total = true;
+                });
             }
         }
         Ok(())
@@ -162,11 +191,11 @@ impl KeyCounts {
 }
 
 /// A scan with these bounds does not fill the block cache (`storage/rocks/view.rs`).
-fn count_all(view: &dyn View) -> Result<i64, EngineError> {
-    let mut keys = 0;
-    view.scan(Column::Current, Scan { from: b"", to: None, backwards: false }, &mut |_, _| {
-        keys += 1;
+fn count_all(view: &dyn View) -> Result<KeyTotal, EngineError> {
+    let mut total = KeyTotal::default();
+    view.scan(Column::Current, Scan { from: b"", to: None, backwards: false }, &mut |key, _| {
+        total.count(key, 1);
         ControlFlow::Continue(())
     })?;
-    Ok(keys)
+    Ok(total)
 }

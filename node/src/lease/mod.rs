@@ -16,5 +16,5 @@
 mod rows;
 mod table;
 
-pub use rows::{attached_keys, attachment, granted, has_key_in, key_counts, lease_row, leases};
+pub use rows::{attached_keys, attachment, granted, has_key_in, key_weights, lease_row, leases};
 pub use table::{LeaseChange, LeaseTable};

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::storage::{Column, EngineError, Scan, ScanStep, View, try_scan};
-use crate::types::LeaseId;
+use crate::types::{LeaseId, deletion_weight};
 
 const ID_BYTES: usize = 8;
 const ALL_ROWS: Scan<'static> = Scan { from: &[], to: None, backwards: false };
@@ -49,18 +49,19 @@ pub fn attached_keys(view: &dyn View, id: LeaseId) -> Result<Vec<Bytes>, EngineE
     Ok(keys)
 }
 
-/// The number of keys of each lease that has some.
-pub fn key_counts(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
-    let mut counts = Vec::new();
+/// The [`deletion_weight`] of all keys of each lease that has some.
+pub fn key_weights(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
+    let mut weights = Vec::new();
     try_scan::<EngineError>(view, Column::LeaseKey, ALL_ROWS, &mut |row_key, _| {
         let id = parse_id(row_key.get(..ID_BYTES).unwrap_or(row_key))?;
-        match counts.last_mut() {
-            Some((last, keys)) if id == *last => *keys += 1,
-            _ => counts.push((id, 1)),
+        let weight = deletion_weight(&row_key[ID_BYTES..]) as i64;
+        match weights.last_mut() {
+            Some((last, sum)) if id == *last => *sum += weight,
+            _ => weights.push((id, weight)),
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    Ok(counts)
+    Ok(weights)
 }
 
 /// Whether the lease has a key between `from` (inclusive) and `to` (exclusive).

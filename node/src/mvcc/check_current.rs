@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::chunk_hash::Chunk;
 use super::error::ReadError;
 use super::rows::{EventKind, EventRevision, KeyMeta, VersionRow, corrupt_row, decode_key};
+use super::step_budget::StepBudget;
 use crate::storage::{Column, Scan, View, try_scan};
 
 /// Called with each key that exists.
@@ -31,14 +32,13 @@ impl CurrentCheck {
         assert!(rows_max > 1, "the last row of a step is read again by the next one");
         let Chunk { start, end } = self.rest.clone();
         let to = (!end.is_empty()).then_some(&end[..]);
-        let (mut rows, mut is_paused) = (0, false);
+        let (mut budget, mut is_paused) = (StepBudget::new(rows_max), false);
         let (mut live, mut newest) = (Vec::new(), None::<(Bytes, VersionRow)>);
         try_scan(view, Column::Versions, Scan { from: &start, to, backwards: false }, &mut |row_key, encoded| {
-            if rows == rows_max {
+            if !budget.admit(row_key.len()) {
                 is_paused = true;
                 return Ok(ControlFlow::Break(()));
             }
-            rows += 1;
             let row = VersionRow::decode(row_key, encoded)?;
             if let Some((last_key, last)) = newest.take()
                 && key_part(&last_key) != key_part(row_key)

@@ -20,15 +20,13 @@ use super::error::ReadError;
 use super::hash::{is_collected, is_compacted};
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventRevision, VersionRow, corrupt_row, decode_key, encode_key};
+use super::step_budget::{STEP_BYTES_MAX, StepBudget};
 use super::value::decode_verified;
 use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::{KeyRange, RangeEnd, Revision, key_after};
 
 /// Changes with the hashed bytes.
 pub const CHUNK_HASH_FORMAT: u32 = 1;
-
-/// Maximum bytes read in a step, plus one row.
-const STEP_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The history up to `revision`, without what a compaction at `compacted` removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,14 +129,13 @@ impl ChunkPass {
             self.pending = None;
         }
         let from = std::mem::take(&mut self.next);
-        let (mut rows, bytes_before) = (0, self.bytes);
+        let (mut budget, bytes_before) = (StepBudget::new(rows_max), self.bytes);
         let (mut is_paused, mut end) = (false, self.end.clone());
         try_scan(view, Column::Versions, Scan { from: &from, to: None, backwards: false }, &mut |row_key, encoded| {
-            if rows == rows_max || self.bytes - bytes_before >= STEP_BYTES_MAX {
+            if !budget.admit(row_key.len()) || self.bytes - bytes_before >= STEP_BYTES_MAX as u64 {
                 (self.next, is_paused) = (row_key.to_owned(), true);
                 return Ok(ControlFlow::Break(()));
             }
-            rows += 1;
             let row = VersionRow::decode(row_key, encoded)?;
             let is_visible = row.meta.mod_rev.main <= self.at.revision;
             if is_visible {

@@ -18,11 +18,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, HistoryRow, corrupt_row, version_key};
+use super::step_budget::StepBudget;
 use crate::env::mutant_active;
 use crate::storage::{Batch, Column, Scan, View, try_scan};
 use crate::types::Revision;
 
 pub const GC_PROGRESS: &[u8] = b"swept";
+/// Values count less than keys for the size of a step, because its deletions do not contain them.
+const VALUE_BYTES_DIVISOR: usize = 16;
 
 /// Write the batch, and run another step unless done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +89,7 @@ pub fn set_gc_done(batch: &mut Batch, goal: Revision) {
     batch.put(Column::Meta, GC_PROGRESS, GcProgress { goal, next: EventRevision::start_of(goal.next()) }.encode());
 }
 
-/// Checks up to `limit` events and returns the rows to delete. The batch is not logged.
+/// Checks up to `limit` events, or fewer large ones, and returns the rows to delete. The batch is not logged.
 pub fn gc_step(view: &dyn View, limit: usize) -> Result<GcStep, ReadError> {
     gc_step_until(view, RevisionBounds::load(view)?.oldest(), limit)
 }
@@ -102,14 +105,13 @@ pub fn gc_step_until(view: &dyn View, compacted: Revision, limit: usize) -> Resu
     let mut batch = Batch::default();
     let mut after = GcProgress { goal, next: EventRevision::start_of(goal.next()) };
     let (from, to) = (progress.next.encode(), after.next.encode());
-    let mut checked = 0;
+    let mut budget = StepBudget::new(limit);
     try_scan(view, Column::History, Scan { from: &from, to: Some(&to), backwards: false }, &mut |rev_key, bytes| {
         let row = HistoryRow::decode(rev_key, bytes)?;
-        if checked == limit {
+        if !budget.admit(row.key.len() + row.value.len() / VALUE_BYTES_DIVISOR) {
             after.next = row.meta.mod_rev;
             return Ok(ControlFlow::Break(()));
         }
-        checked += 1;
         delete_obsolete_rows(&mut batch, goal, &row);
         Ok::<_, ReadError>(ControlFlow::Continue(()))
     })?;

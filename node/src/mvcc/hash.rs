@@ -17,6 +17,7 @@ use super::error::ReadError;
 use super::revision_bounds::RevisionBounds;
 use super::rows::{EventKind, EventRevision, VersionRow, corrupt_row};
 use super::scan::AsOf;
+use super::step_budget::StepBudget;
 use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::Revision;
 
@@ -80,13 +81,12 @@ impl HashPass {
             self.pending = None;
         }
         let from = std::mem::take(&mut self.next);
-        let mut rows = 0;
+        let mut budget = StepBudget::new(rows_max);
         try_scan(view, Column::Versions, Scan { from: &from, to: None, backwards: false }, &mut |row_key, bytes| {
-            if rows == rows_max {
+            if !budget.admit(row_key.len()) {
                 self.next.extend_from_slice(row_key);
                 return Ok(ControlFlow::Break(()));
             }
-            rows += 1;
             self.add_row(row_key, bytes)?;
             Ok::<_, ReadError>(ControlFlow::Continue(()))
         })?;

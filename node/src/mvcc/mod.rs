@@ -38,6 +38,7 @@ mod rows;
 mod salvage;
 mod scan;
 mod select;
+mod step_budget;
 mod value;
 mod write;
 

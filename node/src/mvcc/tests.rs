@@ -6,6 +6,7 @@ mod cost;
 mod pages;
 mod past;
 mod salvage;
+mod step_budget;
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;

@@ -159,7 +159,7 @@ async fn run_gc_step(ops: &Ops) -> Result<StepResult, OpsError> {
         let goal = holds.goal(compacted);
         let step = mvcc::gc_step_until(engine.view().as_ref(), goal, GC_STEP_ROWS_MAX)?;
         if !step.batch.is_empty() {
-            engine.write(step.batch)?;
+            engine.write_low_priority(step.batch)?;
         }
         let last = if goal < compacted { StepResult::Held } else { StepResult::Done };
         Ok(if step.done { last } else { StepResult::MoreSteps })

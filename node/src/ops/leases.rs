@@ -271,7 +271,7 @@ fn is_rejection(outcome: &Outcome) -> bool {
     matches!(outcome.result, Some(outcome::Result::Rejection(_)))
 }
 
-/// The keys of one expiry command.
+/// The keys of one expiry command, each with its [`crate::types::deletion_weight`].
 #[derive(Debug, Default)]
 struct KeyBudget {
     /// Without those of small leases.
@@ -310,7 +310,7 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
         ops.inner.leases.lock().restart_active(ops.lease_now(), ops.timing().election_max());
     }
     let (now, applied, mut budget) = (ops.lease_now(), ops.replica().applied().index, KeyBudget::default());
-    let fits = |id| !writes.may_be_granted_again(id, applied) && budget.admit(ops.key_counts().of_lease(id));
+    let fits = |id| !writes.may_be_granted_again(id, applied) && budget.admit(ops.key_counts().lease_weight(id));
     let expired = ops.inner.leases.lock().take_expired(now, EXPIRE_BATCH_MAX, fits);
     // An empty command shows when all earlier ones are applied.
     if expired.is_empty() && !ops.inner.leases.lock().has_leases_in_doubt() {

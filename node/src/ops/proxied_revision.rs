@@ -112,4 +112,13 @@ mod tests {
         proxied.set_reached(Revision(9));
         assert_eq!(wait(), None);
     }
+
+    #[test]
+    fn revision_that_is_never_reached_is_forgotten() {
+        let proxied = ProxiedRevision::default();
+        proxied.record(Revision(9));
+        proxied.lock().as_mut().unwrap().forget_at = Deadline::after(Duration::ZERO);
+        proxied.record(Revision(1));
+        assert_eq!(proxied.begin_wait().unwrap().0, Revision(1));
+    }
 }

@@ -307,12 +307,13 @@ fn third_voter_advice(members: &MemberList) -> String {
         return "add a voter in another zone".to_owned();
     };
     let promote = format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id);
-    let zone = &learner.member.zone;
-    if zone.is_empty() || members.voters().all(|voter| voter.member.zone != *zone) {
-        return promote;
+    let zones = || members.voters().chain([learner]).map(|it| &it.member.zone).filter(|zone| !zone.is_empty());
+    // The promotion comes first, because a second learner is rejected by default.
+    match zones().map(|zone| (zones().filter(|other| *other == zone).count(), zone)).max() {
+        Some((2, zone)) => format!("{promote}; then replace a voter in {zone} with one in a third zone"),
+        Some((3, zone)) => format!("{promote}; then replace two voters in {zone}, so that each has its own zone"),
+        _ => promote,
     }
-    // In this order, because a second learner is rejected by default.
-    format!("{promote}; then replace a voter in {zone} with one in another zone")
 }
 
 fn spread_advice(CriticalZone { name, voters, all_voters }: CriticalZone) -> String {
@@ -540,12 +541,19 @@ mod tests {
     #[test]
     fn learner_beside_two_voters_should_be_promoted() {
         let promote = format!("member promote {}`", MemberId(3));
-        let replace = format!("{promote}; then replace a voter in a with one in another zone");
-        for (zone, advice) in [("c", promote.as_str()), ("", &promote), ("a", &replace)] {
+        let replace = format!("{promote}; then replace a voter in a with one in a third zone");
+        let replace_two = format!("{promote}; then replace two voters in a, so that each has its own zone");
+        for (second_zone, zone, advice) in [
+            ("b", "c", &promote),
+            ("b", "", &promote),
+            ("b", "a", &replace),
+            ("a", "b", &replace),
+            ("a", "a", &replace_two),
+        ] {
             let learner = MemberEntry { is_voter: false, ..voter(3, zone, &[]) };
-            let members = vec![voter(1, "a", &[]), voter(2, "b", &[]), learner];
+            let members = vec![voter(1, "a", &[]), voter(2, second_zone, &[]), learner];
             let found = zone_warnings(&MemberList { members, joint_voters: None });
-            assert!(found[0].ends_with(advice), "{zone}: {found:?}");
+            assert!(found[0].ends_with(advice), "{second_zone}, {zone}: {found:?}");
         }
     }
 

@@ -15,7 +15,7 @@ use crate::mvcc::{
     self, AsOf, KeyGaps, KeyMeta, NewValue, Overlay, ReadError, RevisionBounds, RevisionEvents, RevisionWriter,
 };
 use crate::storage::{Column, View};
-use crate::types::{KeyRange, LeaseId, Revision};
+use crate::types::{KeyRange, LeaseId, Revision, deletion_weight};
 
 /// May fail at any point with a [`CommandError`]; the caller rolls back the writes.
 pub(super) struct CommandContext<'s, 'v> {
@@ -181,20 +181,21 @@ impl<'s, 'v> CommandContext<'s, 'v> {
         if from == to {
             return;
         }
+        let weight = deletion_weight(key) as i64;
         if let Some(id) = from {
             self.overlay.delete(Column::LeaseKey, lease::attachment(id, key));
-            self.count_for_lease(id, -1);
+            self.count_for_lease(id, -weight);
         }
         if let Some(id) = to {
             self.overlay.put(Column::LeaseKey, lease::attachment(id, key), Vec::new());
-            self.count_for_lease(id, 1);
+            self.count_for_lease(id, weight);
         }
     }
 
-    fn count_for_lease(&mut self, id: LeaseId, keys: i64) {
+    fn count_for_lease(&mut self, id: LeaseId, weight: i64) {
         match self.lease_key_changes.last_mut() {
-            Some((last, sum)) if *last == id => *sum += keys,
-            _ => self.lease_key_changes.push((id, keys)),
+            Some((last, sum)) if *last == id => *sum += weight,
+            _ => self.lease_key_changes.push((id, weight)),
         }
     }
 }

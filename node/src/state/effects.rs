@@ -31,7 +31,7 @@ pub struct Effects {
     /// For each entry, one result per command.
     pub outcomes: Vec<Vec<log::Outcome>>,
     pub lease_changes: Vec<LeaseChange>,
-    /// Keys that leases have gained, or lost if negative.
+    /// The [`crate::types::deletion_weight`] of the keys that leases have gained, or lost if negative.
     pub lease_key_changes: Vec<(LeaseId, i64)>,
     /// Read them with [`super::alarms`].
     pub alarms_changed: bool,

@@ -83,9 +83,39 @@ impl View for CountedView<'_> {
     ) -> Result<(), EngineError> {
         let mut stopped = Ok(());
         self.view.seek_scan(column, scan, &mut |key, value| {
-            stopped = self.count(1, value.len());
+            stopped = self.count(1, key.len() + value.len());
             if stopped.is_ok() { visit(key, value) } else { ScanStep::Stop }
         })?;
         stopped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::rt::{self, ReadInfo};
+    use crate::storage::Batch;
+
+    #[tokio::test]
+    async fn long_keys_count_like_long_values() {
+        for (key_bytes, value_bytes, is_over_limit) in [(1, 1, false), (1, 20_000, true), (20_000, 1, true)] {
+            let (engine, mut batch) = (crate::mvcc::tests::engine(), Batch::default());
+            batch.put(Column::Current, vec![1; key_bytes], vec![1; value_bytes]);
+            engine.write(batch).unwrap();
+            let scan = move |attempt: &ReadAttempt<'_>| {
+                let (view, all) = (engine.view(), Scan { from: b"", to: None, backwards: false });
+                CountedView::new(&*view, attempt)
+                    .limited_to(10)
+                    .seek_scan(Column::Current, all, &mut |_, _| ScanStep::Next)
+            };
+            let info = ReadInfo::essential(None, rt::now() + Duration::from_secs(60));
+            assert_eq!(
+                rt::reads().read(info, scan).await.unwrap().is_err(),
+                is_over_limit,
+                "{key_bytes}, {value_bytes}"
+            );
+        }
     }
 }

@@ -215,6 +215,11 @@ pub trait Engine: Debug + Send + Sync + 'static {
 
     fn write(&self, batch: Batch) -> Result<(), EngineError>;
 
+    /// Like [`Self::write`], but waits for a flush before other writes would have to.
+    fn write_low_priority(&self, batch: Batch) -> Result<(), EngineError> {
+        self.write(batch)
+    }
+
     /// Makes all earlier batches durable.
     fn flush(&self) -> Result<(), EngineError>;
 

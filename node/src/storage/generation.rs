@@ -124,6 +124,8 @@ impl Drop for Directory {
     }
 }
 
+// A default method would hide that of the engine.
+#[deny(clippy::missing_trait_methods)]
 impl Engine for Generation {
     fn view(&self) -> Box<dyn View + '_> {
         Box::new(CheckedView { view: self.engine.view(), damage: &self.damage })
@@ -133,8 +135,16 @@ impl Engine for Generation {
         self.damage.check(self.engine.write(batch))
     }
 
+    fn write_low_priority(&self, batch: Batch) -> Result<(), EngineError> {
+        self.damage.check(self.engine.write_low_priority(batch))
+    }
+
     fn flush(&self) -> Result<(), EngineError> {
         self.damage.check(self.engine.flush())
+    }
+
+    fn has_many_rows(&self) -> bool {
+        self.engine.has_many_rows()
     }
 
     fn read_ahead(&self, column: Column) {

@@ -4,6 +4,13 @@ use std::time::Duration;
 
 /// What apply needs to delete a key of 100 bytes.
 pub const DELETED_KEY_MEMORY_BYTES: u64 = 2048;
+/// A key counts once for each part of this size, because its deletion needs about 14 copies of it.
+pub const DELETED_KEY_PART_BYTES: usize = 128;
+
+/// How often a key counts for [`Limits::delete_keys_max`].
+pub fn deletion_weight(key: &[u8]) -> usize {
+    key.len().div_ceil(DELETED_KEY_PART_BYTES)
+}
 
 /// At a limit, requests are rejected: no queue grows without bound.
 #[derive(Clone, Debug, PartialEq, Eq)]

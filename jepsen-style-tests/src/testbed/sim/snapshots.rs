@@ -232,7 +232,7 @@ pub async fn replay_before_ready(trace: Trace) {
         sleep(Duration::from_secs(stall_s)).await;
         assert_eq!(total(follower).is_some(), is_counted, "after {stall_s} s");
         assert!(!is_ready(), "ready during the replay");
-        assert_eq!(ops(follower).key_counts().of_lease(LeaseId(1)), Some(0), "leases are counted at once");
+        assert_eq!(ops(follower).key_counts().lease_weight(LeaseId(1)), Some(0), "leases are counted at once");
         nemesis::set_stalled_thread(cluster.machine_id(follower), None);
         let keys = total(leader).expect("counted");
         wait_for(&cluster, "readiness and the count", |_| is_ready() && total(follower) == Some(keys)).await;

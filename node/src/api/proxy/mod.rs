@@ -58,20 +58,12 @@ const METADATA_BYTES_MAX: usize = 64 * 1024;
 
 /// Marks a request that another member passed on.
 #[derive(Clone, Copy, Debug)]
-struct Proxied {
+pub struct Proxied {
     client_address: Option<SocketAddr>,
-    deadline_ms: Option<u64>,
-    served_revision: Revision,
-}
-
-/// The newest revision that the client may have seen, if another member has its connection.
-pub fn client_revision(extensions: &Extensions) -> Option<Revision> {
-    extensions.get::<Proxied>().map(|proxied| proxied.served_revision)
-}
-
-/// The client's deadline on this member's clock, if another member has its connection.
-pub fn client_deadline_ms(extensions: &Extensions) -> Option<u64> {
-    extensions.get::<Proxied>()?.deadline_ms
+    /// The client's deadline on this member's clock.
+    pub deadline_ms: Option<u64>,
+    /// The newest revision that the client may have seen.
+    pub served_revision: Revision,
 }
 
 /// The address of the client, also if another member has its connection.

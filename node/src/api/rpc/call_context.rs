@@ -29,7 +29,7 @@ pub struct CallContext {
     /// Set if the member needs the outcome of a write also after the deadline.
     pub outcome_by: Option<Deadline>,
     /// Set if another member has passed the call on: the newest revision that its client may have seen.
-    pub client_revision: Option<Revision>,
+    pub served_revision: Option<Revision>,
     pub request_bytes: usize,
     pub class: RequestClass,
     pub idempotency: Option<Arc<KeyedCall>>,
@@ -55,7 +55,7 @@ impl CallContext {
             request_bytes,
             class: RequestClass::Essential,
             outcome_by: None,
-            client_revision: None,
+            served_revision: None,
             idempotency: None,
             trace: None,
         }

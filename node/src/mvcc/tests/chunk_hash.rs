@@ -35,7 +35,7 @@ pub fn compact(engine: &dyn Engine, revision: i64) {
     collect_garbage(engine);
 }
 
-fn compact_logically(engine: &dyn Engine, revision: i64) {
+pub fn compact_logically(engine: &dyn Engine, revision: i64) {
     let batch = {
         let view = engine.view();
         let mut overlay = Overlay::new(view.as_ref());

@@ -8,7 +8,7 @@ use crate::storage::{Engine, View};
 use crate::types::Revision;
 
 /// Writes one revision per change.
-fn fill<'v>(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'v str>)>) -> Revision {
+pub fn fill<'v>(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'v str>)>) -> Revision {
     let view = engine.view();
     let mut overlay = Overlay::new(&*view);
     let mut newest = Revision(0);

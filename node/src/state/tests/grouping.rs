@@ -10,7 +10,7 @@ use crate::lease;
 use crate::rt::TestRng;
 use crate::state::{CommittedEntry, CommittedPayload, RevisionEvents, StateMachine, command};
 use crate::storage::Column;
-use crate::types::{LeaseId, LogId};
+use crate::types::{LeaseId, LogId, deletion_weight};
 
 #[test]
 fn grouped_entries_give_the_same_rows() {
@@ -59,7 +59,7 @@ fn key_counts_follow_the_state() {
             engine.write(std::mem::take(&mut effects.batch)).unwrap();
             counts.record(&effects);
             if index == counted_at {
-                assert_eq!((counts.total(), counts.of_lease(LeaseId(1))), (None, None));
+                assert_eq!((counts.total(), counts.lease_weight(LeaseId(1))), (None, None));
                 counts.count(0, CountScope::Leases, &*engine, &Mutex::default()).unwrap();
             }
             if index == total_counted_at {
@@ -67,11 +67,14 @@ fn key_counts_follow_the_state() {
             }
             let view = engine.view();
             for id in (0..10).map(LeaseId).filter(|_| index >= counted_at) {
-                let keys = lease::attached_keys(&*view, id).unwrap().len() as u64;
-                assert_eq!(counts.of_lease(id), Some(keys), "seed {seed}");
+                let keys = lease::attached_keys(&*view, id).unwrap();
+                let weight = keys.iter().map(|key| deletion_weight(key) as u64).sum();
+                assert_eq!(counts.lease_weight(id), Some(weight), "seed {seed}");
                 let total = (index >= total_counted_at).then(|| rows(&*view, Column::Current).len() as u64);
                 assert_eq!(counts.total(), total, "seed {seed}");
-                leased_keys += keys;
+                let weight = rows(&*view, Column::Current).iter().map(|(key, _)| deletion_weight(key) as u64).sum();
+                assert_eq!(counts.total_weight(), total.and(Some(weight)), "seed {seed}");
+                leased_keys += keys.len();
             }
         }
     }

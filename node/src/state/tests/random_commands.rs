@@ -16,7 +16,7 @@ use crate::types::LeaseId;
 
 impl TestRng {
     fn key(&mut self) -> Bytes {
-        let keys: [&[u8]; 8] = [b"a", b"a\0", b"a\0\xff", b"aa", b"b", b"\0", b"\0\x01", b"c"];
+        let keys: [&[u8]; 9] = [b"a", b"a\0", b"a\0\xff", b"aa", b"b", &[b'b'; 256], b"\0", b"\0\x01", b"c"];
         Bytes::from_static(keys[self.below(keys.len() as u64) as usize])
     }
 

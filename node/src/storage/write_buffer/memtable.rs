@@ -26,7 +26,7 @@ use crate::storage::prefetch::prefetch;
 use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, EngineError, RowCache, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
-const ROW_BYTES: usize = 128;
+pub(super) const ROW_BYTES: usize = 128;
 /// Rows share allocations of this size, which are freed together after the flush.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Larger rows have an allocation of their own, so that little of a chunk stays empty.

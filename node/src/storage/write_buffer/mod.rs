@@ -12,6 +12,7 @@
 //!   with its applied index.
 //! - A write waits only if the active memtable is full while the frozen one is still being flushed. So memory is
 //!   limited to two memtables.
+//! - GC writes faster than a flush. So during one it may fill only half of the active memtable, and then waits.
 //! - Rows are sorted once for each memtable, and a row that changes often reaches the engine below once.
 //!
 //! The design follows the memtables of LSM trees (O'Neil et al., 1996), as in LevelDB and RocksDB.
@@ -24,17 +25,17 @@ mod view;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::memtable::Memtable;
+use self::memtable::{Memtable, ROW_BYTES};
 use self::view::{BufferedView, MemtableView};
 use super::{
-    Batch, Checkpoint, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan, ScanStep,
-    Usage, View,
+    Batch, BatchOp, Checkpoint, Column, Engine, EngineError, EngineFactory, ReclaimOptions, RewriteStatus, Scan,
+    ScanStep, Usage, View,
 };
 use crate::env::mutant_active;
 use crate::rt;
@@ -85,18 +86,33 @@ struct WriteBuffer {
     memtables: RwLock<Memtables>,
     /// Locked while a batch is written, so that its memtable is not frozen meanwhile.
     writing: Mutex<()>,
-    /// Locked while the frozen memtable is flushed. True if the engine below has its rows, but not on disk.
-    flushing: Mutex<bool>,
     /// The last flush failed. The next write repeats it, and fails with the reason.
     has_failed: AtomicBool,
+    /// The [`Self::charge`] of the low-priority writes in the active memtable.
+    low_priority_bytes: AtomicUsize,
 }
 
 #[derive(Debug)]
 struct Memtables {
     active: Arc<Memtable>,
-    frozen: Option<Arc<Memtable>>,
+    frozen: Option<Arc<FrozenMemtable>>,
     /// Number of frozen memtables that were flushed.
     flushed: u64,
+}
+
+#[derive(Debug)]
+struct FrozenMemtable {
+    table: Arc<Memtable>,
+    /// Locked during its flush. With one lock for all memtables, a writer could wait for the next flush too.
+    progress: Mutex<FlushProgress>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum FlushProgress {
+    NotStarted,
+    /// The engine below has the rows, but not on disk.
+    Written,
+    Durable,
 }
 
 fn all_rows(engine: &dyn Engine, column: Column) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
@@ -127,8 +143,8 @@ impl WriteBuffer {
             memtable_bytes_max,
             memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None, flushed: 0 }),
             writing: Mutex::new(()),
-            flushing: Mutex::new(false),
             has_failed: AtomicBool::new(false),
+            low_priority_bytes: AtomicUsize::new(0),
         })
     }
 
@@ -140,7 +156,7 @@ impl WriteBuffer {
             let memtables = self.memtables.read();
             // Otherwise rows could be missing in both.
             if memtables.flushed == flushed {
-                let frozen = memtables.frozen.as_ref().map(MemtableView::new);
+                let frozen = memtables.frozen.as_ref().map(|frozen| MemtableView::new(&frozen.table));
                 return BufferedView {
                     active: MemtableView::new(&memtables.active),
                     frozen,
@@ -157,15 +173,23 @@ impl WriteBuffer {
         Arc::clone(&self.memtables.read().active)
     }
 
-    /// The memory of one memtable.
-    fn memory_bytes_max(&self) -> usize {
-        self.memtable_bytes_max.saturating_mul(if self.below.has_many_rows() { 2 } else { 1 })
+    fn frozen(&self) -> Option<Arc<FrozenMemtable>> {
+        self.memtables.read().frozen.clone()
     }
 
-    /// The limit for the data never grows, because a flush and its compaction must fit on a disk that is short.
-    fn is_full(&self) -> bool {
-        let active = self.active();
-        active.bytes() >= self.memory_bytes_max() || active.data_bytes() >= self.memtable_bytes_max
+    /// The memory of a full memtable, divided by `memtable_bytes_max`.
+    fn memory_factor(&self) -> usize {
+        if self.below.has_many_rows() { 2 } else { 1 }
+    }
+
+    /// How much of `memtable_bytes_max` some rows use. Their keys and values always count in full, because a flush and
+    /// its compaction must fit on a disk that is short.
+    fn charge(&self, memory_bytes: usize, data_bytes: usize) -> usize {
+        data_bytes.max(memory_bytes / self.memory_factor())
+    }
+
+    fn is_full(&self, table: &Memtable) -> bool {
+        self.charge(table.bytes(), table.data_bytes()) >= self.memtable_bytes_max
     }
 
     fn write_to_active(&self, batch: &Batch) {
@@ -173,54 +197,62 @@ impl WriteBuffer {
         self.active().write(batch);
     }
 
-    /// Starts a new memtable, unless the active one is empty. Returns `false` if there is still a frozen one.
-    fn freeze(&self) -> bool {
+    /// Starts a new memtable after `table`, unless that is empty or no longer active. Fails with an older one that is
+    /// still frozen.
+    fn try_freeze(&self, table: &Arc<Memtable>) -> Result<(), Arc<FrozenMemtable>> {
         let _writing = self.writing.lock();
-        let active = self.active();
-        if active.last_batch() == 0 {
-            return true;
+        if table.last_batch() == 0 || !Arc::ptr_eq(table, &self.active()) {
+            return Ok(());
         }
-        if self.memtables.read().frozen.is_some() {
-            return false;
+        if let Some(older) = self.frozen() {
+            return Err(older);
         }
-        let next = Arc::new(active.next(&self.resident));
+        let next = Arc::new(table.next(&self.resident));
         // A long scan may keep this memtable.
-        active.earlier_rows.clear();
+        table.earlier_rows.clear();
+        self.low_priority_bytes.store(0, Ordering::Relaxed);
+        let frozen = FrozenMemtable { table: Arc::clone(table), progress: Mutex::new(FlushProgress::NotStarted) };
         let mut memtables = self.memtables.write();
-        (memtables.active, memtables.frozen) = (next, Some(active));
-        true
-    }
-
-    /// Writes the frozen memtable to the engine below, and makes it durable. Waits for a flush that is under way.
-    fn flush_frozen(&self) -> Result<(), EngineError> {
-        let mut is_written = self.flushing.lock();
-        let frozen = self.memtables.read().frozen.clone();
-        let flushed = frozen.map_or(Ok(()), |frozen| self.flush_memtable(&frozen, &mut is_written));
-        self.has_failed.store(flushed.is_err(), Ordering::Relaxed);
-        flushed
-    }
-
-    fn flush_memtable(&self, frozen: &Memtable, is_written: &mut bool) -> Result<(), EngineError> {
-        if !*is_written {
-            self.below.write(frozen.to_batch())?;
-            *is_written = true;
-        }
-        if !mutant_active!(LogPurgedBeforeFlush) {
-            self.below.flush()?;
-        }
-        *is_written = false;
-        let mut memtables = self.memtables.write();
-        memtables.frozen = None;
-        memtables.flushed += 1;
+        (memtables.active, memtables.frozen) = (next, Some(Arc::new(frozen)));
         Ok(())
     }
 
-    /// Writes everything to the engine below.
-    fn flush_all(&self) -> Result<(), EngineError> {
-        self.flush_frozen()?;
-        while !self.freeze() {
-            self.flush_frozen()?;
+    /// Like [`Self::try_freeze`], but waits for the flush of the older memtable.
+    fn freeze(&self, table: &Arc<Memtable>) -> Result<(), EngineError> {
+        while let Err(older) = self.try_freeze(table) {
+            self.flush(&older)?;
         }
+        Ok(())
+    }
+
+    fn flush_frozen(&self) -> Result<(), EngineError> {
+        self.frozen().map_or(Ok(()), |frozen| self.flush(&frozen))
+    }
+
+    /// Writes a memtable to the engine below, makes it durable and removes it. Waits if another thread is doing so.
+    fn flush(&self, frozen: &FrozenMemtable) -> Result<(), EngineError> {
+        let mut progress = frozen.progress.lock();
+        let record_failure = |_: &EngineError| self.has_failed.store(true, Ordering::Relaxed);
+        if *progress == FlushProgress::NotStarted {
+            self.below.write(frozen.table.to_batch()).inspect_err(record_failure)?;
+            *progress = FlushProgress::Written;
+        }
+        if *progress == FlushProgress::Written {
+            if !mutant_active!(LogPurgedBeforeFlush) {
+                self.below.flush().inspect_err(record_failure)?;
+            }
+            *progress = FlushProgress::Durable;
+            self.has_failed.store(false, Ordering::Relaxed);
+            let mut memtables = self.memtables.write();
+            memtables.frozen = None;
+            memtables.flushed += 1;
+        }
+        Ok(())
+    }
+
+    /// Writes all earlier batches to the engine below.
+    fn flush_all(&self) -> Result<(), EngineError> {
+        self.freeze(&self.active())?;
         self.flush_frozen()
     }
 }
@@ -235,15 +267,28 @@ impl Engine for BufferedEngine {
         if buffer.has_failed.load(Ordering::Relaxed) {
             buffer.flush_frozen()?;
         }
-        if buffer.is_full() {
-            buffer.flush_frozen()?;
-            buffer.freeze();
+        let active = buffer.active();
+        if buffer.is_full(&active) {
+            buffer.freeze(&active)?;
             match &self.flusher {
                 Some(flusher) => flusher.wake(),
                 None => buffer.flush_frozen()?,
             }
         }
         buffer.write_to_active(&batch);
+        Ok(())
+    }
+
+    fn write_low_priority(&self, batch: Batch) -> Result<(), EngineError> {
+        let buffer = &self.buffer;
+        // A deletion is smaller than its row, so half of each memtable lets GC keep up with the other half.
+        if buffer.low_priority_bytes.load(Ordering::Relaxed) >= buffer.memtable_bytes_max / 2 {
+            buffer.flush_frozen()?;
+        }
+        let data_bytes = batch.ops().iter().map(BatchOp::bytes).sum();
+        let charge = buffer.charge(data_bytes + batch.ops().len() * ROW_BYTES, data_bytes);
+        self.write(batch)?;
+        buffer.low_priority_bytes.fetch_add(charge, Ordering::Relaxed);
         Ok(())
     }
 
@@ -264,20 +309,21 @@ impl Engine for BufferedEngine {
     fn usage(&self) -> Result<Usage, EngineError> {
         let below = self.buffer.below.usage()?;
         let memtables = self.buffer.memtables.read();
-        let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.bytes());
+        let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes());
         let buffered = (memtables.active.bytes() + frozen) as u64;
         Ok(Usage { total_bytes: below.total_bytes + buffered, live_bytes: below.live_bytes + buffered })
     }
 
     fn unflushed_deletions(&self) -> Result<u64, EngineError> {
         let memtables = self.buffer.memtables.read();
-        let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.deletions());
+        let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.table.deletions());
         Ok(self.buffer.below.unflushed_deletions()? + memtables.active.deletions() + frozen)
     }
 
     fn reclaim_space(&self, options: ReclaimOptions) -> Result<RewriteStatus, EngineError> {
         // Both memtables count for the quota too.
-        let quota_bytes = options.quota_bytes.saturating_sub(self.buffer.memory_bytes_max().saturating_mul(2) as u64);
+        let buffered_bytes_max = self.buffer.memtable_bytes_max.saturating_mul(2 * self.buffer.memory_factor());
+        let quota_bytes = options.quota_bytes.saturating_sub(buffered_bytes_max as u64);
         self.buffer.below.reclaim_space(ReclaimOptions { quota_bytes, ..options })
     }
 

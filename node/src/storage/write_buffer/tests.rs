@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use super::{BufferedEngineFactory, WriteBuffer};
+use super::{BufferedEngine, BufferedEngineFactory, MemtableFlusher, WriteBuffer};
 use crate::env::{CrashPolicy, FaultyDisk};
 use crate::storage::{Batch, BatchOp, Column, Engine, EngineError, EngineFactory, MemoryEngineFactory, Scan, View};
 
@@ -98,9 +98,9 @@ fn view_does_not_change() {
     write(1);
     let view = buffer.view();
     write(2);
-    assert!(buffer.freeze());
+    assert!(buffer.try_freeze(&buffer.active()).is_ok());
     write(3);
-    assert!(!buffer.freeze(), "one memtable is frozen");
+    assert!(buffer.try_freeze(&buffer.active()).is_err(), "one memtable is frozen");
     assert_eq!((last(&view), last(&buffer.view())), (Some(1), Some(3)));
     buffer.memtables.write().frozen = None;
     assert_eq!(last(&view), Some(1));
@@ -301,4 +301,76 @@ fn view_that_fills_no_cache_still_reads_it() {
     let mut view = buffer.view();
     view.disable_cache_fill();
     assert_eq!(view.get(Column::Current, b"key").unwrap(), Some("only cached".into()));
+}
+
+/// An engine whose flusher never gets a core, so that the number of flushes is the number of waits. One memtable is
+/// frozen.
+fn with_stalled_flusher() -> BufferedEngine {
+    let below = MemoryEngineFactory::new(Arc::new(FaultyDisk::new(1))).open(Path::new(DIR)).unwrap();
+    let buffer = Arc::new(WriteBuffer::new(below, 100 * MEMTABLE_BYTES_MAX).unwrap());
+    buffer.write_to_active(&batch(0));
+    buffer.freeze(&buffer.active()).unwrap();
+    BufferedEngine { flusher: Some(MemtableFlusher { frozen: None, ended: mpsc::channel().1.into() }), buffer }
+}
+
+fn flushes(engine: &BufferedEngine) -> u64 {
+    engine.buffer.memtables.read().flushed
+}
+
+#[test]
+fn writers_of_a_full_memtable_wait_for_one_flush() {
+    let engine = with_stalled_flusher();
+    while !engine.buffer.is_full(&engine.buffer.active()) {
+        write(&engine, 1).unwrap();
+    }
+    std::thread::scope(|scope| {
+        // Writes of the memory engine wait for open views.
+        let _slow_flush = engine.buffer.below.view();
+        for _ in 0..8 {
+            scope.spawn(|| write(&engine, 2).unwrap());
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    });
+    assert_eq!((flushes(&engine), engine.buffer.active().last_batch()), (1, 8));
+}
+
+/// A checkpoint may start the next flush before a waiting writer wakes up.
+#[test]
+fn late_waiter_neither_waits_for_the_next_flush_nor_removes_its_memtable() {
+    let engine = with_stalled_flusher();
+    let (buffer, awaited, (answer, answered)) = (&engine.buffer, engine.buffer.frozen().unwrap(), mpsc::channel());
+    write(&engine, 1).unwrap();
+    buffer.freeze(&buffer.active()).unwrap();
+    std::thread::scope(|scope| {
+        let _slow_flush = buffer.below.view();
+        scope.spawn(|| buffer.flush_frozen().unwrap());
+        while !buffer.frozen().unwrap().progress.is_locked() {
+            std::thread::yield_now();
+        }
+        scope.spawn(|| answer.send(buffer.flush(&awaited).is_ok()));
+        assert_eq!(answered.recv_timeout(Duration::from_secs(10)), Ok(true));
+        assert!(buffer.frozen().is_some());
+    });
+}
+
+#[test]
+fn low_priority_writes_get_half_of_a_memtable_during_a_flush() {
+    let engine = with_stalled_flusher();
+    for round in 0..3 {
+        while flushes(&engine) == round {
+            engine.write_low_priority(batch(1)).unwrap();
+        }
+        assert_eq!(100 * engine.buffer.active().bytes() / engine.buffer.memtable_bytes_max, 50, "round {round}");
+    }
+}
+
+/// Otherwise a steady load would stop GC.
+#[test]
+fn other_writes_do_not_count_for_the_share_of_low_priority_writes() {
+    let engine = with_stalled_flusher();
+    while engine.buffer.active().bytes() < engine.buffer.memtable_bytes_max / 10 * 9 {
+        write(&engine, 1).unwrap();
+    }
+    engine.write_low_priority(batch(2)).unwrap();
+    assert_eq!(flushes(&engine), 0);
 }
