@@ -525,6 +525,11 @@ fn watch_on_lagging_member_under_many_seeds() {
 }
 
 #[test]
+fn gc_on_short_disk_under_many_seeds() {
+    under_many_seeds(sim::gc_on_short_disk);
+}
+
+#[test]
 fn proxied_reads_change_upstream_in_order_under_many_seeds() {
     under_many_seeds(sim::proxied_reads_change_upstream_in_order);
 }

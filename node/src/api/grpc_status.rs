@@ -340,6 +340,10 @@ pub fn is_overloaded(status: &Status) -> bool {
     status.message() == *TEXT
 }
 
+pub fn is_compacted(status: &Status) -> bool {
+    status.message() == compacted().message()
+}
+
 pub fn is_switched_off(status: &Status) -> bool {
     status.code() == Code::FailedPrecondition && status.message().starts_with(switched_off().message())
 }

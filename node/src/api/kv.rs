@@ -22,7 +22,7 @@ use super::proxy::Proxy;
 use super::response_stream::streamed;
 use super::rpc::{CallContext, LearnerPolicy, RequestHead, RpcContext, RpcMethod, Subject, staleness_max};
 use super::shutdown::TerminationSignal;
-use super::{ApiOptions, range_stream};
+use super::{ApiOptions, grpc_status, range_stream};
 use crate::auth::{self, Caller, KeyRequest};
 use crate::metrics::RpcKind::{ServerStream, Unary};
 use crate::mvcc::{self, PageCounts};
@@ -278,16 +278,19 @@ impl KvService {
         call: CallContext,
     ) -> Result<CompactionResponse, Status> {
         let physical = request.physical.then_some(Revision(request.revision));
-        let mut response = self
+        let result = self
             .context
             .propose(command::compact(request), &call, |outcome| match outcome {
                 Outcome::Compact(compacted) => Some(compacted),
                 _ => None,
             })
-            .await?;
-        if let Some(revision) = physical {
+            .await;
+        // As in etcd, a repeated call waits too: its client may have lost the first one during GC.
+        let is_compacted = result.as_ref().err().is_none_or(grpc_status::is_compacted);
+        if let Some(revision) = physical.filter(|_| is_compacted) {
             self.context.ops().wait_for_gc(revision, call.long_deadline).await?;
         }
+        let mut response = result?;
         self.context.complete_header(&mut response.header);
         Ok(response)
     }

@@ -128,6 +128,7 @@ fn state_is_restored_from_a_snapshot_taken_after_gc() {
     // GC of the restored state must not delete needed rows.
     let before = hash_kv(&*back.view(), Revision(126)).unwrap();
     let step = gc_step(&*back.view(), usize::MAX).unwrap();
+    assert!(step.done);
     back.write(step.batch).unwrap();
     assert_eq!(hash_kv(&*back.view(), Revision(126)).unwrap(), before);
 }

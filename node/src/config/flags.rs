@@ -147,7 +147,8 @@ pub const SETTINGS: &[FlagSpec] = &[
         LIMITS,
         "max-delete-keys",
         "N",
-        "Maximum number of keys in a deletion or a lease [default, or with 0: 262144 for each GiB of memory]",
+        "Maximum number of keys in a deletion or a lease; a key counts once for each 128 bytes [default, or with 0: \
+         262144 for each GiB of memory]",
     ),
     duration(LIMITS, "request-timeout", "Timeout of requests that set none [default: 5s]"),
     value(

@@ -79,6 +79,11 @@ pub fn gc_revision(view: &dyn View) -> Result<Revision, ReadError> {
     Ok(if progress.is_done() { progress.goal } else { Revision(0) })
 }
 
+/// Whether GC has deleted all that a compaction at `revision` removes. It may still work on a later one.
+pub fn has_gc_passed(view: &dyn View, revision: Revision) -> Result<bool, ReadError> {
+    Ok(GcProgress::load(view)?.next.main > revision)
+}
+
 /// The last compaction for which GC has deleted any row.
 pub fn gc_goal(view: &dyn View) -> Result<Revision, ReadError> {
     Ok(GcProgress::load(view)?.goal)

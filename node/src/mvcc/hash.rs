@@ -39,6 +39,8 @@ pub enum HashStep {
 /// Keeps a few rows in memory.
 #[derive(Debug)]
 pub struct HashPass {
+    /// 0 for the newest revision.
+    requested: Revision,
     at: Revision,
     compacted: Revision,
     hasher: crc32fast::Hasher,
@@ -56,24 +58,19 @@ struct PendingRow {
 }
 
 impl HashPass {
-    /// `at` 0 means the newest revision.
-    pub fn begin(view: &dyn View, at: Revision) -> Result<Self, ReadError> {
+    /// `requested` 0 means the newest revision. The pass begins again after each compaction.
+    pub fn begin(view: &dyn View, requested: Revision) -> Result<Self, ReadError> {
         let bounds = RevisionBounds::load(view)?;
-        let at = if bounds.resolve(at)? == AsOf::Newest { bounds.revision } else { at };
-        Ok(Self::start(at, bounds.oldest()))
-    }
-
-    fn start(at: Revision, compacted: Revision) -> Self {
-        Self { at, compacted, hasher: crc32fast::Hasher::new(), next: Vec::new(), pending: None }
+        let at = if bounds.resolve(requested)? == AsOf::Newest { bounds.revision } else { requested };
+        let hasher = crc32fast::Hasher::new();
+        Ok(Self { requested, at, compacted: bounds.oldest(), hasher, next: Vec::new(), pending: None })
     }
 
     /// `view` must not be older than that of the previous step.
     pub fn step(&mut self, view: &dyn View, rows_max: usize) -> Result<HashStep, ReadError> {
         assert!(rows_max > 0, "a step of no rows would never end");
-        let bounds = RevisionBounds::load(view)?;
-        if bounds.oldest() != self.compacted {
-            bounds.resolve(self.at)?;
-            *self = Self::start(self.at, bounds.oldest());
+        if RevisionBounds::load(view)?.oldest() != self.compacted {
+            *self = Self::begin(view, self.requested)?;
         }
         if let Some(pending) = &self.pending
             && is_collected(view, &pending.row_key, &pending.row, self.compacted)?

@@ -46,6 +46,20 @@ fn write(overlay: &mut Overlay<'_>, changes: &[(&str, Option<&str>)]) -> Revisio
     bounds.revision
 }
 
+/// Writes one revision per change.
+pub(super) fn fill<'v>(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'v str>)>) -> Revision {
+    let view = engine.view();
+    let mut overlay = Overlay::new(&*view);
+    let mut newest = Revision(0);
+    for (key, value) in changes {
+        newest = write(&mut overlay, &[(&key, value)]);
+    }
+    let batch = overlay.into_batch();
+    drop(view);
+    engine.write(batch).unwrap();
+    newest
+}
+
 /// Counts reads.
 pub(crate) struct CountingView<'v> {
     base: &'v dyn View,

@@ -83,7 +83,7 @@ impl Ops {
         let done = async {
             loop {
                 let stepped = self.inner.gc_trigger.stepped.notified();
-                if mvcc::gc_revision(&*self.store().engine().view())? >= revision {
+                if mvcc::has_gc_passed(&*self.store().engine().view(), revision)? {
                     return Ok(());
                 }
                 stepped.await;
@@ -159,6 +159,8 @@ async fn run_gc_step(ops: &Ops) -> Result<StepResult, OpsError> {
         let goal = holds.goal(compacted);
         let step = mvcc::gc_step_until(engine.view().as_ref(), goal, GC_STEP_ROWS_MAX)?;
         if !step.batch.is_empty() {
+            // The deletions would fill the memtable, and its failed flush would stop apply too.
+            store.check_space_to_flush()?;
             engine.write_low_priority(step.batch)?;
         }
         let last = if goal < compacted { StepResult::Held } else { StepResult::Done };

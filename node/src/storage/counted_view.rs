@@ -65,13 +65,15 @@ impl From<ReadStopped> for EngineError {
 impl View for CountedView<'_> {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let found = self.view.get(column, key)?;
-        self.count(LOOKUP_ROWS, found.as_ref().map_or(0, Bytes::len))?;
+        self.count(LOOKUP_ROWS, key.len() + found.as_ref().map_or(0, Bytes::len))?;
         Ok(found)
     }
 
     fn multi_get(&self, column: Column, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
         let rows = self.view.multi_get(column, keys)?;
-        rows.iter().try_for_each(|row| self.count(LOOKUP_ROWS, row.as_ref().map_or(0, Bytes::len)))?;
+        for (key, row) in keys.iter().zip(&rows) {
+            self.count(LOOKUP_ROWS, key.len() + row.as_ref().map_or(0, Bytes::len))?;
+        }
         Ok(rows)
     }
 

@@ -19,7 +19,8 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Operations in one transaction: the larger of its compares, its success list and its failure list.
     pub txn_ops_max: usize,
-    /// Keys in the ranges that one request deletes, and of one lease. The default suits 4 GiB of memory.
+    /// The [`deletion_weight`] of the ranges that one request deletes, and of one lease.
+    /// The default suits 4 GiB of memory.
     pub delete_keys_max: u64,
     /// State size at which growing writes are rejected. etcd's `--quota-backend-bytes`.
     pub quota_bytes_max: u64,

@@ -23,6 +23,7 @@ mod corruption;
 mod disks;
 mod floods;
 mod follower_reads;
+mod gc;
 mod leaders;
 mod limits;
 mod log_size;
@@ -56,6 +57,7 @@ pub use corruption::{
 pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
 pub use floods::{overload, scan_flood, unread_responses};
 pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
+pub use gc::gc_on_short_disk;
 pub use leaders::{
     automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, failed_transfer_on_hung_disk, hung_followers,
     leader_that_outlasts_its_successor, lease_across_quorum_loss, lease_across_repair, lost_transfer,

@@ -155,3 +155,12 @@ fn chunk_with_the_last_key_ends_where_requested() {
     let chunk = Chunk::of_keys(&KeyRange::from_wire("key/".into(), "key0".into()));
     assert_eq!(hash(&*member(10), (0, 10), &chunk, 0).unwrap().end, chunk.end);
 }
+
+#[test]
+fn only_a_hash_of_the_newest_revision_survives_its_compaction() {
+    let (before, after) = (member(20), member(WRITES));
+    compact(&*after, WRITES);
+    let finish = |at| HashPass::begin(&*before.view(), Revision(at)).unwrap().step(&*after.view(), 1000);
+    assert_eq!(finish(0).unwrap(), HashStep::Done(hash_kv(&*after.view(), Revision(0)).unwrap()));
+    assert!(matches!(finish(21), Err(ReadError::Compacted { .. })));
+}

@@ -2,24 +2,10 @@
 
 use holdfast_proto::etcdserverpb::RangeRequest;
 
-use super::{CountingView, engine, write};
-use crate::mvcc::{self, Overlay};
-use crate::storage::{Engine, View};
+use super::{CountingView, engine, fill};
+use crate::mvcc;
+use crate::storage::View;
 use crate::types::Revision;
-
-/// Writes one revision per change.
-pub fn fill<'v>(engine: &dyn Engine, changes: impl Iterator<Item = (String, Option<&'v str>)>) -> Revision {
-    let view = engine.view();
-    let mut overlay = Overlay::new(&*view);
-    let mut newest = Revision(0);
-    for (key, value) in changes {
-        newest = write(&mut overlay, &[(&key, value)]);
-    }
-    let batch = overlay.into_batch();
-    drop(view);
-    engine.write(batch).unwrap();
-    newest
-}
 
 /// Rows touched and keys found at an older revision.
 fn cost(view: &dyn View, key: &str, range_end: &str, revision: Revision) -> (usize, i64) {

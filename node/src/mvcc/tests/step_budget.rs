@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::chunk_hash::compact_logically;
-use super::cost::fill;
-use super::engine;
+use super::{engine, fill};
 use crate::mvcc::step_budget::STEP_BYTES_MAX;
-use crate::mvcc::{Chunk, ChunkPass, ChunkStep, CurrentCheck, HashPass, HashStep, HistoryPoint, gc_step};
+use crate::mvcc::{
+    Chunk, ChunkPass, ChunkStep, CurrentCheck, HashPass, HashStep, HistoryPoint, KeyMeta, gc_step, has_gc_passed,
+};
 use crate::storage::{BatchOp, Column, Engine};
 use crate::types::Revision;
 
@@ -40,6 +41,17 @@ fn gc_takes_more_steps_for_long_keys_and_large_values() {
 }
 
 #[test]
+fn gc_passes_earlier_compactions_before_it_is_done() {
+    let engine = state(STEP_BYTES_MAX, 1);
+    for expected in [0, 3, 5, 7] {
+        let passed = (0..10).rfind(|&revision| has_gc_passed(&*engine.view(), Revision(revision)).unwrap());
+        assert_eq!(passed, Some(expected));
+        let step = gc_step(&*engine.view(), ROWS_MAX).unwrap();
+        engine.write(step.batch).unwrap();
+    }
+}
+
+#[test]
 fn hashes_and_checks_count_long_keys_that_they_skip() {
     let engine = state(STEP_BYTES_MAX, 1);
     let view = engine.view();
@@ -49,5 +61,11 @@ fn hashes_and_checks_count_long_keys_that_they_skip() {
     let mut chunk = ChunkPass::new(at, &Chunk::default(), 0);
     assert_eq!(steps(|| chunk.step(&*view, ROWS_MAX).unwrap() != ChunkStep::More), 3);
     let mut check = CurrentCheck::new(Chunk::default());
-    assert_eq!(steps(|| check.step(&*view, ROWS_MAX, &mut |_, _| Ok(())).unwrap()), 5);
+    let mut versions = Vec::new();
+    let mut visit = |_: &[u8], meta: &KeyMeta| {
+        versions.push(meta.version);
+        Ok(())
+    };
+    assert_eq!(steps(|| check.step(&*view, ROWS_MAX, &mut visit).unwrap()), 5);
+    assert_eq!(versions, [6]);
 }

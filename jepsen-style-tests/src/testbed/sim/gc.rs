@@ -1,0 +1,37 @@
+//! Scenarios of GC, which deletes old versions after a compaction.
+
+use std::time::Duration;
+
+use holdfast_proto::etcdserverpb::CompactionRequest;
+use madsim::time::sleep;
+use tonic::Code;
+
+use super::overload::{put, start};
+use super::{SimCluster, Trace};
+
+/// GC waits while a flush could fill the disk. So does a physical compaction that repeats an earlier one.
+pub async fn gc_on_short_disk(trace: Trace) {
+    let cluster = start(&trace).await;
+    let leader = cluster.wait_leader(None).await;
+    let revision = put(&cluster, leader, "key", &[], Duration::from_secs(10)).await.expect("a write").revision;
+    let set_free_mib = |mib: u64| {
+        for disk in (0..cluster.len()).map(|node| cluster.disk(node)) {
+            disk.set_capacity_bytes(disk.used_bytes() + mib * 1024 * 1024);
+        }
+    };
+    let compact = |physical| {
+        let request = CompactionRequest { revision, physical };
+        cluster.client().spawn(async move { SimCluster::kv(leader).compact(request).await })
+    };
+    set_free_mib(50);
+    sleep(Duration::from_secs(10)).await;
+    compact(false).await.expect("the client runs").expect("a compaction needs no space");
+    let repeated = compact(true);
+    sleep(Duration::from_secs(3)).await;
+    assert!(trace.text().contains("disk full, gc waiting"));
+    assert!(!repeated.is_finished(), "the call did not wait for GC");
+
+    set_free_mib(1024);
+    let status = repeated.await.expect("the client runs").expect_err("the revision is compacted");
+    assert_eq!(status.code(), Code::OutOfRange, "{status}");
+}
