@@ -74,6 +74,11 @@ fn stop_during_snapshot_install_under_many_seeds() {
 }
 
 #[test]
+fn snapshot_install_on_full_disk_under_many_seeds() {
+    under_many_seeds(sim::snapshot_install_on_full_disk);
+}
+
+#[test]
 fn state_recovery_on_full_disk_under_many_seeds() {
     under_many_seeds(sim::state_recovery_on_full_disk);
 }
@@ -400,6 +405,16 @@ fn plan_of(seed: u64) -> FaultPlan {
 
 #[test]
 fn campaigns_under_many_seeds() {
+    run_campaigns("campaigns", plan_of);
+}
+
+#[test]
+fn catch_up_faults_under_many_seeds() {
+    run_campaigns("catch_up_faults", |seed| FaultPlan::draw_for_catch_up(seed, FAULTS));
+}
+
+/// `test` selects the caller in `make sim`.
+fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
     let first = number("HOLDFAST_SIM_SEED", 1);
     let seeds: Vec<u64> = (first..first + number("HOLDFAST_SIM_SEEDS", 5)).collect();
     let alone = seeds.len() == 1;
@@ -419,7 +434,8 @@ fn campaigns_under_many_seeds() {
     );
     println!("\n{summary}");
     assert!(summary.operations.ok > 0, "nothing was done, so nothing was tested");
-    let replays: Vec<String> = summary.failed_seeds.iter().map(|seed| format!("make sim SEED={seed}")).collect();
+    let replays: Vec<String> =
+        summary.failed_seeds.iter().map(|seed| format!("make sim TEST={test} SEED={seed}")).collect();
     assert!(
         replays.is_empty(),
         "{} of {} seeds are wrong; replay:\n{}",

@@ -78,6 +78,22 @@ const TRUNCATION_CRASH_SPARSENESS: u64 = 4;
 const SEPARATE_CLASSES: [(FaultClass, u64); 2] =
     [(FaultClass::Corruption, 0x726f_7400), (FaultClass::HungApply, 0x6170_706c)];
 const SEPARATE_SPARSENESS: u64 = 5;
+/// Faults that hit a node while it catches up, or the leader.
+const CATCH_UP_CLASSES: [FaultClass; 12] = [
+    FaultClass::FullDisk,
+    FaultClass::FailWrites,
+    FaultClass::FailSync,
+    FaultClass::HungDisk,
+    FaultClass::HungApply,
+    FaultClass::Corruption,
+    FaultClass::PowerLoss,
+    FaultClass::Restart,
+    FaultClass::Pause,
+    FaultClass::OneWay,
+    FaultClass::MoveLeader,
+    FaultClass::LearnerAdd,
+];
+const CATCH_UP_MS: u64 = 6_000;
 
 impl FaultPlan {
     pub fn draw(seed: u64, scope: &Scope) -> Self {
@@ -120,6 +136,34 @@ impl FaultPlan {
             pause: rng.between_ms(2, 60),
             clock_drift_ppm,
         }
+    }
+
+    /// A plan in which a node repeatedly falls behind, and meets faults while it receives and installs a snapshot.
+    /// Independent faults rarely hit these moments.
+    pub fn draw_for_catch_up(seed: u64, faults: Duration) -> Self {
+        let (mut plan, mut rng) = (Self::without_faults(seed, faults), TestRng::new(seed ^ 0x736e_6170));
+        plan.cluster.snapshot_entries = TIGHT_SNAPSHOT_ENTRIES;
+        let classes: Vec<_> = (0..rng.between(1, 3)).map(|_| rng.pick(&CATCH_UP_CLASSES)).collect();
+        let mut at = Duration::ZERO;
+        while at < faults {
+            // Faults with one seed select the same node, or all select the leader of their time.
+            let seed = rng.next_u64();
+            let mut add = |at, class, duration| plan.planned_faults.push(PlannedFault { at, class, duration, seed });
+            let (absence, catch_up) = (rng.between_ms(2_000, 4_000), Duration::from_millis(CATCH_UP_MS));
+            add(at, rng.pick(&[FaultClass::Isolate, FaultClass::Kill]), absence);
+            at += absence;
+            // On a fast disk, the steps of a transfer take no time.
+            add(at, FaultClass::SlowDisk, catch_up);
+            for _ in 0..rng.between(1, 5) {
+                add(at + rng.between_ms(0, CATCH_UP_MS), rng.pick(&classes), rng.between_ms(50, 1_500));
+            }
+            at += catch_up;
+        }
+        plan.planned_faults.retain(|planned| planned.at < faults);
+        plan.planned_faults.sort_by_key(|planned| (planned.at, planned.class));
+        let is_planned = |class: &FaultClass| plan.planned_faults.iter().any(|planned| planned.class == *class);
+        plan.classes = FaultClass::ALL.into_iter().filter(is_planned).collect();
+        plan
     }
 
     pub fn without_faults(seed: u64, lasts: Duration) -> Self {

@@ -16,10 +16,10 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
     let watch = ops.hub().counts();
     let (state, space) = (ops.node_state(), ops.space());
     let engine = ops.store().engine();
-    let (revision, compact_revision) = {
+    let (revision, compact_revision, gc_backlog) = {
         let view = engine.view();
         set_admission_gauges(ops, state::record_usage(&*view)?, &policy::load_with_usage(&*view)?);
-        (mvcc::revision(&*view)?, mvcc::compacted(&*view)?)
+        (mvcc::revision(&*view)?, mvcc::compacted(&*view)?, mvcc::gc_backlog(&*view)?)
     };
     Ok(GaugeValues {
         has_leader: status.leader.is_some(),
@@ -49,6 +49,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         quota_bytes: ops.limits().quota_bytes_max,
         revision: revision.0,
         compact_revision: compact_revision.0,
+        gc_backlog,
         watch_streams: watch.streams as u64,
         watchers: watch.watchers as u64,
         slow_watchers: watch.slow_watchers as u64,

@@ -288,7 +288,8 @@ impl KvService {
         // As in etcd, a repeated call waits too: its client may have lost the first one during GC.
         let is_compacted = result.as_ref().err().is_none_or(grpc_status::is_compacted);
         if let Some(revision) = physical.filter(|_| is_compacted) {
-            self.context.ops().wait_for_gc(revision, call.long_deadline).await?;
+            let gc = async { Ok(self.context.ops().wait_for_gc(revision, call.long_deadline).await?) };
+            self.stopping.clone().or_stopped(gc).await?;
         }
         let mut response = result?;
         self.context.complete_header(&mut response.header);

@@ -155,7 +155,8 @@ impl MaintenanceService {
         let permit = rt::timeout(call.long_deadline.remaining(), Arc::clone(&self.defragment_permit).acquire_owned());
         let Ok(Ok(permit)) = permit.await else { return Err(grpc_status::timed_out()) };
         let started = rt::now();
-        self.context.ops().wait_briefly_for_gc(call.long_deadline).await?;
+        let gc = async { Ok(self.context.ops().wait_briefly_for_gc(call.long_deadline).await?) };
+        self.stopping.clone().or_stopped(gc).await?;
         self.context.ops().defragment(permit).await?;
         self.context.ops().state_metrics().defragmentation.observe(rt::elapsed_since(started).as_secs_f64());
         // As in etcd, without a header.

@@ -120,6 +120,7 @@ probes! {
     GcInSteps "GC of compacted versions took several steps"
     DiskFull "the cluster ran short of disk space"
     LogWaitedForSpace "the log had no space for its next segment"
+    InstallWaitedForSpace "the install of a snapshot waited for space"
     ApplyWaitedForSpace "the state had no space for applied entries"
     IntakePaused "a member short of space took no entries"
     NodeRestartedItself "a node started again by itself, to read repaired data"

@@ -52,6 +52,7 @@ pub struct GaugeValues {
     pub quota_bytes: u64,
     pub revision: i64,
     pub compact_revision: i64,
+    pub gc_backlog: i64,
     pub watch_streams: u64,
     pub watchers: u64,
     pub slow_watchers: u64,
@@ -91,7 +92,7 @@ fn number(value: u64) -> i64 {
 /// Name, help text, and how to read the value.
 type Row = (&'static str, &'static str, ReadValue);
 
-const ROWS: [Row; 32] = [
+const ROWS: [Row; 33] = [
     ("etcd_server_has_leader", "Whether this member has a leader.", |f| i64::from(f.has_leader)),
     ("etcd_server_is_leader", "Whether this member is the leader.", |f| i64::from(f.is_leader)),
     ("etcd_server_is_learner", "Whether this member is a learner.", |f| i64::from(f.is_learner)),
@@ -122,6 +123,7 @@ const ROWS: [Row; 32] = [
     ("holdfast_disk_missing_bytes", "Bytes to free there until this member has enough space.", |f| {
         number(f.disk_missing_bytes)
     }),
+    ("holdfast_mvcc_gc_backlog_revisions", "Compacted revisions that GC has not deleted yet.", |f| f.gc_backlog),
     ("holdfast_disk_pinned_bytes", "Bytes of deleted files that running backups and snapshot transfers keep.", |f| {
         number(f.disk_pinned_bytes)
     }),

@@ -84,6 +84,11 @@ pub fn has_gc_passed(view: &dyn View, revision: Revision) -> Result<bool, ReadEr
     Ok(GcProgress::load(view)?.next.main > revision)
 }
 
+/// The number of compacted revisions that GC has not passed yet.
+pub fn gc_backlog(view: &dyn View) -> Result<i64, ReadError> {
+    Ok((super::compacted(view)?.next().0 - GcProgress::load(view)?.next.main.0).max(0))
+}
+
 /// The last compaction for which GC has deleted any row.
 pub fn gc_goal(view: &dyn View) -> Result<Revision, ReadError> {
     Ok(GcProgress::load(view)?.goal)

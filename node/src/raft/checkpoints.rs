@@ -29,11 +29,11 @@ use crate::env::{Disk, sometimes};
 use crate::rt;
 use crate::rt::watch::WatchSender as _;
 use crate::state;
-use crate::storage::{Engine, Store, View, is_no_space};
+use crate::storage::{Engine, PendingInstall, Store, View, is_no_space};
 use crate::types::LogId;
 use crate::wal::Wal;
 
-/// Delay before retrying a checkpoint on a full disk.
+/// Delay before retrying a checkpoint or an install on a full disk.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the state is damaged.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -202,10 +202,28 @@ impl Checkpoints {
         }
     }
 
-    /// Replaces the state by a snapshot from the leader. False if a repair has brought a newer state.
+    /// Replaces the state by a snapshot from the leader, retrying while the disk is full. False if a repair has brought
+    /// a newer state.
     pub async fn install(&self, snapshot: Snapshot, applier: Arc<Applier>) -> io::Result<bool> {
-        let inner = Arc::clone(&self.inner);
-        rt::spawn_blocking(move || inner.install(&snapshot, &applier)).await?
+        let (index, dir) = (snapshot.meta.last_log_id.map(|id| id.index), &snapshot.snapshot.dir);
+        tracing::info!(event = "repair", index, dir = %dir.display(), "snapshot install started");
+        let (inner, pending) = (Arc::clone(&self.inner), self.inner.store.begin_install(dir));
+        let attempt = Arc::new(move || inner.install(&snapshot, &pending, &applier));
+        let mut is_reported = false;
+        loop {
+            let attempt = Arc::clone(&attempt);
+            match rt::spawn_blocking(move || attempt()).await? {
+                Err(error) if is_no_space(&error) => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        sometimes!(InstallWaitedForSpace);
+                        let doc = "docs/OPERATIONS.md#disk-full";
+                        tracing::error!(event = "disk", %error, doc, "disk full, snapshot install waiting");
+                    }
+                    rt::sleep(SPACE_RETRY_INTERVAL).await;
+                }
+                installed => return installed,
+            }
+        }
     }
 
     /// A checkpoint of a whole state that covers `index`, for a member with a damaged one. All data is read and
@@ -342,20 +360,20 @@ impl Inner {
         self.store.discard_checkpoints(names);
     }
 
-    fn install(&self, snapshot: &Snapshot, applier: &Applier) -> io::Result<bool> {
+    fn install(&self, snapshot: &Snapshot, pending: &PendingInstall, applier: &Applier) -> io::Result<bool> {
         let mut digests = self.changing.lock();
         let _state_lock = applier.state_lock.lock();
         let (index, received) = (snapshot.meta.last_log_id.map(|id| id.index), &snapshot.snapshot);
         // Under the locks, because a repair may have held them.
         if index.is_some_and(|index| index < applier.applied.borrow_watched().index) {
             tracing::info!(index, reason = "state is newer", "snapshot install skipped");
+            self.store.abandon_install(pending);
             return Ok(false);
         }
-        tracing::info!(event = "repair", index, dir = %received.dir.display(), "snapshot install started");
-        sometimes!(SnapshotInstalled);
         let installed = FileDigests::of_installed(&received.files, received.digest_all()?);
         self.store.set_unconfirmed(true)?;
-        self.store.install(&received.dir).map_err(io::Error::other)?;
+        self.store.try_install(pending, |_| Ok(())).map_err(io::Error::other)?;
+        sometimes!(SnapshotInstalled);
         *digests = installed;
         self.list.lock().is_outdated = true;
         applier.reload_derived_state()?;

@@ -61,6 +61,8 @@ pub use non_blocking_view::NonBlockingView;
 #[cfg(not(madsim))]
 pub use rocks::{RocksEngineFactory, RocksLimits};
 pub use row_cache::{CachedRows, RowCache};
-pub use store::{CheckpointError, FLUSH_FREE_BYTES_MIN, PinnedFiles, Store, UnnamedCheckpoint, is_no_space};
+pub use store::{
+    CheckpointError, FLUSH_FREE_BYTES_MIN, PendingInstall, PinnedFiles, Store, UnnamedCheckpoint, is_no_space,
+};
 pub use stored_twice::{exists_either, read_either, replace_twice};
 pub use write_buffer::{BufferedEngineFactory, MEMTABLE_BYTES_MAX};

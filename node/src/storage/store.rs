@@ -19,8 +19,10 @@
 //! - A crash during an install leaves the whole old state or the whole new one.
 
 mod checkpoints;
+mod install;
 
 pub use checkpoints::{CheckpointError, PinnedFiles, UnnamedCheckpoint};
+pub use install::PendingInstall;
 
 use std::error::Error;
 use std::io;
@@ -38,7 +40,6 @@ use super::damage::Damage;
 use super::generation::{
     Generation, POINTER, damage_marker, directory_name, generation_of, read_pointer, write_pointer,
 };
-use super::manifest::MANIFEST;
 use super::stored_twice::copy_of;
 use super::{Engine, EngineError, EngineFactory, format};
 
@@ -83,8 +84,11 @@ pub struct Store {
     current: RwLock<Arc<Generation>>,
     installs: AtomicU64,
     is_unconfirmed: AtomicBool,
-    /// Locked during an install.
-    next_generation: Mutex<u64>,
+    next_generation: AtomicU64,
+    /// Locked during an attempt to install, and while the pointer is verified.
+    installing: Mutex<()>,
+    /// Directories of generations that never became the current one.
+    abandoned: Mutex<Vec<PathBuf>>,
     /// Locked while a checkpoint is written or removed.
     checkpointing: Mutex<()>,
     /// Names of checkpoints that are no longer used.
@@ -124,7 +128,9 @@ impl Store {
             dir: dir.to_owned(),
             supported,
             current: RwLock::new(current),
-            next_generation: Mutex::new(generation + 1),
+            next_generation: AtomicU64::new(generation + 1),
+            installing: Mutex::new(()),
+            abandoned: Mutex::default(),
             installs: AtomicU64::new(0),
             checkpointing: Mutex::new(()),
             failed_removals: Mutex::default(),
@@ -151,20 +157,6 @@ impl Store {
     /// The directory with the files of the current state.
     pub fn engine_dir(&self) -> PathBuf {
         self.current.read().path().to_owned()
-    }
-
-    /// Writes the name of the current generation again if neither its file nor the copy has it.
-    pub fn verify_pointer(&self) -> Result<(), EngineError> {
-        let (_no_install, state) = (self.next_generation.lock(), self.dir.join(STATE));
-        let name = self.engine_dir().file_name().map(|name| name.to_string_lossy().into_owned());
-        let Some(generation) = name.as_deref().and_then(generation_of) else { return Ok(()) };
-        // After an install that failed, the pointer may name a later generation.
-        if read_pointer(&*self.disk, &state).is_ok_and(|stored| stored >= generation) {
-            return Ok(());
-        }
-        write_pointer(&*self.disk, &state, generation)?;
-        tracing::warn!(event = "repair", file = POINTER, "file restored from memory");
-        Ok(())
     }
 
     /// Whether the state was copied from a member that no audit had compared with the others. It may share that one's
@@ -243,44 +235,6 @@ impl Store {
         }
     }
 
-    /// Makes received checkpoint files the current state, by moving the directory. They must be verified
-    /// ([`super::CheckpointManifest::verify`]), synced and on the same file system.
-    ///
-    /// Concurrent writes would go to the old state, which is removed with its last reference. After an error other than
-    /// [`EngineError::Corrupt`] or [`EngineError::Unsupported`], only the next open decides which state is current.
-    pub fn install(&self, received: &Path) -> Result<Arc<dyn Engine>, EngineError> {
-        self.install_checked(received, |_| Ok(()))
-    }
-
-    /// Like [`Store::install`], but keeps the current state if `check` rejects the received one.
-    pub fn install_checked(
-        &self,
-        received: &Path,
-        check: impl FnOnce(&dyn Engine) -> Result<(), EngineError>,
-    ) -> Result<Arc<dyn Engine>, EngineError> {
-        let mut next_generation = self.next_generation.lock();
-        let generation = *next_generation;
-        *next_generation += 1;
-        let state = self.dir.join(STATE);
-        let path = state.join(directory_name(generation));
-        self.move_into_place(received, &path).map_err(|error| EngineError::from_io(error, &self.dir))?;
-        let opened = open_generation(&*self.factory, &self.disk, path.clone(), self.supported);
-        let new = match opened.and_then(|new| check(&*new).map(|()| new)) {
-            Ok(new) => new,
-            Err(error) => {
-                if let Err(error) = self.disk.remove_dir_all(&path) {
-                    tracing::warn!(dir = %path.display(), %error, "state directory removal failed");
-                }
-                return Err(error);
-            }
-        };
-        write_pointer(&*self.disk, &state, generation)?;
-        let old = std::mem::replace(&mut *self.current.write(), new.clone());
-        self.installs.fetch_add(1, Ordering::SeqCst);
-        old.retire();
-        Ok(new)
-    }
-
     /// Creates an empty state in `dir`, which must not exist. Drop it before [`Store::install`].
     pub fn create_empty(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
         self.disk.create_dir_all(dir)?;
@@ -303,17 +257,6 @@ impl Store {
     /// Removes a state that was set aside, once it is replaced.
     pub fn remove_set_aside(disk: &dyn Disk, dir: &Path) -> Result<(), EngineError> {
         remove_dir_if_exists(disk, &dir.join(DAMAGED_STATE)).map_err(|error| EngineError::from_io(error, dir))
-    }
-
-    fn move_into_place(&self, received: &Path, path: &Path) -> io::Result<()> {
-        remove_file_if_exists(&*self.disk, &received.join(MANIFEST))?;
-        self.disk.sync_dir(received)?;
-        // The damage may be that the whole directory was removed.
-        self.disk.create_dir_all(parent(path)?)?;
-        self.disk.rename(received, path)?;
-        // New name first: a crash in between may leave both names, but not none.
-        self.disk.sync_dir(parent(path)?)?;
-        self.disk.sync_dir(parent(received)?)
     }
 
     fn exists(&self, path: &Path) -> Result<bool, EngineError> {

@@ -111,21 +111,42 @@ pub async fn slow_snapshot_install(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
-/// Raft stops just before or during the install of a snapshot. The member must not halt.
-pub async fn stop_during_snapshot_install(trace: Trace) {
-    let mut acked = Acked::new();
-    let (cluster, leader, follower) = start(&trace, &mut acked).await;
-    leave_behind(&cluster, leader, follower, &mut acked).await;
+/// Returns a cluster, and a follower that has received a whole snapshot. Its install begins in about half a second.
+async fn receive_snapshot(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex) {
+    let (cluster, leader, follower) = start(trace, acked).await;
+    leave_behind(&cluster, leader, follower, acked).await;
     nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
     cluster.restart(follower);
     let incoming = || cluster.disk(follower).list(Path::new("/data/incoming")).unwrap_or_default();
     let has_offer = |cluster: &SimCluster| cluster.server(follower).is_some() && !incoming().is_empty();
     wait_for(&cluster, "an offer", has_offer).await;
-    // The install waits for the disk for longer than the stop takes, and later calls overtake it.
+    // The install waits for the disk for longer than a stop takes, and later calls overtake it.
     nemesis::set_disk_latency(cluster.machine_id(follower), 25 * DISK_LATENCY);
     wait_for(&cluster, "a whole snapshot", |_| incoming().iter().any(|name| name.starts_with("installing"))).await;
     sleep(DISK_LATENCY).await;
     nemesis::set_disk_latency(cluster.machine_id(follower), Duration::ZERO);
+    (cluster, follower)
+}
+
+/// The disk fills up between the transfer of a snapshot and its install, which must wait for space with the same files.
+pub async fn snapshot_install_on_full_disk(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, follower) = receive_snapshot(&trace, &mut acked).await;
+    let count = |message| trace.text().matches(message).count();
+    let (disk, offers) = (cluster.disk(follower), count("snapshot offer received"));
+    disk.set_capacity_bytes(disk.used_bytes());
+    sleep(Duration::from_secs(12)).await;
+    assert_eq!(cluster.take_halted(follower), None);
+    assert_eq!(count("disk full, snapshot install waiting"), 1);
+    disk.clear_faults();
+    check_everything(&cluster, &trace, &acked).await;
+    assert_eq!(count("snapshot offer received"), offers, "the snapshot was sent again");
+}
+
+/// Raft stops just before or during the install of a snapshot. The member must not halt.
+pub async fn stop_during_snapshot_install(trace: Trace) {
+    let mut acked = Acked::new();
+    let (cluster, follower) = receive_snapshot(&trace, &mut acked).await;
     cluster.on_node(follower, Duration::from_secs(5), |node| async move { node.stop().await }).await.expect("a stop");
     sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.take_halted(follower), None);

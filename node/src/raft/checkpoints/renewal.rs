@@ -11,12 +11,14 @@ use crate::storage::PinnedFiles;
 use crate::types::LogId;
 
 impl Replica {
-    /// Removes replaced checkpoints whose transfers have ended, and returns what the remaining ones keep. Call it
-    /// regularly, because an idle member makes no further checkpoint.
+    /// Removes replaced checkpoints whose transfers have ended, and what failed installs have left. Returns what the
+    /// remaining checkpoints keep. Call it regularly, because an idle member makes no further checkpoint.
     pub async fn prune_checkpoints(&self) -> io::Result<PinnedFiles> {
         let inner = Arc::clone(&self.checkpoints.inner);
         let prune = move || {
             inner.remove_retired();
+            // The install has logged the first failure.
+            let _retried_later = inner.store.remove_abandoned();
             inner.pinned_files()
         };
         rt::spawn_blocking(prune).await?

@@ -12,12 +12,13 @@ use super::{EngineKind, batch_in_all_columns, common_number};
 use crate::env::{CrashPolicy, Disk, FaultyDisk, OpenMode, RealDisk};
 use crate::storage::{
     Batch, CheckpointError, CheckpointManifest, Column, Engine, EngineError, FileDigest, MemoryEngineFactory, Store,
-    feature_level, feature_level_row,
+    feature_level, feature_level_row, is_no_space,
 };
 use crate::types::FeatureLevel;
 
 const NEW: u64 = 2;
 const OLD: u64 = 1;
+const ENOSPC: i32 = 28;
 
 /// A store on the real disk.
 struct StoreFixture {
@@ -327,6 +328,77 @@ fn install_is_crash_safe() {
             assert_eq!(super::common_number(&*open_on(disk).unwrap().engine().view()), Some(9));
         },
     );
+}
+
+#[test]
+fn install_goes_on_after_a_full_disk() {
+    let disk = store_with_a_received_state();
+    let store = open_on(&disk).unwrap();
+    let install = store.begin_install(Path::new(RECEIVED));
+    // Fails before the files are moved.
+    disk.fail_writes(ENOSPC);
+    assert!(is_no_space(&store.try_install(&install, |_| Ok(())).unwrap_err()));
+    disk.clear_faults();
+    // Fails at the pointer.
+    let fill_after_open = |_: &dyn Engine| {
+        disk.fail_writes(ENOSPC);
+        Ok(())
+    };
+    assert!(is_no_space(&store.try_install(&install, fill_after_open).unwrap_err()));
+    assert_eq!(stored_number(&*store.engine()), Some(OLD));
+    disk.clear_faults();
+    store.try_install(&install, |_| Ok(())).unwrap();
+    assert_eq!(stored_number(&*store.engine()), Some(NEW));
+    assert_eq!(list(&disk, "state").len(), 3, "leftovers: {:?}", list(&disk, "state"));
+    drop(store);
+    assert_eq!(stored_number(&*open_on(&disk).unwrap().engine()), Some(NEW));
+}
+
+#[test]
+fn failed_install_frees_its_space_on_a_full_disk() {
+    let disk = store_with_a_received_state();
+    let store = open_on(&disk).unwrap();
+    let fill_after_open = |_: &dyn Engine| {
+        disk.set_capacity_bytes(disk.used_bytes());
+        Ok(())
+    };
+    assert!(is_no_space(&store.install_checked(Path::new(RECEIVED), fill_after_open).unwrap_err()));
+    assert_eq!(list(&disk, "state").len(), 3, "leftovers: {:?}", list(&disk, "state"));
+}
+
+#[test]
+fn abandoned_install_is_removed_once_the_disk_works() {
+    let disk = store_with_a_received_state();
+    let store = open_on(&disk).unwrap();
+    let break_after_open = |_: &dyn Engine| {
+        disk.fail_all_syncs();
+        Ok(())
+    };
+    store.install_checked(Path::new(RECEIVED), break_after_open).unwrap_err();
+    assert_eq!(list(&disk, "state").len(), 4, "the pointer is not known to be durable");
+    disk.clear_faults();
+    store.remove_abandoned().unwrap();
+    assert_eq!(list(&disk, "state").len(), 3, "leftovers: {:?}", list(&disk, "state"));
+}
+
+#[test]
+fn writes_after_a_failed_install_survive_a_crash() {
+    let before = store_with_a_received_state();
+    for policy in CrashPolicy::ALL {
+        for syncs in 0.. {
+            let disk = before.copy(1);
+            let store = open_on(&disk).unwrap();
+            disk.fail_sync_after(syncs);
+            if store.install(Path::new(RECEIVED)).is_ok() {
+                assert!(syncs > 4, "the pointer was never affected");
+                break;
+            }
+            write_and_flush(&*store.engine(), 9);
+            drop(store);
+            disk.crash(policy);
+            assert_eq!(stored_number(&*open_on(&disk).unwrap().engine()), Some(9), "{policy:?}, {syncs} syncs");
+        }
+    }
 }
 
 #[test]
