@@ -27,7 +27,7 @@ const CAUSES: [[&str; 4]; 16] = [
     [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
     // Before the errors of connections, which these three may quote.
     [START_REPLACES_MEMBER, "it replaces itself", "journalctl -u holdfast -n 50", REJOIN],
-    [START_NEEDS_SPACE, "its start waits for space", "df -h <data directory>", DISK_FULL],
+    [START_NEEDS_SPACE, "its start waits for space", "df -h <data directory>; df -i <data directory>", DISK_FULL],
     [START_NEEDS_REPAIR, "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
     ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],

@@ -79,6 +79,25 @@ fn snapshot_install_on_full_disk_under_many_seeds() {
 }
 
 #[test]
+fn snapshot_install_without_space_under_many_seeds() {
+    for step in [sim::InstallStep::ReplaceState, sim::InstallStep::Checkpoint] {
+        under_many_seeds(move |trace| sim::snapshot_install_without_space(trace, step));
+    }
+}
+
+#[test]
+fn postponed_checkpoint_under_many_seeds() {
+    for receiver in [sim::LostReceiver::StaysDown, sim::LostReceiver::IsRemoved] {
+        under_many_seeds(move |trace| sim::postponed_checkpoint(trace, receiver));
+    }
+}
+
+#[test]
+fn failed_rebuild_under_many_seeds() {
+    under_many_seeds(sim::failed_rebuild);
+}
+
+#[test]
 fn state_recovery_on_full_disk_under_many_seeds() {
     under_many_seeds(sim::state_recovery_on_full_disk);
 }

@@ -157,6 +157,24 @@ pub async fn changes_under_load() {
     assert!(writes.iter().all(|writes| *writes > 0), "{writes:?}");
 }
 
+/// A watch survives a new password, but not a new user with the same name.
+pub async fn recreated_user() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let root = set_up(&cluster).await;
+    let mut watch = login(&cluster, "ann", ANNS_PASSWORD).watch("p/").prefix().await.expect("ann may");
+    let mut next = async || tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("a response");
+    root.user_change_password("ann", ANNS_NEXT_PASSWORD).await.expect("root may");
+    root.put("p/b", "1").await.expect("root may");
+    next().await.expect("goes on").expect("an event");
+
+    root.user_delete("ann").await.expect("root may");
+    root.user_add("ann", Some(ANNS_NEXT_PASSWORD)).await.expect("root may");
+    root.user_grant_role("ann", "r").await.expect("root may");
+    root.put("p/b", "not for the old ann").await.expect("root may");
+    let response = next().await;
+    assert!(matches!(response, Some(Err(_))), "the old ann sees {response:?}");
+}
+
 /// During a change of the password, a member may report an old auth revision, as etcd does.
 pub async fn is_good_no_more(cluster: &ProcessCluster, node: usize, token: &str) {
     until(WAIT_TIMEOUT, "the token's end", || async {

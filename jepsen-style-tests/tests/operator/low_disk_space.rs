@@ -114,7 +114,8 @@ pub async fn one_member() {
     let has_details =
         |warning: &String| [&name, "zone a", &data_path, "MB more needed"].iter().all(|word| warning.contains(*word));
     assert!(warnings.iter().any(has_details), "{warnings:?}");
-    let texts = ["disk space low: member n1", "df -h <data directory>      # on n1", "#disk-full"];
+    let texts =
+        ["disk space low: member n1", "df -h <data directory>; df -i <data directory>      # on n1", "#disk-full"];
     let status = expect_status(&crate::status::endpoints(&fixture.cluster, &[0, 1, 2]), 10, &texts).await;
     expect_first_alert(&fixture.cluster.endpoints(), "HoldfastDiskShort", &status).await;
     fixture.put(50).await;

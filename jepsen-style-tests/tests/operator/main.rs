@@ -131,6 +131,11 @@ async fn writes_under_way_survive_changes_of_roles() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn watch_ends_if_its_user_is_deleted_and_added_again() {
+    auth::recreated_user().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn wrong_settings_name_the_flag_and_what_is_expected() {
     invalid_start::wrong_settings();
 }

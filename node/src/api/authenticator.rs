@@ -188,6 +188,11 @@ impl Authenticator {
         authorize_in(engine.view().as_ref(), caller, needs)
     }
 
+    /// The same for a call that was authorized earlier, and is still open.
+    pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
+        self.authorize_locally(&self.inner.ops.auth_cache().caller_of_open_call(caller), needs)
+    }
+
     /// Whether the local state accepts the token. This call counts as a use.
     pub fn is_valid_token(&self, text: &str) -> bool {
         matches!(self.check_token(text), Ok(TokenCheck::Valid(_)))

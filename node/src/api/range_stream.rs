@@ -137,8 +137,12 @@ impl RangeStreamReader {
 
     /// The next chunk and the position after it, unless a tenant is over its rate of bytes.
     async fn try_read(&self, before: RangeChunks) -> Result<Result<(RangeChunks, RangeResponse), OverRate>, Status> {
-        let (ops, request, caller) = (self.context.ops(), &self.request, self.call.caller.clone());
-        let class = if self.keys_read == 0 { self.call.class } else { RequestClass::Continuation };
+        let (ops, request) = (self.context.ops(), &self.request);
+        // Checks the token only once, and the permissions for every chunk.
+        let (caller, class) = match self.keys_read {
+            0 => (self.call.caller.clone(), self.call.class),
+            _ => (ops.auth_cache().caller_of_open_call(&self.call.caller), RequestClass::Continuation),
+        };
         let needs = auth::required_access(KeyRequest::Range(request));
         let tenants = ops.find_tenants(&caller, || needs.clone());
         let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
@@ -176,8 +180,6 @@ impl RangeStreamReader {
         *position = after;
         self.keys_read += chunk.kvs.len();
         self.bytes_read += chunk.encoded_len();
-        // Check the token only once, permissions for every chunk.
-        self.call.caller = self.call.caller.at_any_revision();
         if chunk.header.is_some() {
             self.context.complete_header(&mut chunk.header);
         }

@@ -163,7 +163,7 @@ impl Applier {
         self.key_counts.record(&effects);
         self.leases.lock().apply_changes(&effects.lease_changes, rt::elapsed_since(self.lease_epoch));
         if let Some(auth) = &effects.auth {
-            self.auth_cache.update(auth);
+            self.auth_cache.update(auth, &effects.deleted_users);
         }
         if let Some(policy) = &effects.policy {
             self.policy.update(policy.clone());
@@ -194,7 +194,7 @@ impl Applier {
         }
         self.key_counts.recount(&engine, &self.state_lock);
         self.stops.is_blocked.store(false, Ordering::SeqCst);
-        self.auth_cache.update(&auth);
+        self.auth_cache.replace(&auth);
         self.policy.update(policy);
         self.leases.lock().replace(leases, rt::elapsed_since(self.lease_epoch));
         self.hub.reset(revision);

@@ -38,7 +38,8 @@ impl Caller {
         }
     }
 
-    /// The same caller, valid even after a password change. For streams opened before.
+    /// The same caller, whatever the age of its credentials. Calls that stay open use
+    /// [`super::AuthCache::caller_of_open_call`].
     #[must_use]
     pub fn at_any_revision(&self) -> Self {
         match self {

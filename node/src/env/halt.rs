@@ -5,7 +5,8 @@
 //!   a supervised task panics ------------------------------------+--> the reason is logged, the node ends
 //!   a supervised task returns while the node is not stopping ----'    (exit code 70; a simulated node is dropped)
 //!
-//!   repaired data that is only read at startup --restart()-----------> the reason is logged, the node starts again
+//!   repaired data that is only read at startup --restart()--.
+//!   the install of a snapshot has no space ------------------+--------> the reason is logged, the node starts again
 //! ```
 //!
 //! Tasks that the node depends on are supervised, as it might seem healthy without them. Tasks for one request are not:

@@ -123,7 +123,7 @@ probes! {
     InstallWaitedForSpace "the install of a snapshot waited for space"
     ApplyWaitedForSpace "the state had no space for applied entries"
     IntakePaused "a member short of space took no entries"
-    NodeRestartedItself "a node started again by itself, to read repaired data"
+    NodeRestartedItself "a node started again by itself"
     NodeHalted "a node stopped by itself"
 }
 

@@ -270,6 +270,8 @@ impl Assessment {
     pub fn summary(&self) -> String {
         let Self { voters, voters_up, quorum, .. } = self;
         let up = format!("{voters_up} of {voters} voters up");
+        let down = (!self.unreachable.is_empty()).then(|| self.unreachable.join(", "));
+        let hint = down.map(|names| format!("; it may be faster to bring back {names}")).unwrap_or_default();
         match self.availability {
             Availability::Available if self.tolerates_any_zone_loss() => {
                 format!("OK: {up}; writes work, also without any one zone")
@@ -291,8 +293,8 @@ impl Assessment {
                 format!("NO LEADER: {up}; writes wait for an election, which takes a second or two")
             }
             Availability::NoSpace => format!(
-                "NO SPACE: {voters_up} of {voters} voters can store writes, {quorum} needed; no write is possible \
-                 until there is space on {}",
+                "NO SPACE: {voters_up} of {voters} voters can store writes, {quorum} needed; writes fail for lack \
+                 of space on {}{hint}",
                 self.full_disks.join(", ")
             ),
             Availability::CatchingUp if self.catching_up.is_empty() => {
@@ -301,8 +303,6 @@ impl Assessment {
                 )
             }
             Availability::CatchingUp => {
-                let down = (!self.unreachable.is_empty()).then(|| self.unreachable.join(", "));
-                let hint = down.map(|names| format!("; it may be faster to bring back {names}")).unwrap_or_default();
                 format!(
                     "CATCHING UP: {voters_up} of {voters} voters can store writes, {quorum} needed; writes wait for \
                      {}{hint}",
@@ -417,7 +417,7 @@ mod tests {
         members[1].space =
             Some(SpaceStatus { dir: "/data".into(), missing_bytes: 5_000_000, ..SpaceStatus::default() });
         let found = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None);
-        let expected = "no write is possible until there is space on n2 (0 B free in /data, 5.0 MB more needed)";
+        let expected = "lack of space on n2 (0 B free in /data, 5.0 MB more needed); it may be faster to bring back n3";
         assert!(found.summary().starts_with("NO SPACE: 1 of 3 voters"), "{}", found.summary());
         assert!(found.summary().ends_with(expected), "{}", found.summary());
     }

@@ -25,7 +25,7 @@ remedies! {
     ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
     CATCHING_UP "holdfastctl events --kind repair" "docs/OPERATIONS.md#member-lagging"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"
-    DISK_FULL "df -h <data directory>" "docs/OPERATIONS.md#disk-full"
+    DISK_FULL "df -h <data directory>; df -i <data directory>" "docs/OPERATIONS.md#disk-full"
     DISK_STALL "iostat -x 1" "docs/OPERATIONS.md#disk-stall"
     GAMEDAY "holdfastctl events --kind gameday" "docs/GAMEDAY.md#ending-a-fault"
     LAGGING "iostat -x 1" "docs/OPERATIONS.md#member-lagging"

@@ -37,6 +37,8 @@ use crate::wal::Wal;
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while the state is damaged.
 const REPAIR_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long each step of an install waits for space. Meanwhile openraft answers no vote, and queues every request.
+const INSTALL_WAIT_MAX: Duration = Duration::from_secs(15);
 
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFiles>;
 
@@ -113,6 +115,28 @@ fn check_covers(view: &dyn View, index: u64) -> io::Result<()> {
     }
 }
 
+/// Repeats `attempt` on a blocking thread while the disk is full, for up to `wait_max`. `report` gets the first error.
+async fn retry_on_full_disk<T: Send + 'static>(
+    wait_max: Duration,
+    attempt: impl Fn() -> io::Result<T> + Send + Sync + 'static,
+    report: impl Fn(&io::Error),
+) -> io::Result<T> {
+    let (attempt, mut waited) = (Arc::new(attempt), Duration::ZERO);
+    loop {
+        let attempt = Arc::clone(&attempt);
+        match rt::spawn_blocking(move || attempt()).await? {
+            Err(error) if is_no_space(&error) && waited < wait_max => {
+                if waited.is_zero() {
+                    report(&error);
+                }
+                rt::sleep(SPACE_RETRY_INTERVAL).await;
+                waited += SPACE_RETRY_INTERVAL;
+            }
+            result => return result,
+        }
+    }
+}
+
 impl Checkpoints {
     pub fn new(deps: &ReplicaDeps, snapshot_fallback: SnapshotFallback) -> Self {
         let inner = Inner {
@@ -183,18 +207,21 @@ impl Checkpoints {
 
     /// Makes a checkpoint, retrying while the disk is full or the state is being repaired.
     pub async fn make(&self) -> io::Result<Snapshot> {
-        let mut is_reported = false;
+        self.make_within(Duration::MAX).await
+    }
+
+    /// Like [`Self::make`], as the last step of an install. Fails if the disk stays full.
+    pub async fn make_after_install(&self) -> io::Result<Snapshot> {
+        self.make_within(INSTALL_WAIT_MAX).await
+    }
+
+    async fn make_within(&self, space_wait_max: Duration) -> io::Result<Snapshot> {
+        let report = |error: &io::Error| tracing::warn!(%error, "disk full, checkpoint waiting");
         loop {
             let inner = Arc::clone(&self.inner);
-            match rt::spawn_blocking(move || inner.make()).await? {
-                Err(error) if is_no_space(&error) => {
-                    if !std::mem::replace(&mut is_reported, true) {
-                        tracing::warn!(%error, "disk full, checkpoint waiting");
-                    }
-                    rt::sleep(SPACE_RETRY_INTERVAL).await;
-                }
+            match retry_on_full_disk(space_wait_max, move || inner.make(), report).await {
                 // The repair begins after openraft has started, which may need a checkpoint.
-                Err(_) if self.inner.store.damage().is_some() && self.is_started() => {
+                Err(error) if !is_no_space(&error) && self.inner.store.damage().is_some() && self.is_started() => {
                     rt::sleep(REPAIR_RETRY_INTERVAL).await;
                 }
                 made => return made,
@@ -202,28 +229,18 @@ impl Checkpoints {
         }
     }
 
-    /// Replaces the state by a snapshot from the leader, retrying while the disk is full. False if a repair has brought
-    /// a newer state.
+    /// Replaces the state by a snapshot from the leader. False if a repair has brought a newer state. Fails if the disk
+    /// stays full, and leaves the files to the next start.
     pub async fn install(&self, snapshot: Snapshot, applier: Arc<Applier>) -> io::Result<bool> {
         let (index, dir) = (snapshot.meta.last_log_id.map(|id| id.index), &snapshot.snapshot.dir);
         tracing::info!(event = "repair", index, dir = %dir.display(), "snapshot install started");
         let (inner, pending) = (Arc::clone(&self.inner), self.inner.store.begin_install(dir));
-        let attempt = Arc::new(move || inner.install(&snapshot, &pending, &applier));
-        let mut is_reported = false;
-        loop {
-            let attempt = Arc::clone(&attempt);
-            match rt::spawn_blocking(move || attempt()).await? {
-                Err(error) if is_no_space(&error) => {
-                    if !std::mem::replace(&mut is_reported, true) {
-                        sometimes!(InstallWaitedForSpace);
-                        let doc = "docs/OPERATIONS.md#disk-full";
-                        tracing::error!(event = "disk", %error, doc, "disk full, snapshot install waiting");
-                    }
-                    rt::sleep(SPACE_RETRY_INTERVAL).await;
-                }
-                installed => return installed,
-            }
-        }
+        let report = |error: &io::Error| {
+            sometimes!(InstallWaitedForSpace);
+            let doc = "docs/OPERATIONS.md#disk-full";
+            tracing::error!(event = "disk", %error, doc, "disk full, snapshot install waiting");
+        };
+        retry_on_full_disk(INSTALL_WAIT_MAX, move || inner.install(&snapshot, &pending, &applier), report).await
     }
 
     /// A checkpoint of a whole state that covers `index`, for a member with a damaged one. All data is read and
@@ -294,6 +311,7 @@ impl Inner {
 
     fn make(&self) -> io::Result<Snapshot> {
         let digests = self.changing.lock();
+        self.retention.is_postponed.store(false, Ordering::SeqCst);
         let (live, _) = position(self.store.engine().view().as_ref())?;
         let newest = self.list.lock().reusable();
         if let Some(newest) = newest.filter(|newest| newest.meta.last_log_id == live.map(convert::raft_log_id)) {

@@ -25,7 +25,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Cheap to clone; clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct Receivers {
-    /// Has an entry for each member that was ever offered a snapshot and did not catch up.
+    /// Has an entry for each member that was offered a snapshot and did not catch up.
     members: Arc<Mutex<BTreeMap<u64, ReceiverState>>>,
 }
 
@@ -83,6 +83,12 @@ impl Receivers {
             Some(SnapshotProgress { member_id, total_bytes: *total_bytes, unsent_bytes })
         };
         self.members.lock().iter().filter_map(of_member).collect()
+    }
+
+    /// Forgets members that were removed from the cluster, once their transfers have ended.
+    pub fn forget_removed(&self, is_member: impl Fn(u64) -> bool) {
+        let is_sent = |state: &ReceiverState| matches!(state, ReceiverState::Offered | ReceiverState::Receiving { .. });
+        self.members.lock().retain(|member, state| is_sent(state) || is_member(*member));
     }
 
     /// Forgets members that have reached the entry `kept_from`, or make no progress. `acknowledged` returns the last
@@ -168,6 +174,20 @@ mod tests {
         receivers.members.lock().insert(2, ReceiverState::CatchingUp { last: 0, since: rt::now() - PROGRESS_TIMEOUT });
         drop(receivers.begin(2));
         assert!(!receivers.need_log(100, |_| 0));
+    }
+
+    #[test]
+    fn log_is_not_kept_for_a_removed_member() {
+        let receivers = Receivers::default();
+        let transfer = receivers.begin(2);
+        transfer.answered(1, 1);
+        receivers.forget_removed(|_| false);
+        assert!(receivers.is_any_active(), "its files are still being read");
+        drop(transfer);
+        receivers.forget_removed(|_| true);
+        assert!(receivers.is_any_active());
+        receivers.forget_removed(|_| false);
+        assert!(!receivers.is_any_active());
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::types::{OpenraftLogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::{Applier, CommitIndex};
 use crate::metrics::DiskMetrics;
 use crate::rt;
+use crate::storage::is_no_space;
 use crate::types::LogId;
 
 /// A state that is further behind the committed entries would soon need another checkpoint. So it gets one only if the
@@ -46,6 +47,19 @@ impl StateMachineAdapter {
             self.applier.halt.trigger(&format!("{what}: {error}"));
         }
         result
+    }
+
+    /// The same for a step of an install, but restarts the node if the disk stays full. openraft cannot cancel an
+    /// install, and a start frees the received files and its reserve, so the member votes again.
+    fn end_on_install_error<T>(&self, what: &str, result: io::Result<T>) -> io::Result<T> {
+        match &result {
+            Err(error) if is_no_space(error) => {
+                let reason = format!("no space to install a snapshot: {error}");
+                self.applier.halt.restart(&reason, "docs/OPERATIONS.md#disk-full");
+                result
+            }
+            Ok(_) | Err(_) => self.halt_on_error(what, result),
+        }
     }
 }
 
@@ -105,7 +119,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFiles) -> io::Result<()> {
         let installing = self.checkpoints.install(Snapshot { meta: meta.clone(), snapshot }, Arc::clone(&self.applier));
-        let is_installed = self.halt_on_error("snapshot install failed", installing.await)?;
+        let is_installed = self.end_on_install_error("snapshot install failed", installing.await)?;
         self.committed.advance_to(meta.last_log_id.map_or(0, |last| last.index + 1));
         if !is_installed {
             return Ok(());
@@ -113,8 +127,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         // Entries after the snapshot may be waiting behind a corrupt one that it covers.
         self.committed.recheck();
         // openraft purges the log up to here, so this member needs its own snapshot to send.
-        let checkpoint = self.checkpoints.make().await;
-        self.halt_on_error("checkpoint failed", checkpoint).map(drop)
+        let checkpoint = self.checkpoints.make_after_install().await;
+        self.end_on_install_error("checkpoint failed", checkpoint).map(drop)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {

@@ -230,6 +230,8 @@ impl StateRepair {
 
     async fn repair_by_merge(&self, prefers_snapshot: bool) -> Result<(), RepairError> {
         let store = &self.applier.store;
+        // An earlier attempt may have failed to remove its state, which takes the space for this one.
+        self.remove_rebuilt().await?;
         let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
         let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
         rt::spawn_blocking(check_space).await??;
@@ -265,8 +267,25 @@ impl StateRepair {
     where
         F: Future<Output = Result<(), MergeError>>,
     {
-        let (dir, _kept_log) = (self.snapshot_receiver.rebuilt_dir(), self.checkpoints.keep_log());
         self.remove_rebuilt().await?;
+        let rebuilt = self.build_and_install(source, fill).await;
+        if rebuilt.is_err() {
+            // The first error has the cause, and the next attempt repeats the removal.
+            let _still_there = self.remove_rebuilt().await;
+        }
+        rebuilt
+    }
+
+    /// May leave the new state behind after an error.
+    async fn build_and_install<F>(
+        &self,
+        source: &str,
+        fill: impl FnOnce(Arc<dyn Engine>) -> F,
+    ) -> Result<(), RepairError>
+    where
+        F: Future<Output = Result<(), MergeError>>,
+    {
+        let (dir, _kept_log) = (self.snapshot_receiver.rebuilt_dir(), self.checkpoints.keep_log());
         let (store, to) = (Arc::clone(&self.applier.store), dir.clone());
         let engine = rt::spawn_blocking(move || store.create_empty(&to)).await?.map_err(io::Error::other)?;
         let build = async {
@@ -275,18 +294,13 @@ impl StateRepair {
             self.replay_into(&engine).await?;
             let pause = self.applier.pause().await?;
             self.replay_into(&engine).await?;
-            Ok(pause)
+            Ok::<_, RepairError>(pause)
         };
         let built = build.await;
         // Closing waits for the disk.
         rt::spawn_blocking(move || drop(engine)).await?;
-        match built {
-            Ok(_pause) => self.replace_state(dir, source).await,
-            Err(error) => {
-                self.remove_rebuilt().await?;
-                Err(error)
-            }
-        }
+        let _pause = built?;
+        self.replace_state(dir, source).await
     }
 
     async fn replay_into(&self, engine: &Arc<dyn Engine>) -> io::Result<()> {

@@ -37,6 +37,8 @@ pub struct Effects {
     pub alarms_changed: bool,
     /// Set if users, roles or the auth status changed.
     pub auth: Option<AuthState>,
+    /// Names, also of users that a later command has added again.
+    pub deleted_users: Vec<String>,
     /// Set if limits or switches changed.
     pub policy: Option<log::Policy>,
     /// The last membership and its log position.

@@ -7,6 +7,7 @@ use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
 };
+use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
@@ -364,6 +365,9 @@ impl<'v> ApplyRun<'v> {
         let changed = users::change(&mut self.overlay, &mut state, header, request)?;
         self.auth = state;
         self.effects.auth = Some(self.auth.clone());
+        if let Some(Change::UserDelete(deleted)) = &request.change {
+            self.effects.deleted_users.push(deleted.name.clone());
+        }
         Ok(changed)
     }
 

@@ -76,9 +76,10 @@ pub use replacement::interrupted_self_replacement;
 pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use snapshots::{
-    all_members_replay, blocked_leader_with_lagging_follower, checkpoint_across_repair, damaged_leader_without_quorum,
-    rejected_snapshot, replay_before_ready, slow_snapshot_install, snapshot_install_on_full_disk,
-    snapshot_without_quorum, state_recovery_on_full_disk, stop_during_snapshot_install,
+    InstallStep, LostReceiver, all_members_replay, blocked_leader_with_lagging_follower, checkpoint_across_repair,
+    damaged_leader_without_quorum, failed_rebuild, postponed_checkpoint, rejected_snapshot, replay_before_ready,
+    slow_snapshot_install, snapshot_install_on_full_disk, snapshot_install_without_space, snapshot_without_quorum,
+    state_recovery_on_full_disk, stop_during_snapshot_install,
 };
 pub use testbed::SimTestbed;
 pub use trace::Trace;

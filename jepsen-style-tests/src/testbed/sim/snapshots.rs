@@ -16,7 +16,7 @@ use madsim::time::sleep;
 use super::changes::{wait_for, wait_within};
 use super::corruption::{STATE_DIR, put_until_purged};
 use super::scenarios::{Acked, check_everything, put_without};
-use super::{ClusterOptions, SimCluster, Trace};
+use super::{ClusterOptions, SimCluster, Trace, members};
 use crate::testbed::NodeIndex;
 
 /// Slow enough for a scenario to act between two disk calls.
@@ -141,6 +141,97 @@ pub async fn snapshot_install_on_full_disk(trace: Trace) {
     disk.clear_faults();
     check_everything(&cluster, &trace, &acked).await;
     assert_eq!(count("snapshot offer received"), offers, "the snapshot was sent again");
+}
+
+/// The part of an install that finds the disk full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InstallStep {
+    ReplaceState,
+    Checkpoint,
+}
+
+/// The disk stays full during the install of a snapshot. The member must vote again without an operator.
+pub async fn snapshot_install_without_space(trace: Trace, step: InstallStep) {
+    let mut acked = Acked::new();
+    let (cluster, follower) = receive_snapshot(&trace, &mut acked).await;
+    let (disk, leader) = (cluster.disk(follower), cluster.wait_leader(None).await);
+    if step == InstallStep::Checkpoint {
+        let before = applied_index(&cluster, follower);
+        nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+        wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > before).await;
+    }
+    // Another program also takes the space that the member frees at first.
+    for _ in 0..2000 {
+        disk.set_capacity_bytes(disk.used_bytes());
+        sleep(Duration::from_millis(1)).await;
+    }
+    sleep(Duration::from_secs(20)).await;
+    cluster.kill(leader);
+    wait_for(&cluster, "a new leader", |cluster| cluster.leader().is_some()).await;
+    assert!(trace.text().contains("no space to install a snapshot"), "the install did not wait");
+    assert_eq!(cluster.take_halted(follower), None);
+    disk.clear_faults();
+    cluster.restart(leader);
+    check_everything(&cluster, &trace, &acked).await;
+}
+
+/// What becomes of a member whose transfer was interrupted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostReceiver {
+    StaysDown,
+    IsRemoved,
+}
+
+/// The leader postpones a checkpoint for an interrupted transfer. It must make it later, without further writes.
+pub async fn postponed_checkpoint(trace: Trace, receiver: LostReceiver) {
+    let mut acked = Acked::new();
+    let (cluster, follower) = receive_snapshot(&trace, &mut acked).await;
+    cluster.kill(follower);
+    let leader = cluster.wait_leader(None).await;
+    put_without(&cluster, follower, 2000..2003, &mut acked).await;
+    let ops = cluster.server(leader).expect("it runs").ops().clone();
+    let before = ops.status().snapshot_index;
+    let triggered = cluster.on_node(leader, Duration::from_secs(1), |node| async move {
+        node.ops().replica().trigger_snapshot().await.is_ok()
+    });
+    assert_eq!(triggered.await, Some(true));
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(ops.status().snapshot_index, before, "the checkpoint was not postponed");
+    if receiver == LostReceiver::IsRemoved {
+        assert!(members::remove(&cluster, vec![leader], follower).await);
+    } else {
+        sleep(Duration::from_secs(60)).await;
+    }
+    wait_for(&cluster, "a checkpoint", |_| ops.status().snapshot_index > before).await;
+    trace.log("the postponed checkpoint was made");
+}
+
+/// Each sync of a rebuild fails in turn. The unused state must not stay, because the next attempt may need its space.
+pub async fn failed_rebuild(trace: Trace) {
+    let (cluster, mut acked) = (SimCluster::start(&ClusterOptions::default(), trace.clone()), Acked::new());
+    let follower = (cluster.wait_leader(None).await + 1) % 3;
+    put_without(&cluster, follower, 0..3, &mut acked).await;
+    let (disk, store) = (cluster.disk(follower), cluster.server(follower).expect("it runs").ops().store().clone());
+    nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
+    let failures = || trace.text().matches("state repair failed, retrying").count();
+    for syncs in 0.. {
+        // Until the log and the checkpoint of the last repair are synced.
+        sleep(Duration::from_secs(3)).await;
+        store.record_damage("damaged by the test");
+        let rebuilt = Path::new("/data/incoming/installing-rebuilt");
+        wait_for(&cluster, "a rebuild", |_| disk.exists(rebuilt).expect("a disk")).await;
+        let before = failures();
+        disk.fail_sync_after(syncs);
+        wait_for(&cluster, "its end", |_| failures() > before || store.damage().is_none()).await;
+        disk.clear_faults();
+        assert!(!disk.exists(rebuilt).expect("a disk"), "left after {syncs} syncs");
+        if failures() == before {
+            assert!(syncs > 2, "the install was never affected");
+            break;
+        }
+        wait_for(&cluster, "a repair", |_| store.damage().is_none()).await;
+    }
+    check_everything(&cluster, &trace, &acked).await;
 }
 
 /// Raft stops just before or during the install of a snapshot. The member must not halt.

@@ -187,9 +187,7 @@ impl LockRecipe {
         if !self.context.ops().auth_cache().is_enabled() {
             return Ok(());
         }
-        self.context
-            .authenticator()
-            .authorize_locally(&call.caller.at_any_revision(), &[RequiredAccess::Read(key::queue_range(queue))])
+        self.context.authenticator().reauthorize(&call.caller, &[RequiredAccess::Read(key::queue_range(queue))])
     }
 
     /// Adds a key to the queue, or takes over the session's existing one.

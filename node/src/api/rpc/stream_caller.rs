@@ -42,7 +42,7 @@ impl StreamCaller {
 
     /// Checks that a caller authorized earlier still has access.
     pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
-        let permitted = self.rpc.context.inner.authenticator.authorize_locally(&caller.at_any_revision(), needs);
+        let permitted = self.rpc.context.inner.authenticator.reauthorize(caller, needs);
         if let Err(status) = &permitted {
             let mut call_record = self.rpc.start(super::Subject::None, self.remote);
             call_record.caller = caller.clone();

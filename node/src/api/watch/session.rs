@@ -256,9 +256,7 @@ impl Session {
                 rt::yield_now().await;
             }
             let needs = auth::required_access(KeyRequest::Watch(&keys));
-            if may_be_stale
-                && self.context.authenticator().authorize_locally(&caller.at_any_revision(), &needs).is_err()
-            {
+            if may_be_stale && self.context.authenticator().reauthorize(&caller, &needs).is_err() {
                 let ops = self.context.ops();
                 ops.read_barrier(Deadline::after_ms(ops.limits().request_deadline_ms)).await?;
                 may_be_stale = false;

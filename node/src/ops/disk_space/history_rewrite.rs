@@ -7,7 +7,8 @@ use crate::ops::gc_holds::GcHold;
 use crate::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
 use crate::{mvcc, rt};
 
-const BACKUP: &str = "backup in progress";
+/// A checkpoint other than the newest is in use. That may also be one that is still offered to a member.
+const BACKUP: &str = "backup or snapshot offer in progress";
 const TRANSFER: &str = "snapshot transfer in progress";
 /// Shorter waits are not logged, because any read may cause one.
 const SKIPPED_STEPS_MIN: u32 = 5;

@@ -31,6 +31,8 @@ pub(super) struct RetentionState {
     requested_upto: AtomicU64,
     /// See [`Checkpoints::is_due`].
     is_due: AtomicBool,
+    /// A checkpoint was postponed, and none was begun since.
+    pub is_postponed: AtomicBool,
     /// Members that were logged, and still lack purged entries.
     reported: Mutex<BTreeSet<MemberId>>,
 }
@@ -49,6 +51,7 @@ impl Replica {
             }
             // The status follows a moment later.
             let status = RaftStatus { snapshot_index: checkpoint.get().map_or(0, |last| last.index), ..self.status() };
+            inner.receivers.forget_removed(|member| self.members().get(MemberId(member)).is_some());
             inner.forget_finished_receivers();
             let may_purge = self.has_old_segments() || inner.first_within_count(&status) > inner.first_kept(&status);
             // The known positions of the members may be old until a heartbeat of the leader has brought them. A witness
@@ -77,6 +80,8 @@ impl Replica {
             self.purge_entries(inner.first_kept(&status)..plan.kept_from).await;
             if plan.needs_checkpoint {
                 sometimes!(CheckpointForLogSize);
+            }
+            if plan.needs_checkpoint || inner.is_postponed_checkpoint_due() {
                 let _stopped = self.trigger_snapshot().await;
             }
         }
@@ -266,7 +271,14 @@ impl Inner {
         }
         sometimes!(CheckpointPostponed);
         tracing::info!(reason, "checkpoint postponed");
+        self.retention.is_postponed.store(true, Ordering::SeqCst);
         true
+    }
+
+    /// Whether the hold of a postponed checkpoint has ended. openraft would retry only after further entries, and a
+    /// cluster that waits for the receiver has none.
+    fn is_postponed_checkpoint_due(&self) -> bool {
+        self.retention.is_postponed.load(Ordering::SeqCst) && self.hold_reason(self.members().as_ref()).is_none()
     }
 }
 

@@ -11,7 +11,7 @@
 //! each file is sent only once. Each file is verified when it is complete. It is sent again if its digest is wrong, or
 //! if a sync has failed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,12 +42,14 @@ const REBUILT: &str = "rebuilt";
 const OFFER: &str = "OFFER";
 /// Without an offer or a chunk for this long, the leader's transfer counts as ended.
 const LEADER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Free space for the install of a complete snapshot. Less than [`FREE_BYTES_MIN`], because that frees the old state.
+const INSTALL_FREE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// A snapshot does not fit on the disk.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "not enough disk space: {} has {} free, the snapshot needs {} and {} in reserve",
-    dir.display(), ByteSize(*free_bytes), ByteSize(*snapshot_bytes), ByteSize(FREE_BYTES_MIN)
+    dir.display(), ByteSize(*free_bytes), ByteSize(*snapshot_bytes), ByteSize(self.reserve_bytes())
 )]
 pub struct SpaceShortage {
     pub dir: PathBuf,
@@ -57,7 +59,11 @@ pub struct SpaceShortage {
 
 impl SpaceShortage {
     pub fn missing_bytes(&self) -> u64 {
-        self.snapshot_bytes.saturating_add(FREE_BYTES_MIN).saturating_sub(self.free_bytes)
+        self.snapshot_bytes.saturating_add(self.reserve_bytes()).saturating_sub(self.free_bytes)
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        if self.snapshot_bytes == 0 { INSTALL_FREE_BYTES_MIN } else { FREE_BYTES_MIN }
     }
 }
 
@@ -148,17 +154,20 @@ impl SnapshotReceiver {
         self.remove_failed_installs()?;
         let transfer = IncomingSnapshot { dir: self.root.join(&id), id, vote, meta, files };
         let IncomingSnapshot { id, files, dir, .. } = &transfer;
+        let mut others = self.disk.list(&self.root)?;
+        others.retain(|other| other != id && !other.starts_with(INSTALLING_PREFIX));
+        // First, because their files may have left no space for the offer.
+        for other in &others {
+            let _else_removed_below = self.remove_unoffered_files(&self.root.join(other), files);
+        }
         self.store_offer(dir, &kept).map_err(|error| match error.kind() {
             // The operator needs an amount. This one may be too high, because no files were reused yet.
             io::ErrorKind::StorageFull => self.check_space(&transfer).err().unwrap_or(error),
             _ => error,
         })?;
-        for other in self.disk.list(&self.root)? {
-            if other != *id && !other.starts_with(INSTALLING_PREFIX) {
-                let other = self.root.join(other);
-                self.reuse_transferred_files(&other, files, dir)?;
-                self.remove_transfer(&other)?;
-            }
+        for other in others.iter().map(|other| self.root.join(other)) {
+            self.reuse_transferred_files(&other, files, dir)?;
+            self.remove_transfer(&other)?;
         }
         // Before the copies, which take as much space as received files.
         self.check_space(&transfer)?;
@@ -203,16 +212,32 @@ impl SnapshotReceiver {
         self.disk.open(path, OpenMode::CreateNew)
     }
 
+    /// The files of another transfer that are offered again: their name there, and in the new offer.
+    fn offered_again<'a>(&self, other: &Path, files: &'a [OfferedFile]) -> io::Result<BTreeMap<String, &'a str>> {
+        let stored = read_file_if_exists(self.disk.as_ref(), &other.join(OFFER), u64::MAX)?.unwrap_or_default();
+        // If a crash has torn it, the files cannot be identified.
+        let offer = peer::SnapshotOffer::decode(stored.as_slice()).unwrap_or_default();
+        let with_new_name = |old: OfferedFile| {
+            let new = files.iter().find(|new| new.sha256 == old.sha256 && new.length == old.length)?;
+            Some((old.name, new.name.as_str()))
+        };
+        Ok(offered_files(offer).into_iter().filter_map(with_new_name).collect())
+    }
+
+    fn remove_unoffered_files(&self, other: &Path, files: &[OfferedFile]) -> io::Result<()> {
+        let kept = self.offered_again(other, files)?;
+        for name in self.disk.list(other)?.into_iter().filter(|name| name != OFFER && !kept.contains_key(name)) {
+            let path = other.join(name);
+            self.verified.lock().remove(&path);
+            self.disk.remove_file(&path)?;
+        }
+        Ok(())
+    }
+
     /// Moves files of another transfer, complete or partial, that are offered again.
     fn reuse_transferred_files(&self, other: &Path, files: &[OfferedFile], dir: &Path) -> io::Result<()> {
-        let offer = read_file_if_exists(self.disk.as_ref(), &other.join(OFFER), u64::MAX)?;
-        let Some(bytes) = offer else { return Ok(()) };
-        // Torn by a crash, so the files cannot be identified.
-        let Ok(offer) = peer::SnapshotOffer::decode(bytes.as_slice()) else { return Ok(()) };
-        for old in offered_files(offer) {
-            let is_same = |new: &&OfferedFile| new.sha256 == old.sha256 && new.length == old.length;
-            let Some(new) = files.iter().find(is_same) else { continue };
-            let (from, to) = (other.join(&old.name), dir.join(&new.name));
+        for (old_name, new_name) in self.offered_again(other, files)? {
+            let (from, to) = (other.join(old_name), dir.join(new_name));
             if self.disk.exists(&from)? && !self.disk.exists(&to)? {
                 sometimes!(SnapshotFileKept);
                 self.disk.rename(&from, &to)?;
@@ -288,7 +313,7 @@ impl SnapshotReceiver {
     pub fn check_space_for(&self, missing: u64) -> io::Result<()> {
         let free_bytes = self.disk.free_bytes(&self.root)?;
         let shortage = SpaceShortage { dir: self.root.clone(), free_bytes, snapshot_bytes: missing };
-        if missing == 0 || shortage.missing_bytes() == 0 {
+        if shortage.missing_bytes() == 0 {
             return Ok(());
         }
         Err(io::Error::new(io::ErrorKind::StorageFull, shortage))
@@ -376,27 +401,36 @@ impl SnapshotReceiver {
     }
 
     /// Verifies the files that were here before this run. A complete snapshot moves to where later offers do not remove
-    /// it before it is installed.
+    /// it before it is installed. Fails with [`SpaceShortage`] and keeps the files if the install would not fit.
     pub fn finish(&self, transfer: &IncomingSnapshot) -> io::Result<SnapshotFiles> {
-        self.check_not_replaced(transfer)?;
+        self.check_complete(transfer)?;
         for file in &transfer.files {
-            let path = transfer.dir.join(&file.name);
-            let length = self.length_of(&path)?;
-            if length != Some(file.length) {
-                return Err(invalid(format!(
-                    "snapshot file incomplete: {}, {length:?} of {} bytes",
-                    file.name, file.length
-                )));
-            }
-            self.verify(&path, file)?;
+            self.verify(&transfer.dir.join(&file.name), file)?;
         }
+        self.check_space_for(0)?;
         let _no_offer = self.offer_lock.lock();
+        // Again, because another offer may have removed files meanwhile.
+        self.check_complete(transfer)?;
         self.installing.lock().insert(transfer.id.clone());
         let moved = self.move_complete(transfer);
         if moved.is_err() {
             self.installing.lock().remove(&transfer.id);
         }
         moved
+    }
+
+    fn check_complete(&self, transfer: &IncomingSnapshot) -> io::Result<()> {
+        self.check_not_replaced(transfer)?;
+        for file in &transfer.files {
+            let length = self.length_of(&transfer.dir.join(&file.name))?;
+            if length != Some(file.length) {
+                return Err(invalid(format!(
+                    "snapshot file incomplete: {}, {length:?} of {} bytes",
+                    file.name, file.length
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// After an error, the next offer removes what is left.
@@ -617,6 +651,38 @@ mod tests {
         let restarted = SnapshotReceiver::open(Arc::new(disk.clone()), PathBuf::from("/incoming")).unwrap();
         assert!(restarted.finish(&transfer).unwrap_err().to_string().contains("digest mismatch: 1.sst"));
         assert_eq!(missing(&restarted), ["1.sst"]);
+    }
+
+    #[test]
+    fn newer_offer_frees_the_obsolete_files_of_a_full_disk() {
+        let disk = FaultyDisk::new(1);
+        let receiver = SnapshotReceiver::open(Arc::new(disk.clone()), "/incoming".into()).unwrap();
+        let files: [(&str, &[u8]); 2] = [("1.sst", b"kept"), ("2.sst", &[7; 100_000])];
+        let old = receiver.accept_offer(offer_of(10, &files), None).unwrap();
+        for (name, data) in files {
+            receiver.write(&old, &chunk_of(&old, name, data)).unwrap();
+        }
+        disk.set_capacity_bytes(disk.used_bytes());
+        disk.set_free_bytes(Path::new("/incoming"), FREE_BYTES_MIN);
+        let new = receiver.accept_offer(offer_of(20, &files[..1]), None).unwrap();
+        assert!(receiver.missing_parts(&new).unwrap().parts.is_empty());
+    }
+
+    #[test]
+    fn complete_snapshot_waits_for_the_space_of_its_install() {
+        let (disk, root) = (FaultyDisk::new(1), Path::new("/incoming"));
+        let receiver = SnapshotReceiver::open(Arc::new(disk.clone()), root.to_owned()).unwrap();
+        let transfer = receiver.accept_offer(offer(10, b"whole"), None).unwrap();
+        receiver.write(&transfer, &chunk_of(&transfer, "state", b"whole")).unwrap();
+        disk.set_free_bytes(root, INSTALL_FREE_BYTES_MIN - 1);
+        for result in [receiver.finish(&transfer).map(drop), receiver.accept_offer(offer(10, b"whole"), None).map(drop)]
+        {
+            assert_eq!(result.unwrap_err().downcast::<SpaceShortage>().unwrap().missing_bytes(), 1);
+        }
+        disk.set_free_bytes(root, INSTALL_FREE_BYTES_MIN);
+        let transfer = receiver.accept_offer(offer(10, b"whole"), None).unwrap();
+        assert!(receiver.missing_parts(&transfer).unwrap().parts.is_empty());
+        receiver.finish(&transfer).unwrap();
     }
 
     #[test]
