@@ -216,7 +216,9 @@ impl Checkpoints {
     }
 
     async fn make_within(&self, space_wait_max: Duration) -> io::Result<Snapshot> {
-        let report = |error: &io::Error| tracing::warn!(%error, "disk full, checkpoint waiting");
+        let report = |error: &io::Error| {
+            tracing::warn!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, checkpoint waiting");
+        };
         loop {
             let inner = Arc::clone(&self.inner);
             match retry_on_full_disk(space_wait_max, move || inner.make(), report).await {

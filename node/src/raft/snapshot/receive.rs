@@ -231,7 +231,8 @@ impl SnapshotReceiver {
             self.verified.lock().remove(&path);
             self.disk.remove_file(&path)?;
         }
-        Ok(())
+        // Until then the blocks are in use.
+        self.disk.sync_dir(other)
     }
 
     /// Moves files of another transfer, complete or partial, that are offered again.
