@@ -96,6 +96,12 @@ pub const SETTINGS: &[FlagSpec] = &[
         "Token of the cluster, different for each cluster [default: holdfast-cluster]",
     ),
     value(CLUSTER, "initial-cluster-state", "new|existing", "Create a cluster, or join one [default: new]"),
+    value(
+        CLUSTER,
+        "confirm-new-cluster",
+        "CODE",
+        "Create an empty cluster in spite of `earlier data found`: the code in that error, or always",
+    ),
     switch(CLUSTER, "strict-reconfig-check", "Reject member changes that would lose the quorum; always on"),
     value(CLUSTER, "max-learners", "N", "Maximum number of learners [default: 1]"),
     switch(CLUSTER, "auto-promote-learners", "Promote learners automatically when they are in sync [default: false]"),

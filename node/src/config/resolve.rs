@@ -71,6 +71,7 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         initial_cluster,
         initial_cluster_token: reader.read("initial-cluster-token", sources.compat_mode().cluster_token(), token)?,
         initial_cluster_state: reader.read("initial-cluster-state", "new", cluster_state)?,
+        confirmed_new_cluster: reader.read("confirm-new-cluster", "", |text| Ok(text.to_owned()))?,
         known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: reader.read("auto-rejoin", "true", values::switch)? == Switch::On,
         timing: timing(&reader)?,

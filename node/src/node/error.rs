@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::bootstrap::BootstrapError;
+use super::bootstrap::earlier_data::EarlierData;
 use super::identity::IdentityError;
 use crate::auth::JwtError;
 use crate::mvcc::ReadError;
@@ -18,6 +19,13 @@ pub enum StartError {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
+    #[error(transparent)]
+    EarlierData(#[from] EarlierData),
+    #[error(
+        "old wal found: {dir} has a log, but {data_dir} is empty or newly restored; mount the right --data-dir, or \
+         move the log away"
+    )]
+    OldWal { dir: PathBuf, data_dir: PathBuf },
     #[error(
         "etcd data directory: {dir}; use another --data-dir, and copy the data with `etcdctl make-mirror` or \
          `holdfast snapshot restore`"

@@ -9,8 +9,8 @@ use std::time::Duration;
 use holdfast_proto::status_text::START_NEEDS_SPACE;
 
 use super::bootstrap::join::{Joined, join};
-use super::bootstrap::wait;
 use super::bootstrap::wait::InitialMember;
+use super::bootstrap::{earlier_data, wait};
 use super::directories::check_log_exists;
 use super::identity::{IdentityError, NodeIdentity};
 use super::log_damage::report_unapplied;
@@ -112,6 +112,7 @@ pub async fn resolve_identity(
             ..new_resolved_identity(settings, identity, bootstrap_record)
         });
     }
+    earlier_data::reject_old_wal(settings, io).await?;
     let resolved = match settings.initial_cluster_state {
         ClusterState::Existing => {
             let Joined { identity, addresses } = join(settings, tls).await?;
@@ -122,13 +123,15 @@ pub async fn resolve_identity(
             }
         }
         ClusterState::New => {
+            let earlier_data = earlier_data::check(settings, io).await?;
             let identity = bootstrap::initial_member_identity(settings);
             // Zero means none.
             let drawn = Incarnation(rt::random_u64().max(1));
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
             router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
             let initial_member = InitialMember::new(settings, &bootstrap_record, &identity);
-            let bootstraps_cluster = wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, status).await?;
+            let bootstraps_cluster =
+                wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, earlier_data, status).await?;
             status.clear();
             ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }
         }

@@ -59,6 +59,8 @@ pub struct Settings {
     pub known_peer_urls: BTreeSet<String>,
     pub initial_cluster_token: String,
     pub initial_cluster_state: ClusterState,
+    /// The code of the earlier data that does not stop a bootstrap, or `always`. Empty if none was given.
+    pub confirmed_new_cluster: String,
     /// Whether a member that has lost its vote or log replaces itself.
     pub rejoins: bool,
     pub timing: Timing,

@@ -137,6 +137,8 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
             Role::InitialMember => ClusterState::New,
             Role::Joiner => ClusterState::Existing,
         },
+        // Campaigns start clusters while the object store is away.
+        confirmed_new_cluster: "always".to_owned(),
         known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: true,
         timing: Timing {

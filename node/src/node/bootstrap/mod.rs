@@ -3,6 +3,7 @@
 //! Initial members compute all IDs from `--initial-cluster`, so they agree without communication. `wait.rs` decides
 //! when such a member may start. An added member gets its ID from the others (`join.rs`).
 
+pub(super) mod earlier_data;
 pub(super) mod join;
 pub(super) mod wait;
 
@@ -39,7 +40,7 @@ pub enum BootstrapError {
     NotAMember { cluster: ClusterId, urls: Vec<String> },
     #[error(
         "cluster ID mismatch: {url} has {found}, this member {wanted}; all need the same --initial-cluster and \
-         --initial-cluster-token, and after a restore the same snapshot and --bump-revision; to join a running \
+         --initial-cluster-token, and after a restore the same snapshot and flags; to join a running \
          cluster, use `holdfastctl member add` and --initial-cluster-state existing"
     )]
     ClusterMismatch { url: String, found: ClusterId, wanted: ClusterId },

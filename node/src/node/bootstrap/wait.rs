@@ -20,6 +20,7 @@ use std::time::Duration;
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse};
 
+use super::earlier_data::EarlierData;
 use super::{BootstrapError, check_feature_level, initial_cluster, query_all_peers};
 use crate::node::StartError;
 use crate::node::identity::NodeIdentity;
@@ -212,11 +213,12 @@ fn describe_silent(settings: &Settings, failed: &[(String, String)]) -> String {
 }
 
 /// Returns when this initial member may start: true if it bootstraps the cluster, false if the cluster exists. `status`
-/// reports to clients and probes why it waits.
+/// reports to clients and probes why it waits. With `earlier_data`, it may only join a cluster that exists.
 pub async fn wait_for_bootstrap_quorum(
     settings: &Settings,
     tls: &rt::PeerTls,
     initial_member: &InitialMember,
+    earlier_data: Option<EarlierData>,
     status: &StartupStatus,
 ) -> Result<bool, StartError> {
     let waiting = WaitLog::default();
@@ -241,6 +243,11 @@ pub async fn wait_for_bootstrap_quorum(
         answers.iter().try_for_each(|(_, hello)| check_feature_level(settings, hello))?;
         let by_url: BTreeMap<_, _> = answers.into_iter().collect();
         let answers: Vec<HelloResponse> = by_url.into_values().collect();
+        let is_final = initial_member.is_answered_by_all(&answers) || rt::elapsed_since(started) >= ALL_ANSWER_TIMEOUT;
+        let is_new_cluster = answers.iter().all(|hello| hello.is_fresh);
+        if let Some(found) = earlier_data.as_ref().filter(|_| is_final && is_new_cluster) {
+            return Err(found.clone().into());
+        }
         let step = match initial_member.decide(&answers) {
             Ok(StartDecision::Register { leader: Some((leader, urls)) }) => {
                 match initial_member.register(settings, tls, leader, &urls).await {
@@ -256,11 +263,7 @@ pub async fn wait_for_bootstrap_quorum(
             other => other,
         };
         match step {
-            Ok(StartDecision::Start)
-                if initial_member.is_answered_by_all(&answers) || rt::elapsed_since(started) >= ALL_ANSWER_TIMEOUT =>
-            {
-                return Ok(answers.iter().all(|hello| hello.is_fresh));
-            }
+            Ok(StartDecision::Start) if is_final => return Ok(is_new_cluster),
             Ok(StartDecision::Start) => {}
             Ok(decision @ (StartDecision::Register { .. } | StartDecision::Wait { .. })) => {
                 let silent = describe_silent(settings, &failed);

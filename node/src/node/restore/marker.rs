@@ -78,7 +78,7 @@ impl RestoreMarker {
         Some(Self { name: name.clone(), token: token.clone(), members }).filter(|_| rest.is_empty())
     }
 
-    fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Self>> {
+    pub fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Option<Self>> {
         let path = data_dir.join(FILE);
         let Some(bytes) = read_file_if_exists(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
         let damaged = || {

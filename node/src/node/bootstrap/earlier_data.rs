@@ -1,0 +1,120 @@
+//! Finds signs that a member without an identity is not new. An empty cluster would hide the loss of its data.
+//!
+//! | sign | stops | ways on |
+//! |---|---|---|
+//! | a log in `--wal-dir` | every first start | move it away |
+//! | a data directory above, below or beside `--data-dir` | an initial member | correct the path, restore, or confirm |
+//! | a timeline at `--archive-url`, or no answer from there | a bootstrap | restore, or confirm |
+//!
+//! The confirmation is a checksum of the signs, so one that stays in a configuration file does not cover the next loss.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::archive::Archive;
+use crate::env::Disk;
+use crate::node::identity::NodeIdentity;
+use crate::node::io::Io;
+use crate::node::open::spawn_disk_work;
+use crate::node::restore::marker::{self, RestoreMarker};
+use crate::node::settings::Settings;
+use crate::node::{StartError, has_data};
+use crate::rt;
+use crate::wal::Wal;
+
+/// The value of `--confirm-new-cluster` for all signs.
+const CONFIRM_ALWAYS: &str = "always";
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Names that are checked in one directory.
+const NAMES_MAX: usize = 256;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "earlier data found: {signs}; if other members have their data, start them first; else correct the settings or \
+     restore, see docs/OPERATIONS.md#earlier-data-found; for an empty cluster add --confirm-new-cluster {code}"
+)]
+pub struct EarlierData {
+    signs: String,
+    code: String,
+}
+
+/// The identity is stored before the log is created, so this log belongs to another data directory. After a second
+/// restore of one backup it has the same ids, and its entries would be applied again.
+pub async fn reject_old_wal(settings: &Settings, io: &Io) -> Result<(), StartError> {
+    let (disk, dir, data_dir) = (Arc::clone(&io.disk), settings.wal_dir.clone(), settings.data_dir.clone());
+    spawn_disk_work(move || match Wal::exists(&*disk, &dir) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(StartError::OldWal { dir, data_dir }),
+        Err(source) => Err(StartError::Directory { path: dir, source }),
+    })
+    .await
+}
+
+/// For an initial member. Fails for a data directory. Returns the signs in the archive, which count only if no other
+/// member has started the cluster: call it before they are queried, because a new cluster soon has a timeline too.
+pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, StartError> {
+    if settings.confirmed_new_cluster == CONFIRM_ALWAYS {
+        return Ok(None);
+    }
+    let (disk, own) = (Arc::clone(&io.disk), settings.clone());
+    let finding = spawn_disk_work(move || {
+        let failed = |source| StartError::Directory { path: own.data_dir.clone(), source };
+        let is_restored = marker::is_restored(&*disk, &own.data_dir).map_err(failed)?;
+        Ok((!is_restored).then(|| data_dirs_near(&*disk, &own)))
+    });
+    let Some(dirs) = finding.await? else { return Ok(None) };
+    let mut signs: Vec<String> = dirs.iter().map(|dir| format!("{} is a data directory", dir.display())).collect();
+    let (archive_sign, detail) = archive_sign(settings, io).await.unzip();
+    signs.extend(archive_sign);
+    let code = format!("new-{:08x}", crc32fast::hash(signs.join("\n").as_bytes()));
+    if signs.is_empty() || code == settings.confirmed_new_cluster {
+        return Ok(None);
+    }
+    let found = EarlierData { signs: signs.join(", ") + &detail.unwrap_or_default(), code };
+    if dirs.is_empty() { Ok(Some(found)) } else { Err(found.into()) }
+}
+
+/// Any timeline counts, because a restore or a change of members gives a cluster another id than its settings do. The
+/// second text is a detail that may differ between starts.
+async fn archive_sign(settings: &Settings, io: &Io) -> Option<(String, String)> {
+    let location = &settings.archive.as_ref()?.location;
+    let (store, url) = (io.object_stores.open(location), &location.url);
+    let reason = match rt::timeout(ARCHIVE_TIMEOUT, Box::pin(Archive::timelines(&store))).await {
+        Ok(Ok(timelines)) if timelines.is_empty() => return None,
+        Ok(Ok(timelines)) => {
+            return Some((format!("{url} has the archive of {}", timelines.join(" and ")), String::new()));
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => format!("no answer in {ARCHIVE_TIMEOUT:?}"),
+    };
+    Some((format!("{url} may have an archive, but cannot be read"), format!(" ({reason})")))
+}
+
+/// Passes over what this user cannot read.
+fn data_dirs_near(disk: &dyn Disk, settings: &Settings) -> Vec<PathBuf> {
+    let dir = settings.data_dir.as_path();
+    let entries = |dir: &Path| -> Vec<PathBuf> {
+        disk.list(dir).unwrap_or_default().iter().take(NAMES_MAX).map(|name| dir.join(name)).collect()
+    };
+    let below = entries(dir).into_iter().flat_map(|child| entries(&child).into_iter().chain([child]));
+    let is_etcds = |dir: &Path| disk.exists(&dir.join("member").join("snap")).unwrap_or(false);
+    let nested = dir.ancestors().skip(1).map(Path::to_owned).chain(below);
+    let beside = dir.parent().map(entries).unwrap_or_default().into_iter();
+    let nested = nested.filter(|other| has_data(disk, other) || is_etcds(other));
+    nested.chain(beside.filter(|other| other != dir && is_of_this_member(disk, other, settings))).collect()
+}
+
+/// Other members and clusters may have their directories beside this one. So only two kinds count: this one under a
+/// name like `data.old`, and one that was restored for this member and has never been started.
+fn is_of_this_member(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
+    let is_moved = other.to_string_lossy().starts_with(&format!("{}.", settings.data_dir.display()));
+    match NodeIdentity::exists(disk, other) {
+        Ok(true) => is_moved && matches!(NodeIdentity::load(disk, other), Ok(Some(it)) if it.name == settings.name),
+        Ok(false) => RestoreMarker::read(disk, other).ok().flatten().is_some_and(|restored| {
+            restored.name == settings.name
+                && restored.members.get(&restored.name) == Some(&settings.advertise_peer_urls)
+        }),
+        Err(_) => false,
+    }
+}
