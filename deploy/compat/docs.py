@@ -19,7 +19,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ.get("BIN", ROOT / "target/debug")).resolve()
 PAGES = ["README.md", *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md")))]
-# install.sh runs the commands that need the package or systemd. Those that need containers are not run.
+# install.sh runs the commands that need the package or systemd, and the tests of the archive those of restores.
+# Those that need containers are not run.
 RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint|make)")
 # These are stopped after some seconds.
 ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl (watch|make-mirror)|holdfastctl probe$")
@@ -115,21 +116,20 @@ class Cluster:
             r"serve \.\.\.": lambda: f"serve --data-dir {new_directory()} {own} --initial-advertise-peer-urls {peer}",
             r"--listen-client-urls http://0.0.0.0:2379(.*) --listen-peer-urls \S+": own,
             r"\$peers": ",".join(f"n{n}=http://n{n}.example.internal:2380" for n in (1, 2, 3)),
-            r"--initial-cluster \.\.\. (.*)<n1's peer URL>": f"--initial-cluster n1={peer} --initial-advertise-peer-urls {peer}",
             r" \.\.\.$": " get app/key",
             # This cluster has no TLS, so certificates are only read.
             r"--endpoints https://\S+": "",
             r"^curl": "curl --silent --fail --noproxy '*'",
-            r"http://<client address>|<a surviving member>|<one member>": self.urls[0],
+            r"http://<client address>|<one member>": self.urls[0],
             r"<client address>": self.urls[0].removeprefix("http://"),
             # The cluster is its own source, so the copies go elsewhere.
             r"--endpoints=<etcd> <holdfast>": f"--prefix app/ --dest-prefix copy/ {self.urls[1]}",
             r"(http://<new address>:2380|<url>)": free_url,
-            r"verify /var/lib/holdfast": lambda: f"verify {self.stopped_copy()}",
-            r"<a new directory>|/var/lib/\S+|/tmp/trial": new_directory,
+            r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
+            r"/var/lib/\S+|/tmp/trial": new_directory,
             r"<(data |log )?directory[^>]*>": "n1.holdfast",
             r"<id>": lambda: self.member_id(command),
-            r"<name>|<a new token>": "new",
+            r"<name>": "new",
             r"<token>": "",
             r"(?<=--archive-url )s3://\S+": new_directory,
             r"s3://\S+": str(self.folder / "archive"),

@@ -11,11 +11,11 @@ zone: a
 
 # All data of this member: Raft log, vote, state, identity. Use a separate folder for each member, on a local disk with
 # a reliable fsync. Never copy it from another member.
-data-dir: /var/lib/holdfast/n1
+data-dir: /var/lib/holdfast/data
 
 # The Raft log may be on a separate disk; by default it is in `wal` in the data folder. The free space of both disks is
 # monitored.
-# wal-dir: /var/lib/holdfast-wal/n1
+# wal-dir: /var/lib/holdfast-wal
 
 # Listen address for clients, and the URL in the member list.
 listen-client-urls: http://0.0.0.0:2379

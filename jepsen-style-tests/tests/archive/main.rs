@@ -5,10 +5,12 @@
 
 #![cfg(not(madsim))]
 
+mod earlier_data;
 mod faults;
 mod fixture;
 mod measurements;
 mod restores;
+mod runbooks;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_rejects_a_second_conditional_put() {
@@ -28,6 +30,26 @@ async fn prefix_restore_reports_conflicts_and_fits_small_transactions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_cluster_is_restored_with_its_users_and_leases() {
     restores::whole_cluster().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runbooks_bring_back_the_data() {
+    runbooks::all().await;
+}
+
+#[test]
+fn documents_and_packages_name_one_data_directory() {
+    runbooks::one_path();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_repeats_no_revision_and_no_old_log() {
+    earlier_data::second_restore().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
+    earlier_data::empty_cluster().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

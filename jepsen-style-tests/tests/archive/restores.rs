@@ -171,7 +171,8 @@ pub async fn whole_cluster() {
     let client = Client::connect(new.endpoints(), Options { login, ..Options::default() }).unwrap();
     let read =
         until(WAIT_TIMEOUT, "read", || async { client.get("app/key").await.map_err(|error| error.to_string()) }).await;
-    assert_eq!((&read.kvs[0].value[..], read.header.unwrap().revision), (&b"before"[..], revision + 1_000_000_000));
+    assert_eq!((&read.kvs[0].value[..], read.kvs[0].mod_revision), (&b"before"[..], revision));
+    assert!(read.header.unwrap().revision > revision + 1);
     assert_eq!(client.lease_time_to_live(lease, AttachedKeys::List).await.unwrap().keys.len(), 1);
     assert_eq!(client.get("app/key").revision(revision).await.unwrap_err().code(), Some(Code::OutOfRange));
     client.put("app/key", "new").await.unwrap();

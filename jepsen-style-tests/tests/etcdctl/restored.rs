@@ -73,6 +73,7 @@ fn restore_args(file: &Path, cluster: &ProcessCluster, index: usize) -> Vec<Stri
         format!("--initial-advertise-peer-urls={}", cluster.peer_url(index)),
         format!("--data-dir={}", cluster.data_dir(index).display()),
         "--initial-cluster-token=another".to_owned(),
+        "--keep-revisions".to_owned(),
     ]
 }
 
@@ -218,8 +219,7 @@ pub async fn rejects_with_reason() {
     expect(&restore_args(&changed("text", &b"words ".repeat(512)), &target, 0), "not an etcd database");
     expect(&restore_args(Path::new("/nowhere/saved.db"), &target, 0), "/nowhere/saved.db");
     let bump = |more: &str| [restore_args(&file, &target, 0), vec![more.to_owned()]].concat();
-    expect(&bump("--bump-revision=5"), "--mark-compacted");
-    expect(&bump("--mark-compacted"), "--bump-revision");
+    expect(&bump("--bump-revision=5"), "--keep-revisions");
     expect(&bump("--name=n9"), "n9");
     assert!(!data_dir.exists(), "a rejected restore left something");
 

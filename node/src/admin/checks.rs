@@ -61,6 +61,9 @@ impl Check {
         match self {
             Check::SerializableRead => ops.revision().map(|_revision| ()).map_err(|error| error.to_string()),
             Check::LinearizableRead if ops.is_replaying() => Err(REPLAYING.to_owned()),
+            Check::LinearizableRead if ops.awaits_revision_jump() => {
+                Err("restored, and waiting for the first revision".to_owned())
+            }
             Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| match error {
                 OpsError::DeadlineExceeded if ops.replica().awaits_first_commit() => NO_FIRST_COMMIT.to_owned(),
                 OpsError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),

@@ -169,6 +169,10 @@ impl Applier {
             self.policy.update(policy.clone());
         }
         self.hub.publish(&effects.events);
+        // The jump after a restore is a revision without events.
+        if effects.revision > self.hub.published() {
+            self.hub.reset(effects.revision);
+        }
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return };
         self.publish_applied(last);
         for (entry, outcomes) in entries.into_iter().zip(effects.outcomes) {

@@ -92,6 +92,7 @@ fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {
         Request::LeaseRevoke(revoke) => vec![RequiredAccess::User, RequiredAccess::WriteKeysOf(LeaseId(revoke.id))],
         // These affect all users.
         Request::Compact(_)
+        | Request::JumpRevision(_)
         | Request::Alarm(_)
         | Request::AuthChange(_)
         | Request::LeaseExpire(_)

@@ -28,8 +28,6 @@ pub enum ImportError {
     Engine(#[from] EngineError),
     #[error("state write failed: {0}")]
     Reading(#[from] ReadError),
-    #[error("--bump-revision too large: {newest} + {by} is beyond the largest revision")]
-    BumpTooFar { newest: Revision, by: u64 },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,9 +37,8 @@ pub struct ImportSummary {
     pub leases: u64,
 }
 
-/// The state must be empty. `bump` increases the revision and compacts all history before, so that clients of the old
-/// cluster never see a revision twice.
-pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> Result<ImportSummary, ImportError> {
+/// The state must be empty.
+pub fn import(file: &SnapshotReader, engine: &dyn Engine) -> Result<ImportSummary, ImportError> {
     let leases = file.leases()?;
     let mut newest = Revision::FIRST;
     let mut pending = Vec::new();
@@ -61,14 +58,8 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
         Ok(())
     })?;
     write_events(engine, &leases, &pending)?;
-    let mut compacted = file.compacted()?;
+    let compacted = file.compacted()?;
     newest = newest.max(compacted.unwrap_or(newest));
-    let saved_at = newest;
-    if let Some(by) = bump {
-        let bumped = i64::try_from(by).ok().and_then(|by| newest.0.checked_add(by));
-        newest = Revision(bumped.ok_or(ImportError::BumpTooFar { newest, by })?);
-        compacted = Some(newest);
-    }
     let view = engine.view();
     let mut overlay = Overlay::new(&*view);
     RevisionBounds { revision: newest, compacted }.store(&mut overlay);
@@ -80,7 +71,7 @@ pub fn import(file: &SnapshotReader, engine: &dyn Engine, bump: Option<u64>) -> 
     let batch = overlay.into_batch();
     drop(view);
     engine.write(batch)?;
-    import_own_rows(file, engine, saved_at)?;
+    import_own_rows(file, engine, newest)?;
     engine.flush()?;
     Ok(ImportSummary { revision: newest.0, keys: count(engine)?, leases: leases.len() as u64 })
 }

@@ -38,9 +38,9 @@ fn open(bytes: &[u8], check: DigestCheck) -> Result<SnapshotReader, SnapshotErro
     SnapshotReader::open(&put_file(bytes), Path::new(PATH), check)
 }
 
-fn restored(bytes: &[u8], bump: Option<u64>) -> (Arc<dyn Engine>, Result<ImportSummary, ImportError>) {
+fn restored(bytes: &[u8]) -> (Arc<dyn Engine>, Result<ImportSummary, ImportError>) {
     let engine = engine();
-    let imported = import(&open(bytes, DigestCheck::Required).unwrap(), engine.as_ref(), bump);
+    let imported = import(&open(bytes, DigestCheck::Required).unwrap(), engine.as_ref());
     (engine, imported)
 }
 
@@ -95,7 +95,7 @@ fn populated_state() -> State {
 fn restored_state_equals_the_original_except_the_token_secret() {
     let state = populated_state();
     let bytes = with_digest(state.file().1);
-    let (back, imported) = restored(&bytes, None);
+    let (back, imported) = restored(&bytes);
     assert_eq!(imported.unwrap(), ImportSummary { revision: 126, keys: 32, leases: 2 });
     for column in [Column::Current, Column::History, Column::Versions, Column::Lease, Column::LeaseKey] {
         assert_eq!(rows(back.as_ref(), column), rows(state.engine.as_ref(), column), "{column:?}");
@@ -119,7 +119,7 @@ fn state_is_restored_from_a_snapshot_taken_after_gc() {
             break;
         }
     }
-    let (back, imported) = restored(&with_digest(state.file().1), None);
+    let (back, imported) = restored(&with_digest(state.file().1));
     imported.unwrap();
     for revision in 60..=126 {
         let hash = |engine: &dyn Engine| hash_kv(&*engine.view(), Revision(revision)).unwrap();
@@ -134,18 +134,6 @@ fn state_is_restored_from_a_snapshot_taken_after_gc() {
 }
 
 #[test]
-fn revision_bump_compacts_earlier_history() {
-    let state = populated_state();
-    let bytes = with_digest(state.file().1);
-    let (back, imported) = restored(&bytes, Some(1_000_000));
-    assert_eq!(imported.unwrap().revision, 1_000_126);
-    let bounds = RevisionBounds::load(&*back.view()).unwrap();
-    assert_eq!((bounds.revision, bounds.compacted), (Revision(1_000_126), Some(Revision(1_000_126))));
-    let (_, rejected) = restored(&bytes, Some(u64::MAX));
-    assert!(matches!(rejected, Err(ImportError::BumpTooFar { .. })), "{rejected:?}");
-}
-
-#[test]
 fn multi_level_tree_is_read() {
     let mut state = State::new();
     for number in 0..400 {
@@ -153,7 +141,7 @@ fn multi_level_tree_is_read() {
     }
     state.put("large", &[b'v'; 600_000], 0);
     let bytes = with_digest(state.file().1);
-    let (back, imported) = restored(&bytes, None);
+    let (back, imported) = restored(&bytes);
     assert_eq!(imported.unwrap(), ImportSummary { revision: 402, keys: 401, leases: 0 });
     assert_eq!(rows(back.as_ref(), Column::History), rows(state.engine.as_ref(), Column::History));
     let summary = open(&bytes, DigestCheck::Required).unwrap().summary().unwrap();

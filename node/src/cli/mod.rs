@@ -18,6 +18,7 @@ mod etcd;
 mod event_layer;
 mod logging;
 mod manual;
+mod new_cluster;
 mod notify;
 mod print;
 #[cfg(all(target_arch = "x86_64", target_os = "linux", target_env = "gnu"))]

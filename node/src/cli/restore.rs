@@ -9,20 +9,19 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
+use super::new_cluster::{self, NewMember};
 use super::signals::StopSignals;
-use super::snapshot::{initial_cluster, member_arguments, text, value};
+use super::snapshot::{text, value};
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
 use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::io::Io;
-use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
+use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, restore_archive};
 use holdfast_node::rt;
 use holdfast_node::types::ByteSize;
 
 /// Restored, but the archive has later writes that cannot be reached.
 const EXIT_INCOMPLETE: u8 = 10;
-/// More than any cluster writes between a restore point and its end.
-const BUMP_DEFAULT: &str = "1000000000";
 const PROBLEMS_SHOWN: usize = 10;
 
 pub fn command() -> Command {
@@ -33,7 +32,7 @@ pub fn command() -> Command {
              restored to an earlier point than the latest, because the archive is damaged; 1 nothing restored.",
         )
         .args_override_self(true)
-        .arg(value("from", "URL", "The --archive-url of the old cluster").required(true))
+        .arg(value("from", "URL", "The --archive-url of the old cluster").required_unless_present("config-file"))
         .arg(value("options-file", "FILE", "Credentials and settings of the store, as --archive-options-file"))
         .arg(value("timeline", "ID", "The cluster, if the archive has several; --list shows them"))
         .arg(Arg::new("list").long("list").action(ArgAction::SetTrue).help("Only show what can be restored"))
@@ -48,14 +47,15 @@ pub fn command() -> Command {
         .arg(value("data-dir", "DIR", "Directory to create; with --members, their parent [default: NAME.holdfast]"))
         .arg(
             value("members", "NAME=URL,...", "Create the directories of all members, from their peer URLs")
-                .conflicts_with_all(["name", "initial-cluster", "initial-advertise-peer-urls"]),
+                .conflicts_with_all([
+                    "config-file",
+                    "name",
+                    "wal-dir",
+                    "initial-cluster",
+                    "initial-advertise-peer-urls",
+                ]),
         )
-        .args(member_arguments())
-        .arg(
-            value("bump-revision", "N", "Revisions to skip, so that watchers notice the restore; 0 keeps the history")
-                .value_parser(clap::value_parser!(u64))
-                .default_value(BUMP_DEFAULT),
-        )
+        .args(new_cluster::arguments())
 }
 
 pub fn run(matches: &ArgMatches) -> u8 {
@@ -63,7 +63,8 @@ pub fn run(matches: &ArgMatches) -> u8 {
         print::error(&format!("holdfast: {error}"));
         code
     };
-    let (location, plan) = match location(matches).and_then(|location| Ok((location, plan(matches)?))) {
+    let parse = |member: NewMember| Ok((location(matches, member.archive.clone())?, plan(matches, member)?));
+    let (location, plan) = match NewMember::from_arguments(matches).and_then(parse) {
         Ok(parsed) => parsed,
         Err(wrong) => return fail(EXIT_USAGE, &wrong),
     };
@@ -87,24 +88,28 @@ pub fn run(matches: &ArgMatches) -> u8 {
             ));
         };
         let (started, progress) = (rt::now(), Progress::default());
+        let plan = ArchiveRestoreOptions { revisions: new_cluster::revisions(matches, Some(&store)).await, ..plan };
         let restored = showing(&progress, restore_archive(&io, archive, &plan, &progress)).await?;
-        Ok(report(&plan, &restored.map_err(|error| error.to_string())?, &location, rt::elapsed_since(started)))
+        let from = Some(&location).filter(|_| !matches.contains_id("config-file"));
+        Ok(report(&plan, &restored.map_err(|error| error.to_string())?, from, rt::elapsed_since(started)))
     });
     done.unwrap_or_else(|error: String| fail(EXIT_START_FAILED, &error))
 }
 
-fn location(matches: &ArgMatches) -> Result<StoreLocation, String> {
-    let url = check_url(&text(matches, "from").unwrap_or_default());
-    let url = url.map_err(|expected| format!("invalid --from: expected {expected}"))?;
-    Ok(StoreLocation { url, options_file: text(matches, "options-file").map(PathBuf::from) })
+/// The flags override the archive of `--config-file`.
+fn location(matches: &ArgMatches, configured: Option<StoreLocation>) -> Result<StoreLocation, String> {
+    let (url, options_file) = configured.map_or((None, None), |location| (Some(location.url), location.options_file));
+    let url = text(matches, "from").or(url).ok_or("--from missing: the --config-file has no archive-url")?;
+    let url = check_url(&url).map_err(|expected| format!("invalid --from: expected {expected}"))?;
+    Ok(StoreLocation { url, options_file: text(matches, "options-file").map(PathBuf::from).or(options_file) })
 }
 
-/// `None` with `--list`.
-fn plan(matches: &ArgMatches) -> Result<Option<ArchiveRestoreOptions>, String> {
+/// `None` with `--list`. The caller sets the revisions, which depend on the archive.
+fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestoreOptions>, String> {
     let Some(words) = matches.get_many::<String>("to").filter(|_| !matches.get_flag("list")) else { return Ok(None) };
     let target = RestoreTarget::parse(&words.map(String::as_str).collect::<Vec<_>>().join(" "));
-    let (target, data_dir) =
-        (target.map_err(|wrong| format!("--to: {wrong}"))?, text(matches, "data-dir").map(PathBuf::from));
+    let target = target.map_err(|wrong| format!("--to: {wrong}"))?;
+    let NewMember { name, data_dir, wal_dir, initial_cluster, token, .. } = member;
     let default_dir = |name: &str| PathBuf::from(format!("{name}.holdfast"));
     let (initial_cluster, data_dirs): (BTreeMap<_, _>, _) = match text(matches, "members") {
         Some(members) => {
@@ -114,14 +119,18 @@ fn plan(matches: &ArgMatches) -> Result<Option<ArchiveRestoreOptions>, String> {
             (members, data_dirs)
         }
         None => {
-            let name = text(matches, "name").unwrap_or_default();
             let dir = data_dir.unwrap_or_else(|| default_dir(&name));
-            (initial_cluster(matches)?, vec![(name, dir)])
+            (initial_cluster, vec![(name, dir)])
         }
     };
-    let token = text(matches, "initial-cluster-token").unwrap_or_default();
-    let bump = matches.get_one::<u64>("bump-revision").copied().filter(|by| *by > 0);
-    Ok(Some(ArchiveRestoreOptions { target, data_dirs, initial_cluster, token, bump }))
+    Ok(Some(ArchiveRestoreOptions {
+        target,
+        data_dirs,
+        wal_dir,
+        initial_cluster,
+        token,
+        revisions: NewRevisions::Kept,
+    }))
 }
 
 /// At least one.
@@ -180,7 +189,13 @@ async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> Resul
     }
 }
 
-fn report(plan: &ArchiveRestoreOptions, done: &ArchiveRestoreSummary, from: &StoreLocation, took: Duration) -> u8 {
+/// `from` is `None` if the members have a configuration file, and so need no flags.
+fn report(
+    plan: &ArchiveRestoreOptions,
+    done: &ArchiveRestoreSummary,
+    from: Option<&StoreLocation>,
+    took: Duration,
+) -> u8 {
     for problem in done.problems.iter().take(PROBLEMS_SHOWN) {
         print::error(&format!("holdfast: warning: archive damaged: {problem}"));
     }
@@ -189,9 +204,10 @@ fn report(plan: &ArchiveRestoreOptions, done: &ArchiveRestoreSummary, from: &Sto
     if !done.is_complete {
         lines.push("THIS IS THE LAST PROVABLE POINT: the archive has later writes, after a gap or damage.".to_owned());
     }
-    if done.revision != done.restored_revision {
-        lines.push(format!("The new cluster begins at revision {}, without history.", done.revision));
-    }
+    lines.push(new_cluster::describe(plan.revisions).to_owned());
+    lines.extend(
+        plan.data_dirs.iter().map(|(name, dir)| format!("{name} of cluster {}: {}", done.cluster, dir.display())),
+    );
     if plan.data_dirs.len() < plan.initial_cluster.len() {
         // A time can end at another entry than its revision does.
         let same = if plan.target == RestoreTarget::LATEST {
@@ -201,7 +217,15 @@ fn report(plan: &ArchiveRestoreOptions, done: &ArchiveRestoreSummary, from: &Sto
         };
         lines.push(format!("Restore the other members with --to '{same}'."));
     }
-    lines.push("Start each member with its usual flags for clients and TLS, and these:".to_owned());
+    lines.extend(from.map(|from| start_commands(plan, from)).unwrap_or_default());
+    match print::output(&lines.join("\n")) {
+        EXIT_OK if !done.is_complete => EXIT_INCOMPLETE,
+        code => code,
+    }
+}
+
+fn start_commands(plan: &ArchiveRestoreOptions, from: &StoreLocation) -> Vec<String> {
+    let mut lines = vec!["Start each member with its usual flags for clients and TLS, and these:".to_owned()];
     let options = from.options_file.as_ref().map(|file| format!(" --archive-options-file {}", quoted(file.display())));
     for (name, dir) in &plan.data_dirs {
         let urls = plan.initial_cluster[name].join(",");
@@ -214,10 +238,7 @@ fn report(plan: &ArchiveRestoreOptions, done: &ArchiveRestoreSummary, from: &Sto
             options.as_deref().unwrap_or_default()
         ));
     }
-    match print::output(&lines.join("\n")) {
-        EXIT_OK if !done.is_complete => EXIT_INCOMPLETE,
-        code => code,
-    }
+    lines
 }
 
 /// As one word of a shell.

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::io::Errno;
 
-use super::{Disk, DiskFile, DiskLock, OpenMode};
+use super::{Disk, DiskFile, DiskLock, LOST_AND_FOUND, OpenMode};
 
 const PERMISSION_BITS: u32 = 0o777;
+const ROOT_UID: u32 = 0;
 /// The process's original umask, still used for log files, which other users' programs may collect.
 static UMASK_AT_START: AtomicU32 = AtomicU32::new(0o022);
 
@@ -40,6 +41,18 @@ fn create_synced_dirs(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io:
     let created = fs::create_dir_all(&dir).map_err(|error| with_path(&dir, &error));
     let synced = created.and_then(|()| dir.ancestors().skip(1).take(missing).try_for_each(sync));
     synced.inspect_err(|_| dir.ancestors().take(missing).for_each(|new| drop(fs::remove_dir(new))))
+}
+
+/// Changes only what root owns, and follows no links.
+fn change_owner(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    let about = fs::symlink_metadata(path)?;
+    if about.is_dir() && !path.ends_with(LOST_AND_FOUND) {
+        fs::read_dir(path)?.try_for_each(|entry| change_owner(&entry?.path(), owner))?;
+    }
+    if about.uid() == ROOT_UID {
+        std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    Ok(())
 }
 
 impl Disk for RealDisk {
@@ -123,6 +136,16 @@ impl Disk for RealDisk {
     fn permissions(&self, path: &Path) -> io::Result<u32> {
         let metadata = fs::metadata(path).map_err(|error| with_path(path, &error))?;
         Ok(metadata.permissions().mode() & PERMISSION_BITS)
+    }
+
+    fn inherit_owner(&self, dir: &Path) -> io::Result<()> {
+        let dir = fs::canonicalize(dir)?;
+        let owners = dir.ancestors().take(2).map(fs::metadata).collect::<io::Result<Vec<_>>>()?;
+        let Some(owner) = owners.iter().find(|about| about.uid() != ROOT_UID) else { return Ok(()) };
+        match change_owner(&dir, owner) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            changed => changed,
+        }
     }
 
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskLock>> {

@@ -47,7 +47,7 @@ use parking_lot::Mutex;
 
 pub use error::StartError;
 pub use restore::{
-    ArchiveRestoreOptions, ArchiveRestoreSummary, RestoreError, RestoreOptions, RestoreSummary, restore,
+    ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, RestoreError, RestoreOptions, RestoreSummary, restore,
     restore_archive,
 };
 #[cfg(not(madsim))]
@@ -413,6 +413,7 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
     );
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
     ops.wait_for_replay().await;
+    ops.jump_revision().await;
     let urls = settings.advertise_client_urls.join(",");
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {

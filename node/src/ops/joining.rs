@@ -2,7 +2,7 @@
 //!
 //! Before that, its state is empty or of any age: keys are missing, and authentication may not be enabled yet. An added
 //! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
-//! its client URLs.
+//! its client URLs. A restored member also waits for the first revision of its cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,6 +18,9 @@ const HOLD_TIME: Duration = Duration::from_secs(5);
 impl Ops {
     /// Whether this member has yet to catch up for the first time.
     pub fn is_joining(&self) -> bool {
+        if self.awaits_revision_jump() {
+            return true;
+        }
         // Damage may hide that it has joined, and has its own errors.
         if self.inner.has_joined.load(Ordering::Relaxed) || !self.inner.corrupt_entries.is_empty() {
             return false;

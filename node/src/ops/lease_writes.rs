@@ -79,6 +79,7 @@ pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseCommand> {
         | Request::DeleteRange(_)
         | Request::Txn(_)
         | Request::Compact(_)
+        | Request::JumpRevision(_)
         | Request::Alarm(_)
         | Request::AuthChange(_)
         | Request::RaiseFeatureLevel(_)

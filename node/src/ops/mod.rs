@@ -54,6 +54,7 @@ mod read_stall;
 mod reads;
 mod removal;
 mod replaying;
+mod revision_jump;
 mod settings;
 mod standby;
 mod topology;
@@ -194,6 +195,8 @@ struct Inner {
     lease_writes: lease_writes::LeaseWrites,
     /// Saves [`Ops::is_joining`] a read for each request.
     has_joined: AtomicBool,
+    /// The same for [`Ops::awaits_revision_jump`].
+    has_first_revision: AtomicBool,
     log_replay: replaying::LogReplay,
     removal: removal::Removal,
     audit: audit::AuditState,
@@ -253,6 +256,7 @@ impl Ops {
             gc_trigger,
             lease_promotion: leases::LeasePromotion::default(),
             has_joined: AtomicBool::new(deps.has_joined),
+            has_first_revision: AtomicBool::new(false),
             removal: removal::Removal::default(),
             audit: audit::AuditState::new(deps.markers),
             apply_lag: apply_lag::ApplyLag::default(),

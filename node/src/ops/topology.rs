@@ -116,6 +116,7 @@ impl Ops {
         let (status, (state, state_age)) = (self.status(), self.state_with_age());
         peer::HelloResponse {
             clock_ms: self.clocks().own_ms(),
+            wall_unix_ms: rt::wall_unix_ms(),
             cluster_id: self.peers().cluster().0,
             member_id: self.member_id().0,
             leader: status.leader.map_or(0, |leader| leader.0),

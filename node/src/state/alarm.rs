@@ -114,6 +114,7 @@ impl Alarms {
             Request::Txn(txn) => command::puts_of(txn) > 0,
             Request::DeleteRange(_)
             | Request::Compact(_)
+            | Request::JumpRevision(_)
             | Request::LeaseRevoke(_)
             | Request::LeaseExpire(_)
             | Request::AuthChange(_)

@@ -12,10 +12,12 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
-use holdfast_proto::log::{AuthChange, Command, Guard, LeaseExpire, PolicyChange, RaiseFeatureLevel, policy_change};
+use holdfast_proto::log::{
+    AuthChange, Command, Guard, JumpRevision, LeaseExpire, PolicyChange, RaiseFeatureLevel, policy_change,
+};
 
 use crate::auth::Caller;
-use crate::types::{FeatureLevel, LeaseId, value_checksum};
+use crate::types::{FeatureLevel, LeaseId, Revision, value_checksum};
 
 pub fn put(request: PutRequest) -> Command {
     of(Request::Put(request))
@@ -31,6 +33,10 @@ pub fn txn(request: TxnRequest) -> Command {
 
 pub fn compact(request: CompactionRequest) -> Command {
     of(Request::Compact(request))
+}
+
+pub fn jump_revision(revision: Revision) -> Command {
+    as_internal(of(Request::JumpRevision(JumpRevision { revision: revision.0 })))
 }
 
 /// Raises the TTL to the minimum. Not done in apply, because the minimum depends on the member's election timeout. The
@@ -105,6 +111,7 @@ pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
         }),
         Request::DeleteRange(_)
         | Request::Compact(_)
+        | Request::JumpRevision(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)

@@ -23,7 +23,9 @@ use super::command_error::CommandError;
 use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
 use super::idempotency::{self, KeyedWrite};
 use super::read_budget::{ReadBudget, ResponseUse};
-use super::{auth as users, command, feature_level, fencing, meta, policy as tenants, times, txn, witness};
+use super::{
+    auth as users, command, feature_level, fencing, meta, policy as tenants, revision_jump, times, txn, witness,
+};
 use crate::auth::{self, AuthState, Caller};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::{self, LeaseChange};
@@ -274,6 +276,7 @@ impl<'v> ApplyRun<'v> {
                 self.with_context(|revising| txn::run(revising, request, &command.value_checksums)).map(Answer::Txn)
             }
             Request::Compact(request) => self.compact(request).map(Answer::Compact),
+            Request::JumpRevision(request) => self.jump(Revision(request.revision)).map(Answer::Compact),
             Request::LeaseGrant(request) => self.grant(request).map(Answer::LeaseGrant),
             Request::LeaseRevoke(request) => self.revoke(request).map(Answer::LeaseRevoke),
             Request::LeaseExpire(request) => self.expire(log_id, request).map(Answer::LeaseExpire),
@@ -307,6 +310,15 @@ impl<'v> ApplyRun<'v> {
         self.revision_bounds.compacted = Some(compacted);
         self.effects.compacted = Some(compacted);
         Ok(CompactionResponse { header: self.header() })
+    }
+
+    /// Every member of a restored cluster may propose the jump. The first one counts.
+    fn jump(&mut self, revision: Revision) -> Result<CompactionResponse, CommandError> {
+        if !revision_jump::take(&mut self.overlay)? {
+            return Ok(CompactionResponse { header: self.header() });
+        }
+        self.revision_bounds.revision = revision.max(self.revision_bounds.revision.next());
+        self.compact(&CompactionRequest { revision: self.revision_bounds.revision.0, physical: false })
     }
 
     fn grant(&mut self, request: &LeaseGrantRequest) -> Result<LeaseGrantResponse, CommandError> {

@@ -2,21 +2,15 @@
 
 use holdfast_proto::peer::Membership;
 
-use super::{alarm, meta, times};
+use super::{alarm, meta, revision_jump, times};
 use crate::auth::{self, AuthState};
-use crate::mvcc::{Overlay, RevisionBounds};
+use crate::mvcc::Overlay;
 use crate::storage::{Column, Engine, EngineError};
-use crate::types::{LogId, Revision};
+use crate::types::LogId;
 
 /// Keeps keys, history, leases, users and roles. Replaces the log position and the members, and drops alarms, the
 /// secret of tokens and the old leaders' times.
-///
-/// `bumped` becomes the newest revision, and compacts all history, so that no client sees a revision twice.
-pub fn begin_cluster(
-    engine: &dyn Engine,
-    (log_id, membership): (LogId, &Membership),
-    bumped: Option<Revision>,
-) -> Result<(), EngineError> {
+pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Membership)) -> Result<(), EngineError> {
     while change(engine, times::clear_some)? {}
     change(engine, |overlay| {
         meta::store_applied(overlay, log_id);
@@ -26,9 +20,7 @@ pub fn begin_cluster(
         let old = AuthState::load(overlay)?;
         let (key, row) = auth::state_row(&AuthState { token_secret: bytes::Bytes::new(), ..old });
         overlay.put(Column::Auth, key, row);
-        if let Some(revision) = bumped {
-            RevisionBounds { revision, compacted: Some(revision) }.store(overlay);
-        }
+        revision_jump::take(overlay)?;
         Ok(())
     })
 }

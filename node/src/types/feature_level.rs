@@ -18,8 +18,10 @@ impl FeatureLevel {
     pub const OVERLOAD_CONTROL: Self = Self(holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL);
     /// Adds the roles of members to the membership.
     pub const MEMBER_ROLES: Self = Self(4);
+    /// Adds the jump of the revision after a restore.
+    pub const REVISION_JUMP: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
-    pub const SUPPORTED: Self = Self::MEMBER_ROLES;
+    pub const SUPPORTED: Self = Self(5);
 }
 
 impl fmt::Display for FeatureLevel {

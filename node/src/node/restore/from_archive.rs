@@ -10,13 +10,12 @@ use std::sync::Arc;
 use holdfast_proto::v1::RestoreTarget;
 
 use super::marker::{BOOTSTRAP_LOG_ID, RestoreMarker};
-use super::{NewDataDir, RestoreError, check_member, membership, write_marker};
+use super::{NewDataDir, NewRevisions, RestoreError, check_member, membership, reject_old_wal, write_marker};
 use crate::archive::{Archive, ArchiveError, Progress, Restored, Workspace};
-use crate::backup::ImportError;
 use crate::env::{Disk, OpenMode};
 use crate::node::io::Io;
 use crate::storage::Store;
-use crate::types::{FeatureLevel, Revision};
+use crate::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id};
 use crate::{rt, state};
 
 /// Holds the state until it is installed.
@@ -28,10 +27,11 @@ pub struct ArchiveRestoreOptions {
     pub target: RestoreTarget,
     /// Name and data directory of the members to create.
     pub data_dirs: Vec<(String, PathBuf)>,
+    /// The directory of the log, if it is known. Only checked.
+    pub wal_dir: Option<PathBuf>,
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     pub token: String,
-    /// Number of revisions to skip; all earlier history is compacted.
-    pub bump: Option<u64>,
+    pub revisions: NewRevisions,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,8 +39,7 @@ pub struct ArchiveRestoreSummary {
     /// Revision and time in the old cluster, for people.
     pub point: String,
     pub restored_revision: Revision,
-    /// After the bump.
-    pub revision: Revision,
+    pub cluster: ClusterId,
     pub downloaded_bytes: u64,
     /// Damage that the restore has met.
     pub problems: Vec<String>,
@@ -60,6 +59,7 @@ pub async fn restore_archive(
         check_member(name, &plan.initial_cluster)?;
         dirs.push(NewDataDir::create(&io.disk, path)?);
     }
+    reject_old_wal(io.disk.as_ref(), plan.wal_dir.as_deref())?;
     let Some((_, first)) = plan.data_dirs.first() else { return Err(RestoreError::NoMembers) };
     let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
     let workspace = Workspace { disk, engines, dir: first.join(WORKSPACE), reserved_bytes: 0 };
@@ -83,16 +83,16 @@ fn begin_cluster(
     progress.begin("writing the state", 0);
     let (point, Restored { engine, applied, revision, downloaded_bytes, problems, is_complete, .. }) =
         (restored.point(), restored);
-    let bump = |by: u64| revision.0.checked_add_unsigned(by).ok_or(ImportError::BumpTooFar { newest: revision, by });
-    let bumped = plan.bump.map(bump).transpose()?.map(Revision);
     // Members that were restored to different states get different ids, and reject each other.
-    let token = format!("{}@{timeline}/{}/{revision}+{}", plan.token, applied.index, plan.bump.unwrap_or(0));
+    let token = format!("{}@{timeline}/{}/{revision}{}", plan.token, applied.index, plan.revisions.token_suffix());
     let marker = |name: &str| RestoreMarker {
         name: name.to_owned(),
         token: token.clone(),
         members: plan.initial_cluster.clone(),
     };
-    state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &membership(&marker(""))), bumped)?;
+    let membership = membership(&marker(""));
+    state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &membership))?;
+    plan.revisions.store(&*engine, revision)?;
     engine.flush()?;
     drop(engine);
     let source = plan.data_dirs[0].1.join(WORKSPACE);
@@ -106,8 +106,8 @@ fn begin_cluster(
         Store::open(io.engines.clone(), io.disk.clone(), dir, FeatureLevel::SUPPORTED)?.install(&state)?;
         write_marker(&*io.disk, dir, &marker(name))?;
     }
-    let (restored_revision, revision) = (revision, bumped.unwrap_or(revision));
-    Ok(ArchiveRestoreSummary { point, restored_revision, revision, downloaded_bytes, problems, is_complete })
+    let cluster = derive_cluster_id(&membership.members.iter().map(|member| MemberId(member.id)).collect::<Vec<_>>());
+    Ok(ArchiveRestoreSummary { point, restored_revision: revision, cluster, downloaded_bytes, problems, is_complete })
 }
 
 fn copy_dir(disk: &dyn Disk, from: &Path, to: &Path, progress: &Progress) -> Result<(), RestoreError> {

@@ -4,7 +4,7 @@
 //! ```text
 //!   <data dir>/RESTORING    created first: the directory is incomplete
 //!   <data dir>/state/...    the rows of the snapshot, and the new cluster's membership, at BASE
-//!   <data dir>/RESTORE     describes the new cluster (restored.rs)
+//!   <data dir>/RESTORE     describes the new cluster (marker.rs)
 //!   RESTORING is removed    last: the directory is complete
 //! ```
 //!
@@ -17,6 +17,7 @@
 
 mod from_archive;
 pub(super) mod marker;
+mod revisions;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,11 +31,13 @@ use crate::backup::{DigestCheck, ImportError, ImportSummary, SnapshotError, Snap
 use crate::codec::hex;
 use crate::env::{Disk, LOST_AND_FOUND, OpenMode};
 use crate::node::io::Io;
-use crate::state::{self, ApplyError, CommittedPayload, StateMachine};
+use crate::state::{self, ApplyError, ClockBehind, CommittedPayload, StateMachine};
 use crate::storage::{EngineError, Store};
-use crate::types::{ClusterId, FeatureLevel, MemberId, derive_cluster_id, derive_member_id};
+use crate::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id, derive_member_id};
+use crate::wal::Wal;
 pub use from_archive::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
 use marker::{BOOTSTRAP_LOG_ID, FILE, RestoreMarker};
+pub use revisions::NewRevisions;
 
 /// An empty file that exists while the directory is incomplete.
 const UNFINISHED_MARKER: &str = "RESTORING";
@@ -44,11 +47,12 @@ pub struct RestoreOptions {
     pub file: PathBuf,
     pub check: DigestCheck,
     pub data_dir: PathBuf,
+    /// The directory of the log, if it is known. Only checked.
+    pub wal_dir: Option<PathBuf>,
     pub name: String,
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     pub token: String,
-    /// Number of revisions to skip; all earlier history is compacted.
-    pub bump: Option<u64>,
+    pub revisions: NewRevisions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +75,12 @@ pub enum RestoreError {
     Import(#[from] ImportError),
     #[error("data directory not empty: {dir}; move it away, or use another --data-dir")]
     NotEmpty { dir: PathBuf },
+    #[error("old wal found: {dir}; move it away, because a restored member begins a new log")]
+    OldWal { dir: PathBuf },
+    #[error("{behind}; correct the clock, or restore all members with --bump-revision {bump} --mark-compacted")]
+    Clock { behind: ClockBehind, bump: i64 },
+    #[error("--bump-revision too large: {revision} + {bump} leaves too few revisions")]
+    BumpTooFar { revision: Revision, bump: u64 },
     #[error("incomplete restore: {dir}; if no restore is running, empty it")]
     IncompleteRestore { dir: PathBuf },
     #[error("--initial-cluster has no member {name:?}: it has {}", known.join(", "))]
@@ -86,6 +96,7 @@ pub enum RestoreError {
 pub fn restore(io: &Io, plan: &RestoreOptions) -> Result<RestoreSummary, RestoreError> {
     check_member(&plan.name, &plan.initial_cluster)?;
     let mut dir = NewDataDir::create(&io.disk, &plan.data_dir)?;
+    reject_old_wal(io.disk.as_ref(), plan.wal_dir.as_deref())?;
     let snapshot = SnapshotReader::open(io.disk.as_ref(), &plan.file, plan.check)?;
     let done = write_restored_state(io, plan, &snapshot)?;
     dir.complete().map(|()| done)
@@ -98,10 +109,21 @@ fn check_member(name: &str, initial_cluster: &BTreeMap<String, Vec<String>>) -> 
     Err(RestoreError::NotAMember { name: name.to_owned(), known: initial_cluster.keys().cloned().collect() })
 }
 
+/// The member would not start beside it (`bootstrap/earlier_data.rs`).
+fn reject_old_wal(disk: &dyn Disk, wal_dir: Option<&Path>) -> Result<(), RestoreError> {
+    let Some(dir) = wal_dir else { return Ok(()) };
+    match Wal::exists(disk, dir).map_err(|source| RestoreError::Io { path: dir.to_owned(), source })? {
+        true => Err(RestoreError::OldWal { dir: dir.to_owned() }),
+        false => Ok(()),
+    }
+}
+
 /// A data directory that is being restored. Dropping it removes its content, unless it is complete.
 struct NewDataDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// The uppermost directory that was created for it, or `path`.
+    top: PathBuf,
     existed: bool,
     is_complete: bool,
 }
@@ -113,16 +135,20 @@ impl NewDataDir {
         if existed {
             reject_used_dir(disk.as_ref(), path)?;
         }
+        let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && disk.exists(dir).is_ok_and(|exists| !exists);
+        let top = path.ancestors().take_while(is_missing).last().unwrap_or(path).to_owned();
         disk.create_dir_all(path).map_err(in_dir)?;
         let marker = path.join(UNFINISHED_MARKER);
         create_synced(disk.as_ref(), &marker, &[]).map_err(|source| match source.kind() {
             io::ErrorKind::AlreadyExists => RestoreError::IncompleteRestore { dir: path.to_owned() },
             _ => RestoreError::Io { path: marker.clone(), source },
         })?;
-        Ok(Self { disk: Arc::clone(disk), path: path.to_owned(), existed, is_complete: false })
+        Ok(Self { disk: Arc::clone(disk), path: path.to_owned(), top, existed, is_complete: false })
     }
 
     fn complete(&mut self) -> Result<(), RestoreError> {
+        // An operator restores as root, and the member runs as another user.
+        self.disk.inherit_owner(&self.top).map_err(|source| RestoreError::Io { path: self.top.clone(), source })?;
         let removed =
             self.disk.remove_file(&self.path.join(UNFINISHED_MARKER)).and_then(|()| self.disk.sync_dir(&self.path));
         self.is_complete = removed.is_ok();
@@ -177,7 +203,8 @@ fn write_restored_state(
     let (dir, restored) = (plan.data_dir.as_path(), new_marker(plan, snapshot));
     let store = Store::open(io.engines.clone(), io.disk.clone(), dir, FeatureLevel::SUPPORTED)?;
     let engine = store.engine();
-    let imported = import(snapshot, engine.as_ref(), plan.bump)?;
+    let imported = import(snapshot, engine.as_ref())?;
+    plan.revisions.store(engine.as_ref(), Revision(imported.revision))?;
     let membership = membership(&restored);
     let ids: Vec<MemberId> = membership.members.iter().map(|member| MemberId(member.id)).collect();
     let bootstrap_entry =
@@ -203,10 +230,9 @@ fn write_marker(disk: &dyn Disk, dir: &Path, marker: &RestoreMarker) -> Result<(
 
 fn new_marker(plan: &RestoreOptions, snapshot: &SnapshotReader) -> RestoreMarker {
     let digest = hex(&snapshot.digest()[..]);
-    let bump = plan.bump.map_or(String::new(), |by| format!("+{by}"));
     RestoreMarker {
         name: plan.name.clone(),
-        token: format!("{}@{digest}{bump}", plan.token),
+        token: format!("{}@{digest}{}", plan.token, plan.revisions.token_suffix()),
         members: plan.initial_cluster.clone(),
     }
 }

@@ -120,15 +120,14 @@ impl Archiver {
         &self.inner.deps.metrics
     }
 
-    /// Fails until the first member of a new cluster is published.
+    /// Fails until the first member of a new cluster is published, and a restored one has its first revision.
     fn archive(&self) -> Result<Archive, ArchiveError> {
-        match self.ops().history_id() {
-            0 => Err(ArchiveError::Local("the cluster has not started yet".to_owned())),
-            history_id => {
-                let timeline = Archive::timeline_of(self.ops().peers().cluster(), history_id);
-                Ok(Archive::new(Arc::clone(&self.inner.deps.store), &timeline))
-            }
+        let history_id = self.ops().history_id();
+        if history_id == 0 || self.ops().awaits_revision_jump() {
+            return Err(ArchiveError::Local("the cluster has not started yet".to_owned()));
         }
+        let timeline = Archive::timeline_of(self.ops().peers().cluster(), history_id);
+        Ok(Archive::new(Arc::clone(&self.inner.deps.store), &timeline))
     }
 
     fn member_name(&self) -> String {

@@ -303,7 +303,9 @@ impl Model {
                 Answer::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
             }
             Request::AuthChange(_) => panic!("users have scripts of their own"),
-            Request::RaiseFeatureLevel(_) | Request::PolicyChange(_) => panic!("these have tests of their own"),
+            Request::JumpRevision(_) | Request::RaiseFeatureLevel(_) | Request::PolicyChange(_) => {
+                panic!("these have tests of their own")
+            }
             Request::LeaseExpire(request) => {
                 let mut lease_ids = Vec::new();
                 for id in request.lease_ids.iter().filter(|_| request.leader_term == term) {

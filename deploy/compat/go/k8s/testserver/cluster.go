@@ -98,7 +98,11 @@ func (c *Cluster) identity(member int) []string {
 // Restore creates the data directories of all members from a snapshot, with holdfast or etcdutl.
 func (c *Cluster) Restore(tool, snapshot string) error {
 	for i := range c.members {
-		command := exec.Command(tool, append([]string{"snapshot", "restore", snapshot}, c.identity(i)...)...)
+		args := append([]string{"snapshot", "restore", snapshot}, c.identity(i)...)
+		if filepath.Base(tool) == "holdfast" {
+			args = append(args, "--keep-revisions")
+		}
+		command := exec.Command(tool, args...)
 		if output, err := command.CombinedOutput(); err != nil {
 			return fmt.Errorf("%s snapshot restore: %w: %s", tool, err, output)
 		}

@@ -1,0 +1,132 @@
+//! The flags that `restore` and `snapshot restore` share: the member to create, and the revisions of its cluster.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches};
+
+use super::snapshot::{text, value};
+use super::{print, serve};
+use holdfast_node::archive::{Archive, ArchiveError, ObjectStore, StoreLocation};
+use holdfast_node::config::{CompatMode, peer_urls_by_name};
+use holdfast_node::node::NewRevisions;
+use holdfast_node::rt;
+use holdfast_node::types::{MemberRole, Revision};
+
+const URL_DEFAULT: &str = "http://localhost:2380";
+/// The flags that override `--config-file`: the new cluster may have other members than the old one.
+const CLUSTER_FLAGS: [&str; 3] = ["initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+/// A restore goes on without the revisions of the archive after this time.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub fn arguments() -> [Arg; 9] {
+    let switch = |name, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    [
+        value("config-file", "FILE", "The file of `holdfast serve`: has the name, directories, members and archive")
+            .conflicts_with_all(["name", "data-dir", "wal-dir"]),
+        value("name", "NAME", "Name of the member").default_value("default"),
+        value("wal-dir", "DIR", "The --wal-dir of the member; must have no log"),
+        value("initial-cluster", "NAME=URL,...", "All members of the new cluster [default: NAME and its URLs]"),
+        value("initial-cluster-token", "TOKEN", "Token of the new cluster").default_value("etcd-cluster"),
+        value("initial-advertise-peer-urls", "URL,...", "Peer URLs of this member").default_value(URL_DEFAULT),
+        switch("keep-revisions", "Keep revisions and history; only if the source took no write after the backup")
+            .conflicts_with_all(["bump-revision", "mark-compacted"]),
+        value("bump-revision", "N", "Skip at least this many revisions [default: as many as the clock gives]")
+            .value_parser(clap::value_parser!(u64)),
+        switch("mark-compacted", "Accepted for etcdutl's scripts: history is compacted unless --keep-revisions"),
+    ]
+}
+
+/// One member of the new cluster.
+pub struct NewMember {
+    pub name: String,
+    /// `None`: the default of the command.
+    pub data_dir: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
+    pub initial_cluster: BTreeMap<String, Vec<String>>,
+    pub token: String,
+    pub archive: Option<StoreLocation>,
+}
+
+impl NewMember {
+    pub fn from_arguments(matches: &ArgMatches) -> Result<Self, String> {
+        if let Some(file) = text(matches, "config-file") {
+            return Self::from_config_file(matches, Path::new(&file));
+        }
+        let name = text(matches, "name").unwrap_or_default();
+        let own = text(matches, "initial-advertise-peer-urls").unwrap_or_default();
+        let alone = || own.split(',').map(|url| format!("{name}={}", url.trim())).collect::<Vec<_>>().join(",");
+        let members = peer_urls_by_name(&text(matches, "initial-cluster").unwrap_or_else(alone), &name, &own);
+        Ok(Self {
+            initial_cluster: members.map_err(|wrong| format!("--initial-cluster: {wrong}"))?,
+            name,
+            data_dir: text(matches, "data-dir").map(PathBuf::from),
+            wal_dir: text(matches, "wal-dir").map(PathBuf::from),
+            token: text(matches, "initial-cluster-token").unwrap_or_default(),
+            archive: None,
+        })
+    }
+
+    /// Resolves the settings as `serve` does, so that the member finds what is restored.
+    fn from_config_file(matches: &ArgMatches, file: &Path) -> Result<Self, String> {
+        let given =
+            CLUSTER_FLAGS.into_iter().filter(|name| matches.value_source(name) == Some(ValueSource::CommandLine));
+        let flags: Vec<_> = given.filter_map(|name| Some((name, text(matches, name)?))).collect();
+        let config = serve::configure(CompatMode::Holdfast, &flags, &serve::environment(), Some(file));
+        let settings = config.map_err(|error| error.to_string())?.settings;
+        if settings.role == MemberRole::Witness {
+            return Err("a witness is not restored: add it to the new cluster, see docs/ZONES.md#witness".to_owned());
+        }
+        Ok(Self {
+            name: settings.name,
+            data_dir: Some(settings.data_dir),
+            wal_dir: Some(settings.wal_dir),
+            initial_cluster: settings.initial_cluster,
+            token: settings.initial_cluster_token,
+            archive: settings.archive.map(|archive| archive.location),
+        })
+    }
+}
+
+/// Reads `archive` unless the revisions are kept. As in etcd, `--bump-revision 0` keeps them too.
+pub async fn revisions(matches: &ArgMatches, archive: Option<&Arc<dyn ObjectStore>>) -> NewRevisions {
+    let bump = matches.get_one::<u64>("bump-revision").copied();
+    if matches.get_flag("keep-revisions") || (bump == Some(0) && !matches.get_flag("mark-compacted")) {
+        return NewRevisions::Kept;
+    }
+    let mut archived = Revision(0);
+    if let Some(store) = archive {
+        let reason = match rt::timeout(ARCHIVE_TIMEOUT, raise_to_archived(store, &mut archived)).await {
+            Ok(read) => read.err().map(|error| error.to_string()),
+            Err(_elapsed) => Some(format!("no answer in {ARCHIVE_TIMEOUT:?}")),
+        };
+        if let Some(reason) = reason {
+            print::error(&format!("holdfast: warning: clock not compared with the archive's revisions: {reason}"));
+        }
+    }
+    NewRevisions::Jump { bump: bump.unwrap_or(0), archived }
+}
+
+/// Reads all timelines, because those of earlier restores have the highest revisions.
+async fn raise_to_archived(store: &Arc<dyn ObjectStore>, highest: &mut Revision) -> Result<(), ArchiveError> {
+    for timeline in Archive::timelines(store).await? {
+        let archive = Archive::new(Arc::clone(store), &timeline).passing_unreadable();
+        let catalog = archive.catalog().await?;
+        let listing = archive.listing(&catalog, catalog.recorded_end).await?;
+        let (bases, ranges) = (listing.bases.iter(), listing.ranges.iter());
+        let revisions = bases.map(|base| base.revision).chain(ranges.map(|range| range.last_revision));
+        highest.0 = revisions.fold(highest.0, i64::max);
+    }
+    Ok(())
+}
+
+/// A line for the output of a restore.
+pub fn describe(revisions: NewRevisions) -> &'static str {
+    match revisions {
+        NewRevisions::Kept => "Revisions and history are kept. Any revision issued after this backup will repeat.",
+        NewRevisions::Jump { .. } => "At the first start the revision jumps above all earlier ones, without history.",
+    }
+}

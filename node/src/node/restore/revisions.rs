@@ -1,0 +1,46 @@
+//! The operator's choice of the revisions of a restored cluster.
+
+use super::RestoreError;
+use crate::rt;
+use crate::state::RevisionJump;
+use crate::storage::Engine;
+use crate::types::Revision;
+
+/// Of a suggested `--bump-revision`, for the writes that no backup has.
+const LOST_REVISIONS_MAX: i64 = 1_000_000_000;
+/// Leaves half of all revisions to the new cluster.
+const FIRST_REVISION_MAX: i64 = i64::MAX / 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewRevisions {
+    /// They continue those of the backup, with its history. For a source that was stopped first.
+    Kept,
+    /// The first one comes from the clock, and all history is compacted.
+    Jump {
+        /// The least distance from the revision of the backup.
+        bump: u64,
+        /// The highest revision of all timelines in the archive; 0 without one.
+        archived: Revision,
+    },
+}
+
+impl NewRevisions {
+    /// For the cluster's token, so that members that were restored with different choices reject each other.
+    pub(super) fn token_suffix(self) -> String {
+        match self {
+            Self::Kept => String::new(),
+            Self::Jump { bump, .. } => format!("+clock+{bump}"),
+        }
+    }
+
+    /// Records the choice in a state that was restored at `revision`. Fails if this machine's clock allows no jump.
+    pub(super) fn store(self, engine: &dyn Engine, revision: Revision) -> Result<(), RestoreError> {
+        let Self::Jump { bump, archived } = self else { return Ok(()) };
+        let at_least = revision.0.checked_add_unsigned(bump).filter(|sum| *sum <= FIRST_REVISION_MAX);
+        let at_least = Revision(at_least.ok_or(RestoreError::BumpTooFar { revision, bump })?);
+        let jump = RevisionJump { issued: revision.max(archived), at_least };
+        let bump = (jump.issued.0 - revision.0).saturating_add(LOST_REVISIONS_MAX);
+        jump.target(rt::wall_unix_ms()).map_err(|behind| RestoreError::Clock { behind, bump })?;
+        Ok(jump.store(engine)?)
+    }
+}
