@@ -1,7 +1,7 @@
 //! Reads bbolt databases. `bbolt_writer.rs` documents the format.
 //!
-//! The file is untrusted: numbers are checked against its length, keys must ascend, and the depth is limited. Errors
-//! name the corrupt page. Memory holds one page per level of a tree.
+//! The file is untrusted: numbers are checked against its length, keys must ascend, the depth is limited, and no page
+//! or value is used twice. Errors name the corrupt page. Memory holds one page per level of a tree.
 
 use std::io;
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl BoltFile {
             visit(element)
         };
         match top {
-            BucketRoot::Page(page) => self.walk_page(*page, DEPTH_MAX, &mut ascending),
+            BucketRoot::Page(page) => self.walk_page(*page, DEPTH_MAX, &mut self.bytes(), &mut ascending),
             BucketRoot::Inline(page) => elements(0, page, &mut ascending),
         }
     }
@@ -129,17 +129,21 @@ impl BoltFile {
         &self,
         page: u64,
         depth_left: usize,
+        bytes_left: &mut u64,
         visit: &mut dyn FnMut(u64, Element<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         if depth_left == 0 {
             return Err(BoltError::Corrupt { page, what: "tree too deep" }.into());
         }
         let bytes = self.page(page)?;
+        // Branches that share their children would make a small file take for ever.
+        let reused = BoltError::Corrupt { page, what: "tree larger than the file" };
+        *bytes_left = bytes_left.checked_sub(bytes.len() as u64).ok_or(reused)?;
         match u16_at(&bytes, 8) {
             Some(LEAF) => elements(page, &bytes, visit),
             Some(BRANCH) => {
                 for child in children(page, &bytes)? {
-                    self.walk_page(child, depth_left - 1, visit)?;
+                    self.walk_page(child, depth_left - 1, bytes_left, visit)?;
                 }
                 Ok(())
             }
@@ -197,11 +201,15 @@ fn elements<E: From<BoltError>>(
 ) -> Result<(), E> {
     let damaged = || BoltError::Corrupt { page, what: "entry beyond end of page" };
     let count = usize::from(u16_at(bytes, 10).ok_or_else(damaged)?);
+    let mut end = 0;
     for at in (0..count).map(|number| HEADER_BYTES + number * ELEMENT_BYTES) {
         let field = |offset: usize| u32_at(bytes, at + offset).map(|field| field as usize).ok_or_else(damaged);
         let key = at + field(4)?;
+        if key < end {
+            return Err(BoltError::Corrupt { page, what: "entries overlap" }.into());
+        }
         let value = key + field(8)?;
-        let end = value + field(12)?;
+        end = value + field(12)?;
         let element = Element {
             flags: u32_at(bytes, at).ok_or_else(damaged)?,
             key: bytes.get(key..value).ok_or_else(damaged)?,
@@ -228,4 +236,38 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::backup::bbolt_writer::{PAGE_BYTES, meta_pages};
+    use crate::env::{Disk as _, FaultyDisk, OpenMode};
+
+    /// The error of a walk over a tree with these pages, numbered from 2. Each has its flags, and its elements.
+    fn error_of(pages: &[(u16, Vec<[u32; 4]>)]) -> String {
+        let mut bytes = meta_pages(2, 2 + pages.len() as u64).to_vec();
+        for ((flags, elements), id) in pages.iter().zip(2_u64..) {
+            bytes.resize(id as usize * PAGE_BYTES, 0);
+            bytes
+                .extend([&id.to_le_bytes()[..], &flags.to_le_bytes(), &[elements.len() as u8, 0, 0, 0, 0, 0]].concat());
+            bytes.extend(elements.iter().flatten().flat_map(|field| field.to_le_bytes()));
+        }
+        bytes.resize((2 + pages.len()) * PAGE_BYTES, 0);
+        let file = FaultyDisk::new(1).open(Path::new("/db"), OpenMode::CreateNew).unwrap();
+        file.write_all_at(&bytes, 0).unwrap();
+        let bolt = BoltFile::open(file, bytes.len() as u64).unwrap();
+        bolt.entries::<BoltError>(&BucketRoot::Page(2), &mut |_, _| Ok(())).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn small_file_cannot_describe_a_large_tree() {
+        let branches = (3..13).map(|child| (BRANCH, vec![[0, 0, child, 0]; 2]));
+        let shared_children: Vec<_> = branches.chain([(LEAF, Vec::new())]).collect();
+        assert!(error_of(&shared_children).contains("tree larger than the file"));
+        // Keys of one and two zeros, with the same value.
+        assert!(error_of(&[(LEAF, vec![[0, 101, 1, 1000], [0, 84, 2, 1000]])]).contains("entries overlap"));
+    }
 }
