@@ -44,7 +44,7 @@ pub fn login_of_root() -> String {
     format!("root:{ROOTS_PASSWORD}")
 }
 
-fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
+pub fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));

@@ -2,6 +2,7 @@
 
 #![cfg(not(madsim))]
 
+mod applicable;
 mod audit;
 mod auth;
 mod clients;

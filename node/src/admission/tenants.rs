@@ -56,8 +56,6 @@ pub struct Tenants {
     pub of_request: Vec<Arc<Rates>>,
     /// Those that the response counts for too.
     pub of_response: Vec<Arc<Rates>>,
-    /// The caller lacks a permission as of this member's state, so the limits and switches of prefixes were ignored.
-    pub is_unauthorized: bool,
 }
 
 impl Tenants {

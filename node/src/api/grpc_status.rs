@@ -20,7 +20,7 @@ use crate::ops::{NO_SPACE, OpsError};
 use crate::raft::MemberChangeError;
 use crate::rt;
 use crate::state::ReadTxnError;
-use crate::state::validate::InvalidRequest;
+use crate::state::validate::{InvalidRequest, TXN_DEPTH_MAX};
 use crate::storage::{CheckpointError, EngineError};
 use crate::watch::WatchError;
 
@@ -134,6 +134,9 @@ impl From<InvalidRequest> for Status {
             InvalidRequest::ValueProvided => value_provided(),
             InvalidRequest::LeaseProvided => lease_provided(),
             InvalidRequest::TooManyOperations => too_many_operations(),
+            InvalidRequest::TooDeep => Status::invalid_argument(format!(
+                "holdfast: transaction nested too deeply: more than {TXN_DEPTH_MAX} levels; use a flatter one"
+            )),
             InvalidRequest::DuplicateKey => duplicate_key(),
             InvalidRequest::InvalidSortOption => invalid_sort_option(),
             InvalidRequest::StreamSorted => stream_sorted(),

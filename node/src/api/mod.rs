@@ -58,6 +58,7 @@ mod snapshot_stream;
 mod state_audit;
 mod topology;
 mod transport;
+mod txn_shape;
 mod upgrade;
 mod watch;
 
@@ -160,14 +161,13 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let encode_max = usize::MAX;
     let proxy = proxy::Proxy::new(&context, options);
     let kv = Arc::new(kv::KvService::new(&context, &proxy, options));
-    let guarded = GuardedKvServer::new(fencing::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
+    let guarded = Arc::new(fencing::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
     let watch = Arc::new(watch::WatchService::new(&context, &proxy, options));
     let proxied_watch = ProxyServer::from_arc(Arc::clone(&watch)).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let watch = WatchServer::from_arc(watch);
     let lease = Arc::new(lease::LeaseService::new(&context, options));
     let recipes = recipes::LockRecipe::new(&context, &kv, &lease, options);
     let direct_kv = Arc::clone(&kv);
-    let kv = KvServer::from_arc(kv);
     let lease = LeaseServer::from_arc(lease);
     let lock = LockServer::new(recipes::lock::LockService::new(&context, Arc::clone(&recipes)));
     let election = ElectionServer::new(recipes::election::ElectionService::new(&context, recipes, options));
@@ -190,8 +190,8 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
                 .send_compressed(transport::COMPRESSION)
         };
     }
-    let routes = Routes::new(configured!(kv))
-        .add_service(configured!(guarded))
+    let routes = Routes::new(configured!(KvServer::from_arc(Arc::clone(&kv))))
+        .add_service(configured!(GuardedKvServer::from_arc(Arc::clone(&guarded))))
         .add_service(configured!(watch))
         .add_service(configured!(lock))
         .add_service(configured!(election))
@@ -206,6 +206,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(backup))
         .add_service(configured!(OperationsServer::new(operations::OperationsService::new(&context, options))))
         .add_service(configured!(health));
+    let routes = txn_shape::add_routes(routes, kv, guarded, ops.limits());
     let handler = |routes| transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
     let grpc = proxy.wrap(proxy::LocalServices {

@@ -118,7 +118,7 @@ impl RpcContext {
         Ok(outcome.result)
     }
 
-    /// Applies the limits and switches of a write's tenants.
+    /// Checks the permissions of a write, and applies the limits and switches of its tenants.
     async fn admit_write(
         &self,
         request: &Request,
@@ -126,27 +126,36 @@ impl RpcContext {
         call: &CallContext,
     ) -> Result<Tenants, Status> {
         // Only apply checks the keys of leases, because this thread must not wait for the disk.
-        let needs = || -> Vec<_> {
-            auth::required_access_of_command(request, None).into_iter().filter(|need| !need.needs_disk()).collect()
+        let needs = |guard| -> Vec<_> {
+            auth::required_access_of_command(request, guard).into_iter().filter(|need| !need.needs_disk()).collect()
         };
+        if self.ops().auth_cache().is_enabled() {
+            Box::pin(self.authorize_write(&needs(guard), call)).await?;
+        }
         let admit = || {
             // Only for switches: the bytes of a write do not count for the prefix of its lock.
             if let Some(queue) = guard.and_then(auth::keys_of_guard) {
                 self.ops().find_tenants(&call.caller, || vec![RequiredAccess::Read(queue)])?;
             }
-            Ok::<_, OpsError>(self.ops().find_tenants(&call.caller, needs)?.admit(call.request_bytes)?)
+            Ok::<_, OpsError>(self.ops().find_tenants(&call.caller, || needs(None))?.admit(call.request_bytes)?)
         };
         match admit() {
-            Ok(tenants) if tenants.is_unauthorized => {
-                // Apply would reject it too, but no limit would keep a flood of such writes out of the log.
-                Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;
-                self.authenticator().authorize_locally(&call.caller, &needs())?;
-                Ok(self.ops().admit_tenants(call.requester(), needs)?)
-            }
             Ok(tenants) => Ok(tenants),
             Err(_) if Box::pin(is_exempt_release(self, request, call)).await? => Ok(Tenants::default()),
             Err(error) => Err(self.ops().count_rejection(error, call.class.priority()).into()),
         }
+    }
+
+    /// Keeps a write without permission out of the log, which every member must store and decode. Apply checks again,
+    /// because a permission may be revoked meanwhile.
+    pub async fn authorize_write(&self, needs: &[RequiredAccess], call: &CallContext) -> Result<(), Status> {
+        let authorize = || self.authenticator().authorize_locally(&call.caller, needs);
+        if authorize().is_ok() {
+            return Ok(());
+        }
+        // The permission may be in an entry that this member has not applied yet.
+        self.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
+        authorize()
     }
 
     /// See [`Tenants::check_debt`].

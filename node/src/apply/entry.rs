@@ -6,7 +6,7 @@ use holdfast_proto::etcdserverpb::request_op;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::{log, peer};
 
-use crate::codec::message::decode_all_fields;
+use crate::codec::message::{decode_all_fields, decode_batch};
 use crate::env::sometimes;
 use crate::state::{CommittedEntry, CommittedPayload};
 use crate::wal::RawEntry;
@@ -27,7 +27,7 @@ pub fn decode(raw: RawEntry) -> io::Result<CommittedEntry> {
     let unreadable = |error: io::Error| invalid(format!("log entry unreadable: {log_id}: {error}"));
     let payload = match raw.kind {
         KIND_BLANK => CommittedPayload::Blank,
-        KIND_BATCH => CommittedPayload::Commands(decode_all_fields::<log::Batch>(raw.payload).map_err(unreadable)?),
+        KIND_BATCH => CommittedPayload::Commands(decode_batch(raw.payload).map_err(unreadable)?),
         KIND_MEMBERSHIP => {
             let membership = decode_all_fields::<peer::Membership>(raw.payload).map_err(unreadable)?;
             sometimes!(MembersChanged);

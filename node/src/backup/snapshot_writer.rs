@@ -21,14 +21,17 @@
 //! buckets.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::ControlFlow;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::peer::Membership;
 use prost::Message;
+use sha2::{Digest as _, Sha256};
 
 use super::bbolt_writer::{self, BboltEntry, Child, FIRST_PAGE, LeafSize, PAGE_BYTES, TreeWriter};
 use crate::auth::{self, AuthState};
+use crate::env::DiskFile;
 use crate::lease;
 use crate::mvcc::{self, Event, EventKind, EventRevision, ReadError, RevisionBounds};
 use crate::storage::{Column, Scan, View};
@@ -94,6 +97,18 @@ impl SnapshotWriter {
     pub fn total_bytes(&self) -> u64 {
         let leaves = self.leaves.last().map_or(0, |leaf| leaf.page + leaf.pages);
         self.head.len() as u64 + leaves * PAGE_BYTES as u64 + self.branches.len() as u64
+    }
+
+    /// Writes the whole file, with its digest.
+    pub fn write_to(&self, view: &dyn View, file: &dyn DiskFile) -> io::Result<()> {
+        let (mut hasher, mut offset) = (Sha256::new(), 0);
+        for number in 0.. {
+            let Some(chunk) = self.chunk(view, number).map_err(io::Error::other)? else { break };
+            hasher.update(&chunk);
+            file.write_all_at(&chunk, offset)?;
+            offset += chunk.len() as u64;
+        }
+        file.write_all_at(&hasher.finalize(), offset)
     }
 
     /// Counts from 0. `None` after the last chunk.

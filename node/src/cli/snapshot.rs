@@ -1,5 +1,5 @@
 //! `holdfast snapshot restore` and `holdfast snapshot status`: like `etcdutl` for files of `snapshot save`, with the
-//! same flags.
+//! same flags. `holdfast snapshot save` makes such a file from a data directory.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::{EXIT_START_FAILED, EXIT_USAGE, print};
 use holdfast_node::backup::{DigestCheck, SnapshotReader, Summary};
 use holdfast_node::env::RealDisk;
 use holdfast_node::node::io::Io;
-use holdfast_node::node::{RestoreOptions, restore};
+use holdfast_node::node::{ReplayStop, RestoreOptions, restore, save_snapshot};
 use holdfast_node::types::ByteSize;
 
 pub(super) fn value(name: &'static str, placeholder: &'static str, help: &'static str) -> Arg {
@@ -39,15 +39,22 @@ pub fn command() -> Command {
             .default_value("simple")
             .help("Output format"),
     );
+    let save = Command::new("save")
+        .about("Make a snapshot of a stopped member, up to the first log entry that cannot be applied")
+        .arg(file().help("The file to write"))
+        .arg(value("data-dir", "DIR", "Data directory of the member; it is not changed").required(true))
+        .arg(value("wal-dir", "DIR", "Directory of its log [default: DIR/wal]"));
     Command::new("snapshot")
-        .about("Check or restore a snapshot file, without a server")
+        .about("Save, check or restore a snapshot file, without a server")
         .subcommand_required(true)
+        .subcommand(save)
         .subcommand(restore)
         .subcommand(status)
 }
 
 pub fn run(matches: &ArgMatches) -> u8 {
     match matches.subcommand() {
+        Some(("save", matches)) => run_save(matches),
         Some(("restore", matches)) => run_restore(matches),
         Some(("status", matches)) => run_status(matches),
         _ => EXIT_USAGE,
@@ -98,6 +105,26 @@ fn run_restore(matches: &ArgMatches) -> u8 {
         )),
         Err(error) => fail(EXIT_START_FAILED, &error),
     }
+}
+
+fn run_save(matches: &ArgMatches) -> u8 {
+    let [file, data_dir] = ["file", "data-dir"].map(|name| PathBuf::from(text(matches, name).unwrap_or_default()));
+    let wal_dir = text(matches, "wal-dir").map_or_else(|| data_dir.join("wal"), PathBuf::from);
+    let saved = match save_snapshot(&data_dir, &wal_dir, &file) {
+        Ok(saved) => saved,
+        Err(error) => {
+            print::error(&format!("holdfast: {error}"));
+            return EXIT_START_FAILED;
+        }
+    };
+    if let Some(damage) = &saved.recorded_damage {
+        print::error(&format!("holdfast: warning: the member has recorded: {damage}; prefer a member without damage"));
+    }
+    if let Some(stop) = &saved.stop {
+        let advice = if matches!(stop, ReplayStop::Failed { .. }) { "" } else { "; another member may have more" };
+        print::error(&format!("holdfast: warning: the rest of the log is left out: {stop}{advice}"));
+    }
+    print::output(&format!("saved {}: revision {}, up to log entry {}", file.display(), saved.revision, saved.applied))
 }
 
 fn run_status(matches: &ArgMatches) -> u8 {

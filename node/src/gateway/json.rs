@@ -24,10 +24,20 @@ pub enum JsonError {
     NotJson(String),
     #[error("{message}: {detail}")]
     InvalidMessage { message: String, detail: String },
+    #[error("holdfast: request too large: more than {0} JSON values; split it")]
+    TooManyValues(usize),
 }
 
-/// An empty text or null is an empty message.
-pub fn read(text: &[u8], kind: &MessageDescriptor) -> Result<DynamicMessage, JsonError> {
+/// An empty text or null is an empty message. Values are counted first, because one of three bytes takes hundreds.
+pub fn read(text: &[u8], kind: &MessageDescriptor, values_max: usize) -> Result<DynamicMessage, JsonError> {
+    // Each value takes a byte at least.
+    if text.len() > values_max {
+        let mut scanner = ValueScanner::default();
+        scanner.end_of_value(text);
+        if scanner.inner_values > values_max {
+            return Err(JsonError::TooManyValues(values_max));
+        }
+    }
     match serde_json::Deserializer::from_slice(text).into_iter::<Value>().next() {
         None => Ok(DynamicMessage::new(kind.clone())),
         Some(Ok(value)) => message(value, kind),
@@ -45,6 +55,8 @@ pub struct ValueScanner {
     is_escaped: bool,
     /// After a character outside of strings.
     has_started: bool,
+    /// Values inside objects and arrays, and one for each of these that is empty.
+    inner_values: usize,
 }
 
 impl ValueScanner {
@@ -69,6 +81,11 @@ impl ValueScanner {
                 _ if self.in_string => false,
                 b'{' | b'[' => {
                     self.depth += 1;
+                    self.inner_values += 1;
+                    false
+                }
+                b',' if self.depth > 0 => {
+                    self.inner_values += 1;
                     false
                 }
                 b'}' | b']' => {
@@ -210,7 +227,7 @@ mod tests {
     }
 
     fn parse<M: Message + Default>(name: &str, text: &str) -> Result<M, JsonError> {
-        let dynamic = read(text.as_bytes(), &kind(&format!("etcdserverpb.{name}")))?;
+        let dynamic = read(text.as_bytes(), &kind(&format!("etcdserverpb.{name}")), 100)?;
         Ok(M::decode(dynamic.encode_to_vec().as_slice()).unwrap())
     }
 
@@ -218,6 +235,15 @@ mod tests {
         let mut text = Vec::new();
         write(&kind(name), message.encode_to_vec().into(), &mut text).unwrap();
         String::from_utf8(text).unwrap()
+    }
+
+    #[test]
+    fn values_are_counted_before_they_are_parsed() {
+        let operations = |count| format!(r#"{{"success":[{}]}}"#, vec!["{}"; count].join(","));
+        assert_eq!(parse::<TxnRequest>("TxnRequest", &operations(49)).unwrap().success.len(), 49);
+        assert_eq!(parse::<TxnRequest>("TxnRequest", &operations(50)), Err(JsonError::TooManyValues(100)));
+        let in_a_string = format!(r#"{{"unknown":"{}"}}"#, "[,".repeat(100));
+        assert_eq!(parse::<TxnRequest>("TxnRequest", &in_a_string), Ok(TxnRequest::default()));
     }
 
     #[test]

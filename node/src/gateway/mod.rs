@@ -20,7 +20,7 @@
 mod access;
 mod call;
 mod error;
-mod json;
+pub mod json;
 mod methods;
 mod request_body;
 
@@ -75,7 +75,10 @@ pub fn routes(grpc: &rt::Handler, limits: &Limits, metrics: &Metrics) -> Router 
     let gateway = Gateway {
         grpc: grpc.clone(),
         methods: Arc::new(Methods::of(&pool)),
-        body_limits: BodyLimits { message_bytes_max: message_bytes_max(limits) },
+        body_limits: BodyLimits {
+            message_bytes_max: message_bytes_max(limits),
+            values_max: limits.request_parts_max(),
+        },
         stream_limit: StreamLimit::new(limits.streams_max),
         metrics: metrics.gateway.clone(),
     };

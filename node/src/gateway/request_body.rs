@@ -25,6 +25,7 @@ const STREAM_BUFFERS: usize = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct BodyLimits {
     pub message_bytes_max: usize,
+    pub values_max: usize,
 }
 
 impl BodyLimits {
@@ -64,7 +65,8 @@ pub async fn read_message(body: Body, kind: &MessageDescriptor, limits: BodyLimi
         }
     };
     let kind = kind.clone();
-    convert(text.len(), move || Ok(limits.check(json::read(&text, &kind)?)?.encode_to_vec().into())).await
+    convert(text.len(), move || Ok(limits.check(json::read(&text, &kind, limits.values_max)?)?.encode_to_vec().into()))
+        .await
 }
 
 fn truncated_body(error: &dyn std::fmt::Display) -> HttpError {
@@ -114,7 +116,7 @@ impl BodyMessages {
     async fn take_message(&mut self, length: usize) -> Result<DynamicMessage, HttpError> {
         self.scanner = ValueScanner::default();
         let (text, kind, limits) = (self.text.split_to(length).freeze(), self.kind.clone(), self.limits);
-        convert(length, move || limits.check(json::read(&text, &kind)?)).await
+        convert(length, move || limits.check(json::read(&text, &kind, limits.values_max)?)).await
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, HttpError> {
@@ -156,7 +158,7 @@ mod tests {
         let kind = pool.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest").unwrap();
         let chunks: Vec<Result<&'static str, std::io::Error>> = chunks.iter().map(|chunk| Ok(*chunk)).collect();
         let body = Body::from_stream(futures::stream::iter(chunks));
-        BodyMessages::new(body, kind, BodyLimits { message_bytes_max: 100 }, rt::CallMemory::default())
+        BodyMessages::new(body, kind, BodyLimits { message_bytes_max: 100, values_max: 100 }, rt::CallMemory::default())
     }
 
     fn id(message: &DynamicMessage) -> i64 {
@@ -179,7 +181,7 @@ mod tests {
         let chunks =
             std::iter::once("{\"ID\":1,\"unknown\":[1").chain(std::iter::repeat_n(",1", 500_000)).chain(["]}"]);
         let mut messages = renewals(&chunks.collect::<Vec<_>>());
-        messages.limits.message_bytes_max = 1024 * 1024;
+        messages.limits = BodyLimits { message_bytes_max: 1024 * 1024, values_max: 1024 * 1024 };
         assert_eq!(messages.next().await.unwrap().map(|message| id(&message)), Some(1));
     }
 

@@ -10,7 +10,7 @@ use std::collections::btree_map::Range;
 
 use bytes::Bytes;
 
-use crate::storage::{Batch, Change, ChangeCursor, Column, EngineError, Scan, ScanStep, View, merged_scan};
+use crate::storage::{Batch, BatchOp, Change, ChangeCursor, Column, EngineError, Scan, ScanStep, View, merged_scan};
 
 /// Approximate memory of a change besides its key and value, until it is written.
 const ROW_BYTES: usize = 256;
@@ -46,6 +46,17 @@ impl<'v> Overlay<'v> {
 
     pub fn delete(&mut self, column: Column, key: impl Into<Bytes>) {
         self.change(column, key.into(), None);
+    }
+
+    /// Adds the changes of a batch, which cannot be rolled back.
+    pub fn write(&mut self, batch: Batch) {
+        for op in batch.into_ops() {
+            match op {
+                BatchOp::Put { column, key, value } => self.put(column, key, value),
+                BatchOp::Delete { column, key } => self.delete(column, key),
+            }
+        }
+        self.savepoint();
     }
 
     fn change(&mut self, column: Column, key: Bytes, change: Change) {

@@ -25,6 +25,8 @@ mod known_peers;
 mod listeners;
 mod log_damage;
 mod lost_terms;
+#[cfg(not(madsim))]
+mod offline;
 mod open;
 mod peer_addresses;
 mod rejoin;
@@ -46,6 +48,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub use error::StartError;
+#[cfg(not(madsim))]
+pub use offline::{ReplayStop, SaveError, SavedSnapshot, save_snapshot};
 pub use restore::{
     ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, RestoreError, RestoreOptions, RestoreSummary, restore,
     restore_archive,

@@ -9,14 +9,16 @@ use std::sync::Arc;
 
 use super::directories::check_log_exists;
 use super::identity::NodeIdentity;
+use super::offline::{self, ReplayStop, Replayed};
 use super::open::load_identity;
 use super::{StartError, self_replacement};
 use crate::backup::{DigestCheck, SnapshotReader};
 use crate::env::{Disk, OpenMode, RealDisk, ScratchDisk};
+use crate::mvcc::Overlay;
 use crate::raft::BootstrapRecord;
 use crate::storage::{CheckpointManifest, EngineFactory as _, MANIFEST, RocksEngineFactory, Store};
 use crate::types::LogId;
-use crate::wal::{LOCK_NAME, Wal, WalIdentity, WalOpenError, WalOptions};
+use crate::wal::{LOCK_NAME, Wal, WalIdentity, WalOpenError, WalOpenReport, WalOptions};
 
 /// Corrupt entries that are listed by name.
 const ENTRIES_SHOWN: usize = 5;
@@ -133,16 +135,25 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
         });
     }
     let wal_dir = wal_dir.map_or_else(|| dir.join("wal"), Path::to_owned);
+    let mut log = None;
     if let Err(error) = check_log_exists(&disk, dir, &wal_dir) {
         report(Finding::lost("wal", &error));
     } else if let Some(identity) = identity {
-        report(verify_log(&disk, &wal_dir, WalIdentity { cluster: identity.cluster, member: identity.member }));
+        let identity = WalIdentity { cluster: identity.cluster, member: identity.member };
+        match Wal::open(Arc::new(disk.clone()), &wal_dir, WalOptions::default(), identity) {
+            Ok((opened, found)) => {
+                report(of_recovered_log(&found));
+                log = Some(opened);
+            }
+            Err(error) => report(of_log_error(error, &wal_dir)),
+        }
     }
     let pointer = dir.join("state").join("CURRENT-GENERATION");
     match Store::current_dir(&disk, dir) {
         Ok(state) => {
             report(of_copied_file("CURRENT-GENERATION", &disk, &pointer, String::new()));
             report(verify_state(&state));
+            log.and_then(|log| verify_apply(&state, &log)).into_iter().for_each(report);
         }
         Err(error) => report(Finding::repairable("CURRENT-GENERATION", format!("{error}: {REPLACED}"))),
     }
@@ -163,14 +174,16 @@ fn of_copied_file(part: &'static str, disk: &ScratchDisk, path: &Path, detail: S
     }
 }
 
-fn verify_log(disk: &ScratchDisk, dir: &Path, identity: WalIdentity) -> Finding {
-    let found = match Wal::open(Arc::new(disk.clone()), dir, WalOptions::default(), identity) {
-        Ok((_, found)) => found,
-        Err(error @ WalOpenError::Unrecoverable { next: Some(_), .. }) => {
-            return Finding::repairable("wal", format!("{error}, unless another member has the same entries"));
+fn of_log_error(error: WalOpenError, dir: &Path) -> Finding {
+    match error {
+        WalOpenError::Unrecoverable { next: Some(_), .. } => {
+            Finding::repairable("wal", format!("{error}, unless another member has the same entries"))
         }
-        Err(error) => return Finding::fatal("wal", error, |source| StartError::Log { dir: dir.into(), source }),
-    };
+        error => Finding::fatal("wal", error, |source| StartError::Log { dir: dir.into(), source }),
+    }
+}
+
+fn of_recovered_log(found: &WalOpenReport) -> Finding {
     let entries = found.first.zip(found.last).map_or(0, |(first, last)| last.index - first.index + 1);
     if !found.corrupt_entries.is_empty() {
         let (corrupt, shown) = (found.corrupt_entries.len(), found.corrupt_entries.iter().take(ENTRIES_SHOWN));
@@ -195,4 +208,23 @@ fn verify_state(dir: &Path) -> Finding {
         },
         Err(error) => Finding::repairable("state", format!("{error}: {REPLACED}")),
     }
+}
+
+/// Applies the entries that the state lacks. `None` if the state does not open, which [`verify_state`] reports.
+fn verify_apply(state_dir: &Path, log: &Wal) -> Option<Finding> {
+    const WAY_OUT: &str = "docs/OPERATIONS.md#entry-cannot-be-applied";
+    let engine = RocksEngineFactory::default().open_read_only(state_dir).ok()?;
+    let view = engine.view();
+    Some(match offline::replay(&mut Overlay::new(&*view), log) {
+        Ok(Replayed { entries, stop: None }) => Finding::whole("apply", format!("{entries} entries after the state")),
+        Ok(Replayed { entries, stop: Some(stop) }) => match stop {
+            ReplayStop::Failed { .. } => Finding::lost("apply", &format!("{stop}; see {WAY_OUT}")),
+            ReplayStop::StateCorrupt { .. } => {
+                Finding::repairable("apply", format!("{stop}: {REPLACED}; if all members stop there, see {WAY_OUT}"))
+            }
+            ReplayStop::LogUnreadable { .. } => Finding::repairable("apply", format!("{stop}: others must have it")),
+            ReplayStop::TooLong { .. } => Finding::whole("apply", format!("{entries} entries; later ones not checked")),
+        },
+        Err(error) => Finding::repairable("apply", format!("{error}: {REPLACED}")),
+    })
 }

@@ -156,8 +156,7 @@ impl Ops {
         let tenants = policy.switches_off.iter().map(|switch| switch.tenant.as_ref());
         let is_affected = tenants.chain(policy.limits.iter().map(tenant_of)).any(|tenant| matches(tenant, &keys));
         // A caller without permission must not use up the rates of a prefix, nor read the reason of its switch.
-        let is_unauthorized = is_affected && !self.is_permitted(caller, &needs)?;
-        let keys = if is_affected && !is_unauthorized { &keys[..] } else { &[] };
+        let keys = if is_affected && self.is_permitted(caller, &needs)? { &keys[..] } else { &[] };
         // The user root must be able to look at the keys, and to delete them.
         let switched_keys = if caller.name() == auth::ROOT { &[] } else { keys };
         if let Some(switch) = policy.switches_off.iter().find(|switch| matches(switch.tenant.as_ref(), switched_keys)) {
@@ -170,7 +169,7 @@ impl Ops {
         let owns_keys = |position: usize| policy::owns_keys(tenant_of(&policy.limits[position]), keys);
         let owners = of_request.iter().zip(positions).filter(|(_, position)| owns_keys(*position));
         let of_response = owners.map(|(rates, _)| Arc::clone(rates)).collect();
-        Ok(Tenants { of_request, of_response, is_unauthorized })
+        Ok(Tenants { of_request, of_response })
     }
 
     /// Whether a release passes limits and switches.

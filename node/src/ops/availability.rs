@@ -36,8 +36,8 @@ pub enum Availability {
     NoSpace,
     /// A quorum is up, but one of its logs is far behind, or a witness still leads.
     CatchingUp,
-    /// A quorum is up and has a leader, but that replays its log or is seconds behind, and all voters that could lead
-    /// are lagging.
+    /// A quorum is up and has a leader, but no voter applies writes in time: each replays its log, is seconds behind,
+    /// or has stopped at damage.
     Stalled,
     NoQuorum,
 }
@@ -73,6 +73,7 @@ pub struct Assessment {
     /// The use of the quota, if it caused the alarm.
     pub quota_excess: Option<String>,
     is_leader_replaying: bool,
+    is_leader_damaged: bool,
     /// How long writes have failed, at least.
     outage_age: Option<Duration>,
 }
@@ -82,6 +83,7 @@ struct Voter<'a> {
     member: &'a TopologyMember,
     acknowledges: bool,
     can_lead: bool,
+    is_repairing: bool,
     needs_space: bool,
     /// Set if nothing else keeps it from acknowledging.
     catch_up: Option<&'a CatchUp>,
@@ -110,7 +112,7 @@ impl Voter<'_> {
         // Waiting would not help it.
         let catch_up = catch_up.filter(|catch_up| **catch_up != CatchUp::NoSource);
         let can_lead = can_lead && acknowledges && !member.entry.is_witness();
-        Voter { id: member.entry.id, member, acknowledges, can_lead, needs_space, catch_up }
+        Voter { id: member.entry.id, member, acknowledges, can_lead, is_repairing, needs_space, catch_up }
     }
 
     fn healthy_if(&self, is_healthy: bool) -> Voter<'_> {
@@ -122,6 +124,9 @@ impl Voter<'_> {
     fn keeps_up(&self) -> bool {
         let may_lag = matches!(&self.member.health, MemberHealth::Reported(s) if is_slow(s));
         let is_serving = !self.member.is_apply_stalled && !self.member.is_replaying;
+        if self.is_repairing {
+            return self.acknowledges && is_serving && !self.member.entry.is_witness();
+        }
         self.can_lead && (!may_lag || (self.member.is_leader && is_serving))
     }
 
@@ -221,6 +226,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         stranded: voters.iter().filter_map(Voter::stranded).collect(),
         quota_excess: None,
         is_leader_replaying: voters.iter().any(|voter| voter.member.is_leader && voter.member.is_replaying),
+        is_leader_damaged: voters.iter().any(|voter| voter.member.is_leader && voter.is_repairing),
     }
 }
 
@@ -259,6 +265,7 @@ impl Assessment {
             Availability::NoLeader => Remedy::NO_LEADER,
             Availability::NoSpace => Remedy::DISK_FULL,
             Availability::CatchingUp => Remedy::CATCHING_UP,
+            Availability::Stalled if self.is_leader_damaged => Remedy::APPLY_STOPPED,
             Availability::Stalled if self.is_leader_replaying => Remedy::REPLAY,
             Availability::Stalled => Remedy::STALLED,
             Availability::NoQuorum if !self.stranded.is_empty() => Remedy::WITNESS,
@@ -308,6 +315,9 @@ impl Assessment {
                      {}{hint}",
                     self.catching_up.join(", ")
                 )
+            }
+            Availability::Stalled if self.is_leader_damaged => {
+                format!("STALLED: {up}; writes and linearizable reads fail: no voter can apply the next log entry")
             }
             Availability::Stalled if self.is_leader_replaying => {
                 format!("STALLED: {up}; reads and writes wait or fail until a voter has replayed its log after a start")
@@ -500,6 +510,18 @@ mod tests {
         members[1].catch_up = Some(CatchUp::Snapshot { sent_bytes: 1, total_bytes: 2 });
         let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
         assert!(summary.contains("wait for n2") && summary.ends_with("faster to bring back n3"), "{summary}");
+    }
+
+    #[test]
+    fn writes_fail_if_apply_has_stopped_at_damage_on_all_voters() {
+        let with_stalled = |count| {
+            let mut members = members("a:state-corrupt* b:state-corrupt c:log-corrupt");
+            members.iter_mut().take(count).for_each(|member| member.is_apply_stalled = true);
+            assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None)
+        };
+        assert_eq!(with_stalled(2).availability, Availability::Available);
+        assert_eq!(with_stalled(3).availability, Availability::Stalled);
+        assert_eq!(with_stalled(3).outage().unwrap().remedy, Remedy::APPLY_STOPPED);
     }
 
     #[test]

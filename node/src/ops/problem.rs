@@ -22,6 +22,7 @@ macro_rules! remedies {
 
 remedies! {
     CERTIFICATE "openssl x509 -noout -enddate -in <file>" "docs/OPERATIONS.md#renewing-certificates"
+    APPLY_STOPPED "journalctl -u holdfast | grep 'apply waiting'" "docs/OPERATIONS.md#entry-cannot-be-applied"
     ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
     CATCHING_UP "holdfastctl events --kind repair" "docs/OPERATIONS.md#member-lagging"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"

@@ -67,6 +67,8 @@ pub use injected::{
 };
 #[cfg(not(madsim))]
 pub use isolated::IsolatedRuntime;
+#[cfg(not(madsim))]
+pub use net::AuthorityRewriter;
 pub use net::{
     BoundListener, CallMemory, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit,
     LogLimit, NotConnected, PROXIED_CALL, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, TIMEOUT_HEADER,

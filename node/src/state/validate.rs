@@ -10,6 +10,10 @@ use holdfast_proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
+/// Transactions inside one another, the outermost included. Each is two levels of messages, of which protobuf libraries
+/// decode 100. The rest is for what wraps a request or its response: log entries, stored and forwarded outcomes.
+pub const TXN_DEPTH_MAX: usize = 32;
+
 /// `api/` maps each variant to etcd's code and text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
@@ -23,6 +27,8 @@ pub enum InvalidRequest {
     LeaseProvided,
     #[error("too many operations in transaction")]
     TooManyOperations,
+    #[error("transaction nested too deeply")]
+    TooDeep,
     #[error("duplicate key in transaction")]
     DuplicateKey,
     #[error("unknown sort order or target")]
@@ -80,7 +86,7 @@ pub fn lease_grant(request: &LeaseGrantRequest, ttl_s_max: i64) -> Result<(), In
 /// `ops_max` limits the compares and the operations of each branch. Nested transactions have a lower limit, reduced by
 /// the largest of these numbers.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), InvalidRequest> {
-    check_parts(request, ops_max)?;
+    check_parts(request, ops_max, TXN_DEPTH_MAX)?;
     changes_of(&request.success)?;
     changes_of(&request.failure)?;
     Ok(())
@@ -108,7 +114,8 @@ fn require_key(key: &[u8]) -> Result<(), InvalidRequest> {
     if key.is_empty() { Err(InvalidRequest::EmptyKey) } else { Ok(()) }
 }
 
-fn check_parts(request: &TxnRequest, ops_max: usize) -> Result<(), InvalidRequest> {
+fn check_parts(request: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), InvalidRequest> {
+    let depth_max_nested = depth_max.checked_sub(1).ok_or(InvalidRequest::TooDeep)?;
     let largest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(ops_max_nested) = ops_max.checked_sub(largest) else { return Err(InvalidRequest::TooManyOperations) };
     request.compare.iter().try_for_each(|compare| require_key(&compare.key))?;
@@ -116,7 +123,7 @@ fn check_parts(request: &TxnRequest, ops_max: usize) -> Result<(), InvalidReques
         Some(Op::RequestRange(request)) => range(request),
         Some(Op::RequestPut(request)) => put(request),
         Some(Op::RequestDeleteRange(request)) => delete_range(request),
-        Some(Op::RequestTxn(request)) => check_parts(request, ops_max_nested),
+        Some(Op::RequestTxn(request)) => check_parts(request, ops_max_nested, depth_max_nested),
         None => Err(InvalidRequest::EmptyOperation),
     })
 }

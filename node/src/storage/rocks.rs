@@ -53,6 +53,7 @@ use super::{
 };
 use crate::env::{Disk as _, RealDisk};
 use crate::rt;
+use crate::types::FeatureLevel;
 
 /// Free space that a rewrite of all files must leave, so that it raises no alarm.
 const REWRITE_RESERVE_BYTES: u64 = 512 * 1024 * 1024;
@@ -138,18 +139,24 @@ impl RocksEngineFactory {
         families
             .extend(Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), self.column_options(column))));
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|error| engine_error(error, dir))?;
-        let mut unlogged = WriteOptions::default();
-        unlogged.disable_wal(true);
-        let (history_rewrite, deleted_rows, garbage_bytes, has_many_rows) = Default::default();
-        Ok(RocksEngine {
-            history_rewrite,
-            deleted_rows,
-            garbage_bytes,
-            has_many_rows,
-            db,
-            dir: dir.to_owned(),
-            unlogged,
-        })
+        Ok(RocksEngine::new(db, dir))
+    }
+
+    /// Opens a state without changing or creating a file. Writes fail.
+    pub fn open_read_only(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
+        let engine = RocksEngine::new(self.open_database_read_only(dir)?, dir);
+        super::format::check(&*engine.view(), dir, FeatureLevel::SUPPORTED)?;
+        Ok(Arc::new(engine))
+    }
+
+    fn open_database_read_only(&self, dir: &Path) -> Result<DB, EngineError> {
+        let options = self.database_options();
+        check_columns(&options, dir)?;
+        let families = DB::list_cf(&options, dir).map_err(|error| engine_error(error, dir))?.into_iter().map(|name| {
+            let column = Column::ALL.into_iter().find(|column| column.name() == name);
+            ColumnFamilyDescriptor::new(name, column.map_or_else(unused_options, |it| self.column_options(it)))
+        });
+        DB::open_cf_descriptors_read_only(&options, dir, families, false).map_err(|error| engine_error(error, dir))
     }
 }
 
@@ -159,11 +166,7 @@ impl EngineFactory for RocksEngineFactory {
     }
 
     fn verify_files(&self, dir: &Path) -> Result<(), EngineError> {
-        let options = self.database_options();
-        check_columns(&options, dir)?;
-        let names = DB::list_cf(&options, dir).map_err(|error| engine_error(error, dir))?;
-        let db = DB::open_cf_for_read_only(&options, dir, names, false).map_err(|error| engine_error(error, dir))?;
-        verify_file_checksums(&db).map_err(|message| message_error(message, dir))
+        verify_file_checksums(&self.open_database_read_only(dir)?).map_err(|message| message_error(message, dir))
     }
 }
 
@@ -233,8 +236,17 @@ struct RocksEngine {
 }
 
 impl RocksEngine {
+    fn new(db: DB, dir: &Path) -> Self {
+        let mut unlogged = WriteOptions::default();
+        unlogged.disable_wal(true);
+        let (history_rewrite, deleted_rows, garbage_bytes, has_many_rows) = Default::default();
+        Self { history_rewrite, deleted_rows, garbage_bytes, has_many_rows, db, dir: dir.to_owned(), unlogged }
+    }
+
     fn family(&self, column: Column) -> &ColumnFamily {
-        self.db.cf_handle(column.name()).expect("open opened every column")
+        // Opened read-only, a state of an earlier version lacks the newer columns. The default family is always empty.
+        let family = self.db.cf_handle(column.name()).or_else(|| self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME));
+        family.expect("every database has the default family")
     }
 
     fn rows(&self, batch: &Batch) -> WriteBatch {

@@ -60,6 +60,14 @@ pub struct Limits {
     pub audit: AuditLimits,
 }
 
+impl Limits {
+    /// Comparisons and operations at all levels of one transaction, and values in one JSON request. A part of two bytes
+    /// takes hundreds when it is decoded, so the size of a request does not bound its memory.
+    pub fn request_parts_max(&self) -> usize {
+        self.txn_ops_max.max(128).saturating_mul(256)
+    }
+}
+
 /// How the data of all members is compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditLimits {

@@ -20,7 +20,7 @@ use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
 use crate::api::response_stream::trailers;
 use crate::api::rpc::RequestHead;
-use crate::api::{grpc_status, message_bytes_max};
+use crate::api::{grpc_status, message_bytes_max, txn_shape};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 use crate::state::validate;
@@ -98,6 +98,11 @@ impl Proxy {
                     Ok(request) => UnaryCall { kind, needs_keys, request },
                     Err(invalid) => return local.router.handle(invalid).await,
                 };
+                let (path, parts_max) = (call.request.uri.path(), proxy.context.ops().limits().request_parts_max());
+                if let Some(Err(status)) = call.request.message().map(|it| txn_shape::check(path, &it, parts_max)) {
+                    proxy.metrics.unreadable.inc();
+                    return Ok(status.into_http());
+                }
                 Ok(proxy.answer(&call, &local).await)
             })
         })

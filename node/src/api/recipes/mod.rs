@@ -291,13 +291,11 @@ impl LockRecipe {
         if named != 0 {
             return Ok(named);
         }
-        // A grant belongs to no prefix, so a tenant whose write will be rejected could still fill the log with them.
+        // A grant belongs to no prefix, so a caller whose write will be rejected could still fill the log with them.
         let (ops, keys) = (self.context.ops(), KeyRange::from_wire(key.clone(), Bytes::new()));
         let needs = [RequiredAccess::Write(keys)];
+        self.context.authorize_write(&needs, &call).await?;
         let tenants = ops.find_tenants(&call.caller, || needs.to_vec());
-        if tenants.as_ref().is_ok_and(|tenants| tenants.is_unauthorized) {
-            self.context.authenticator().authorize(&call.caller, &needs, call.deadline).await?;
-        }
         let checked = tenants.and_then(|tenants| Ok(tenants.check_rates()?));
         checked.map_err(|error| ops.count_rejection(error, call.class.priority()))?;
         Ok(self.leases.answer_grant(LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }, call).await?.id)

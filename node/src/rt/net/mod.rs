@@ -159,6 +159,8 @@ pub use dial::{connect, connect_for};
 #[cfg(not(madsim))]
 pub use resolve::Resolver;
 #[cfg(not(madsim))]
+pub use rewrite_authority::AuthorityRewriter;
+#[cfg(not(madsim))]
 pub use tcp::{BoundListener, bind, serve};
 
 #[cfg(all(test, not(madsim)))]

@@ -21,6 +21,7 @@ use holdfast_proto::log::{Idempotency, IdempotencyRecord};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
+use crate::codec::message::decode_record;
 use crate::codec::{decode_numbers, encode_numbers};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
@@ -142,7 +143,7 @@ impl Session {
 
 pub fn record(view: &dyn View, scope: &Scope, number: u64) -> Result<Option<IdempotencyRecord>, EngineError> {
     let key = scope.record_key(number);
-    let decode = |row| IdempotencyRecord::decode(row).ok().filter(|record| record.outcome.is_some());
+    let decode = |row| decode_record(row).ok().filter(|record| record.outcome.is_some());
     view.get(COLUMN, &key)?.map(|row| decode(row).ok_or_else(|| corrupt_row(&key))).transpose()
 }
 
