@@ -10,6 +10,7 @@
 #                        only the load of a Kubernetes control plane
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
+#   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
 #   OBJECTS=50000        `kubernetes`: number of custom resources
 #   MINUTES=5            `corruption`: duration; SEED sets the first seed, JEPSEN='--damage block' the kind
 #   PODS=900             `kubernetes`: size of the deployment
@@ -21,7 +22,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
-.PHONY: pgo dist install-test manifests console console-test docs
+.PHONY: fuzz pgo dist install-test manifests console console-test docs
 .PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver
 
 PROFILE ?= dev
@@ -103,6 +104,19 @@ mutants: deps ## check that the simulator finds each planted bug: all, or MUTANT
 	HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) \
 	    HOLDFAST_MUTANTS_WRITE=$(if $(MUTANT),,$(CURDIR)/docs/TESTING.md) \
 	    $(sim_test) --test mutants every_mutant -- --ignored --nocapture
+
+# Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of
+# the tests, with its overflow checks, but optimized.
+fuzz_dir := jepsen-style-tests/fuzz
+fuzz_env := CARGO_PROFILE_DEV_LTO=off RUSTFLAGS=-Copt-level=1
+fuzz: deps ## fuzz requests, connections and files, each target for MINUTES=20
+	@cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
+	for target in $(or $(TARGET),$(notdir $(wildcard $(fuzz_dir)/corpus/*))); do \
+	    mkdir -p target/fuzz/corpus/$$target target/fuzz/findings; \
+	    $(fuzz_env) cargo fuzz run --fuzz-dir $(fuzz_dir) --target-dir target/fuzz --dev --sanitizer none \
+	        --features libfuzzer $$target target/fuzz/corpus/$$target $(fuzz_dir)/corpus/$$target -- \
+	        -max_total_time=$$(( 60 * $(or $(MINUTES),20) )) -timeout=10 -artifact_prefix=target/fuzz/findings/$$target-; \
+	done
 
 # Reports, timelines and logs are kept in target/jepsen.
 jepsen: deps ## test real processes under random faults for MINUTES=5, and check each history
