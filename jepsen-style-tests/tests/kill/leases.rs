@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_client::AttachedKeys;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 const TTL_S: i64 = 6;
@@ -45,7 +46,7 @@ pub async fn renewed_lease_survives(rounds: usize) {
     println!("lease renewed over {rounds} leaders; gone {} ms after its last keeper", dropped.elapsed().as_millis());
 }
 
-/// The new leader does not have the remaining TTL.
+/// The lease is too short for checkpoints, so the new leader does not have the remaining TTL.
 pub async fn lease_does_not_expire_early(rounds: usize) {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::from_env(3)).await;
     let client = cluster.client();
@@ -69,4 +70,30 @@ pub async fn lease_does_not_expire_early(rounds: usize) {
     }
     cluster.wait_equal_hashes().await;
     println!("lease of {} ms, leader killed: lived {lived:?} ms", ttl().as_millis());
+}
+
+/// An idle lease runs out while leaders change, and a renewal takes back the checkpoint of another.
+pub async fn remaining_time_survives() {
+    const LONG_TTL_S: i64 = 60;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    cluster.wait_feature_level().await;
+    let (client, begun) = (cluster.client().with_timeout(WAIT_TIMEOUT), Instant::now());
+    let grant = async || client.lease_grant(LONG_TTL_S).await.expect("a lease is granted").id;
+    let (idle, renewed) = (grant().await, grant().await);
+    let remaining_s =
+        async |id| client.lease_time_to_live(id, AttachedKeys::Skip).await.expect("the leader answers").ttl;
+    for _ in 0..2 {
+        tokio::time::sleep(Duration::from_millis(2800)).await;
+        cluster.move_leader((cluster.wait_leader(None).await + 1) % 3).await;
+    }
+    let (leader, renewed_at) = (cluster.wait_leader(None).await, Instant::now());
+    client.lease_keep_alive_once(renewed).await.expect("a renewal");
+    cluster.kill9(leader);
+    cluster.wait_leader(Some(leader)).await;
+    for (id, since) in [(idle, begun), (renewed, renewed_at)] {
+        let left_s = remaining_s(id).await;
+        // Whole seconds are rounded down.
+        assert!(left_s + 1 >= LONG_TTL_S - since.elapsed().as_secs() as i64, "the lease will end early: {left_s} s");
+        assert!(id == renewed || left_s <= LONG_TTL_S - 3, "the lease was restarted: {left_s} s");
+    }
 }

@@ -243,6 +243,11 @@ async fn lease_does_not_expire_early() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn remaining_time_of_a_lease_survives_changes_of_leader() {
+    leases::remaining_time_survives().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn graceful_leader_stop_causes_no_outage() {
     graceful::stopped(rounds()).await;
 }

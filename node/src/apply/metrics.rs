@@ -24,6 +24,7 @@ pub(super) fn record_effects(metrics: &StateMetrics, effects: &Effects) {
         match change {
             LeaseChange::Granted { .. } => metrics.leases_granted.inc(),
             LeaseChange::Revoked { .. } => metrics.leases_revoked.inc(),
+            LeaseChange::Checkpointed(_) => {}
         }
     }
     metrics.txns.inc_by(effects.txns);

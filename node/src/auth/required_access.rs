@@ -96,6 +96,7 @@ fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {
         | Request::Alarm(_)
         | Request::AuthChange(_)
         | Request::LeaseExpire(_)
+        | Request::LeaseCheckpoint(_)
         | Request::PolicyChange(_)
         | Request::RaiseFeatureLevel(_) => vec![RequiredAccess::Root],
     }

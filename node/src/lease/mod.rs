@@ -4,17 +4,24 @@
 //!   on every member, through the log            on the leader only, in memory
 //!   ------------------------------------        -------------------------------------------
 //!   Column::Lease     id      -> granted TTL    LeaseTable   deadlines, by time and by lease
-//!   Column::LeaseKey  id, key -> (empty)                     renewals, expiries in flight
+//!                                and checkpoint              renewals, expiries in flight,
+//!   Column::LeaseKey  id, key -> (empty)                     checkpoints that are due
 //! ```
 //!
-//! - Leases and their keys are replicated (`rows.rs`). Only the leader has deadlines, and renewing writes nothing.
+//! - Leases and their keys are replicated (`rows.rs`). Only the leader has deadlines.
 //! - To expire leases ([`LeaseTable::take_expired`]), the leader proposes their deletion in its term. The entry of a
 //!   deposed leader has no effect.
-//! - A lease never expires early, but may expire late: a new leader has no deadlines and restarts every lease with the
-//!   full TTL ([`LeaseTable::promote`]).
+//! - A lease never expires early, but may expire late: a new leader restarts each lease from its last checkpoint, or
+//!   with the full TTL ([`LeaseTable::promote`]).
+//! - Renewing writes nothing, unless the lease has a checkpoint (`checkpoints.rs`).
 
+mod checkpoints;
 mod rows;
 mod table;
 
-pub use rows::{attached_keys, attachment, granted, has_key_in, key_weights, lease_row, leases};
+pub use checkpoints::Checkpoint;
+pub use rows::{
+    StoredLease, attached_keys, attachment, checkpointed_row, granted, has_key_in, key_weights, lease_row, leases,
+    stored_leases,
+};
 pub use table::{LeaseChange, LeaseTable};

@@ -1,18 +1,36 @@
 //! Rows of leases. `storage/column.rs` documents their layout.
 
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Checkpoint;
 use crate::storage::{Column, EngineError, Scan, ScanStep, View, try_scan};
 use crate::types::{LeaseId, deletion_weight};
 
 const ID_BYTES: usize = 8;
 const ALL_ROWS: Scan<'static> = Scan { from: &[], to: None, backwards: false };
 
+/// The content of a row of [`Column::Lease`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredLease {
+    pub id: LeaseId,
+    pub ttl_s: i64,
+    /// At its last checkpoint. `None` if it has none, or was renewed since.
+    pub remaining: Option<Duration>,
+}
+
 /// A row of [`Column::Lease`].
 pub fn lease_row(id: LeaseId, ttl_s: i64) -> (Vec<u8>, Vec<u8>) {
     (id_key(id).to_vec(), ttl_s.to_le_bytes().to_vec())
+}
+
+/// The same with a checkpoint.
+pub fn checkpointed_row(checkpoint: Checkpoint, ttl_s: i64) -> (Vec<u8>, Vec<u8>) {
+    let (row_key, mut row) = lease_row(checkpoint.id, ttl_s);
+    row.extend(checkpoint.remaining.iter().flat_map(|remaining| (remaining.as_millis() as u64).to_le_bytes()));
+    (row_key, row)
 }
 
 /// Key of a row of [`Column::LeaseKey`].
@@ -26,14 +44,18 @@ pub fn attachment(id: LeaseId, key: &[u8]) -> Vec<u8> {
 /// The granted TTL in seconds.
 pub fn granted(view: &dyn View, id: LeaseId) -> Result<Option<i64>, EngineError> {
     let row_key = id_key(id);
-    view.get(Column::Lease, &row_key)?.map(|row| parse_ttl(&row_key, &row)).transpose()
+    view.get(Column::Lease, &row_key)?.map(|row| Ok(parse_lease(&row_key, &row)?.ttl_s)).transpose()
 }
 
 /// All leases with their granted TTLs in seconds.
 pub fn leases(view: &dyn View) -> Result<Vec<(LeaseId, i64)>, EngineError> {
+    Ok(stored_leases(view)?.into_iter().map(|stored| (stored.id, stored.ttl_s)).collect())
+}
+
+pub fn stored_leases(view: &dyn View) -> Result<Vec<StoredLease>, EngineError> {
     let mut found = Vec::new();
     try_scan::<EngineError>(view, Column::Lease, ALL_ROWS, &mut |row_key, row| {
-        found.push((parse_id(row_key)?, parse_ttl(row_key, row)?));
+        found.push(parse_lease(row_key, row)?);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
@@ -98,8 +120,13 @@ fn parse_id(row_key: &[u8]) -> Result<LeaseId, EngineError> {
     Ok(LeaseId(u64::from_be_bytes(bytes) as i64))
 }
 
-fn parse_ttl(row_key: &[u8], row: &[u8]) -> Result<i64, EngineError> {
-    Ok(i64::from_le_bytes(row.try_into().map_err(|_| corrupt_row(row_key))?))
+fn parse_lease(row_key: &[u8], row: &[u8]) -> Result<StoredLease, EngineError> {
+    let (ttl_s, remaining) = match row.as_chunks() {
+        ([ttl_s], []) => (ttl_s, None),
+        ([ttl_s, remaining_ms], []) => (ttl_s, Some(Duration::from_millis(u64::from_le_bytes(*remaining_ms)))),
+        _ => return Err(corrupt_row(row_key)),
+    };
+    Ok(StoredLease { id: parse_id(row_key)?, ttl_s: i64::from_le_bytes(*ttl_s), remaining })
 }
 
 fn corrupt_row(row_key: &[u8]) -> EngineError {

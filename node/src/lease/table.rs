@@ -22,7 +22,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::rows::leases;
+use super::checkpoints::{Checkpoint, CheckpointSchedule};
+use super::rows::{StoredLease, stored_leases};
 use crate::env::{mutant_active, sometimes};
 use crate::storage::{EngineError, View};
 use crate::types::LeaseId;
@@ -40,6 +41,7 @@ pub enum LeaseChange {
     Revoked {
         id: LeaseId,
     },
+    Checkpointed(Checkpoint),
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +51,7 @@ pub struct LeaseTable {
     deadlines: BTreeSet<(Duration, LeaseId)>,
     /// Has at least the leases in state [`LeaseState::InDoubt`].
     in_doubt: BTreeSet<LeaseId>,
+    checkpoints: CheckpointSchedule,
     is_promoted: bool,
 }
 
@@ -56,6 +59,8 @@ pub struct LeaseTable {
 struct Lease {
     /// The granted TTL.
     ttl: Duration,
+    /// The remaining time in the applied state.
+    checkpoint: Option<Duration>,
     state: LeaseState,
 }
 
@@ -77,8 +82,8 @@ impl LeaseTable {
     /// For a member that is not the leader.
     pub fn load(view: &dyn View) -> Result<Self, EngineError> {
         let mut table = Self::default();
-        for (id, ttl_s) in leases(view)? {
-            table.leases.insert(id, Lease { ttl: seconds(ttl_s), state: LeaseState::Unknown });
+        for StoredLease { id, ttl_s, remaining } in stored_leases(view)? {
+            table.leases.insert(id, Lease { ttl: seconds(ttl_s), checkpoint: remaining, state: LeaseState::Unknown });
         }
         Ok(table)
     }
@@ -89,29 +94,33 @@ impl LeaseTable {
             match *change {
                 LeaseChange::Granted { id, ttl_s } => {
                     self.remove(id);
-                    self.leases.insert(id, Lease { ttl: seconds(ttl_s), state: LeaseState::Unknown });
+                    self.leases.insert(id, Lease { ttl: seconds(ttl_s), checkpoint: None, state: LeaseState::Unknown });
                     if self.is_promoted {
-                        self.set_deadline(id, Duration::ZERO, now);
+                        self.restart(id, None, Duration::ZERO, now);
                     }
                 }
                 LeaseChange::Revoked { id } => self.remove(id),
+                LeaseChange::Checkpointed(Checkpoint { id, remaining }) => {
+                    self.leases.entry(id).and_modify(|lease| lease.checkpoint = remaining);
+                }
             }
         }
     }
 
-    /// Called on the new leader. Restarts every lease with its full TTL, plus `extend` for the time without a leader.
+    /// Called on the new leader. Restarts every lease from its checkpoint or with its full TTL, plus `extend` for the
+    /// time without a leader.
     ///
     /// Apply the first entry of the new term before: an expiry of the old leader may precede it in the log, and must
     /// not delete a lease renewed here.
     pub fn promote(&mut self, now: Duration, extend: Duration) {
-        self.is_promoted = true;
+        (self.is_promoted, self.checkpoints) = (true, CheckpointSchedule::default());
         let (now, extend) = if mutant_active!(LeaseNotExtended) { Default::default() } else { (now, extend) };
         if !self.leases.is_empty() {
             sometimes!(LeaseExtended);
         }
         let ids: Vec<_> = self.leases.keys().copied().collect();
         for id in ids {
-            self.set_deadline(id, extend, now);
+            self.restart(id, self.leases[&id].checkpoint, extend, now);
         }
     }
 
@@ -119,7 +128,7 @@ impl LeaseTable {
     pub fn restart_active(&mut self, now: Duration, extend: Duration) {
         let active = self.leases.iter().filter(|(_, lease)| matches!(lease.state, LeaseState::Active(_)));
         for id in active.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.set_deadline(id, extend, now);
+            self.restart(id, self.checkpoints.logged(id), extend, now);
         }
     }
 
@@ -135,9 +144,12 @@ impl LeaseTable {
         let granted = granted.map(|(id, lease)| LeaseChange::Granted { id: *id, ttl_s: lease.ttl.as_secs() as i64 });
         let changes: Vec<_> = revoked.chain(granted).collect();
         self.apply_changes(&changes, now);
-        for id in loaded.ids() {
+        for (&id, &Lease { ttl, checkpoint, .. }) in &loaded.leases {
+            self.leases.entry(id).and_modify(|lease| lease.checkpoint = checkpoint);
+            // It may be another lease with this ID, so only the need for a reset is kept.
+            self.checkpoints.start(id, ttl, checkpoint.or(self.checkpoints.logged(id)).map(|_| ttl), now);
             if !self.is_expiring(id) {
-                self.set_deadline(id, Duration::ZERO, now);
+                self.set_deadline(id, now + ttl);
             } else if !mutant_active!(ExpiryRepeatedAfterRepair) {
                 self.set_state(id, LeaseState::InDoubt);
                 self.in_doubt.insert(id);
@@ -154,7 +166,7 @@ impl LeaseTable {
         for id in std::mem::take(&mut self.in_doubt) {
             if self.leases.get(&id).is_some_and(|lease| lease.state == LeaseState::InDoubt) {
                 sometimes!(LeaseInDoubtRestarted);
-                self.set_deadline(id, Duration::ZERO, now);
+                self.set_deadline(id, now + self.leases[&id].ttl);
             }
         }
     }
@@ -164,6 +176,7 @@ impl LeaseTable {
         self.is_promoted = false;
         self.deadlines.clear();
         self.in_doubt.clear();
+        self.checkpoints = CheckpointSchedule::default();
         for lease in self.leases.values_mut() {
             lease.state = LeaseState::Unknown;
         }
@@ -174,18 +187,42 @@ impl LeaseTable {
     }
 
     /// Returns the full TTL. `None` if the lease does not exist, is expiring, or this table is not promoted.
+    ///
+    /// The renewal must not be acknowledged while the lease [awaits a reset](LeaseTable::awaits_reset).
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Option<Duration> {
-        match self.leases.get(&id)?.state {
-            LeaseState::Active(_) => Some(self.set_deadline(id, Duration::ZERO, now)),
-            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) if mutant_active!(ExpiredLeaseRevived) => {
-                Some(self.set_deadline(id, Duration::ZERO, now))
-            }
+        let Lease { ttl, state, .. } = *self.leases.get(&id)?;
+        match state {
+            LeaseState::Active(_) => {}
+            LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) if mutant_active!(ExpiredLeaseRevived) => {}
             LeaseState::Revoking { .. } | LeaseState::RevokeUnknown(_) | LeaseState::InDoubt => {
                 sometimes!(RenewalTooLate);
-                None
+                return None;
             }
-            LeaseState::Unknown => None,
+            LeaseState::Unknown => return None,
         }
+        self.set_deadline(id, now + ttl);
+        self.checkpoints.renew(id, ttl, now);
+        Some(ttl)
+    }
+
+    /// Whether the next leader may still find a checkpoint from before the last renewal.
+    pub fn awaits_reset(&self, id: LeaseId) -> bool {
+        self.checkpoints.awaits_reset(id)
+    }
+
+    pub fn has_checkpoints_due(&self, now: Duration) -> bool {
+        self.checkpoints.has_work(now)
+    }
+
+    /// Takes up to `max` checkpoints to propose, and passes over leases for which `fits` is false. They must enter the
+    /// log in the order of the calls.
+    pub fn take_checkpoints(&mut self, now: Duration, max: usize, fits: impl Fn(LeaseId) -> bool) -> Vec<Checkpoint> {
+        self.checkpoints.take(now, max, fits)
+    }
+
+    /// For the checkpoints that were taken last, in the present term.
+    pub fn record_committed(&mut self, checkpoints: &[Checkpoint]) {
+        self.checkpoints.record_commit(checkpoints);
     }
 
     /// Whether the lease is being deleted, so that its existence is uncertain.
@@ -267,12 +304,15 @@ impl LeaseTable {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    fn set_deadline(&mut self, id: LeaseId, extend: Duration, now: Duration) -> Duration {
+    fn restart(&mut self, id: LeaseId, checkpoint: Option<Duration>, extend: Duration, now: Duration) {
         let ttl = self.granted_ttl(id).expect("the caller found it");
-        let deadline = now + ttl + extend;
+        self.set_deadline(id, now + checkpoint.unwrap_or(ttl) + extend);
+        self.checkpoints.start(id, ttl, checkpoint, now);
+    }
+
+    fn set_deadline(&mut self, id: LeaseId, deadline: Duration) {
         self.set_state(id, LeaseState::Active(deadline));
         self.deadlines.insert((deadline, id));
-        ttl
     }
 
     /// Removes the deadline of the old state.
@@ -284,6 +324,7 @@ impl LeaseTable {
     fn remove(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.remove(&id) {
             self.remove_deadline(id, lease.state);
+            self.checkpoints.remove(id);
         }
     }
 
@@ -392,6 +433,23 @@ mod tests {
         assert_eq!(table.take_expired(at(111), 9, |_| true), [A]);
         table.apply_changes(&[LeaseChange::Granted { id: A, ttl_s: 5 }], at(112));
         assert_eq!(table.remaining(A, at(112)), Some(at(5)), "granted again before its old end was reported");
+    }
+
+    #[test]
+    fn checkpoint_counts_for_the_next_leader_and_needs_a_reset_there_too() {
+        let mut table = leader();
+        let taken = table.take_checkpoints(at(4), 9, |id| id == B);
+        table.apply_changes(&Vec::from_iter(taken.into_iter().map(LeaseChange::Checkpointed)), at(4));
+        table.restart_active(at(6), at(1));
+        assert_eq!([A, B].map(|id| table.remaining(id, at(6))), [Some(at(11)), Some(at(17))]);
+        table.demote();
+        table.promote(at(100), at(1));
+        assert_eq!([A, B].map(|id| table.remaining(id, at(100))), [Some(at(11)), Some(at(17))]);
+        table.replace(leader(), at(100));
+        assert_eq!(
+            [A, B].map(|id| table.renew(id, at(101)).map(|_| table.awaits_reset(id))),
+            [Some(false), Some(true)]
+        );
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! A renewal must see those of its own lease that are committed, but no other entries. If it waited for those too, one
 //! deletion that takes seconds in apply would let leases expire.
 //!
-//! An expiry names only the ID, which a client may choose again. So it must not follow a new grant of that ID.
+//! An expiry or a checkpoint names only the ID, which a client may choose again. So it must not follow a new grant of
+//! that ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,6 +81,7 @@ pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseCommand> {
         | Request::Txn(_)
         | Request::Compact(_)
         | Request::JumpRevision(_)
+        | Request::LeaseCheckpoint(_)
         | Request::Alarm(_)
         | Request::AuthChange(_)
         | Request::RaiseFeatureLevel(_)

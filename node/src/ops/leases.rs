@@ -1,8 +1,8 @@
 //! Renewal and expiry of leases.
 //!
-//! Only the leader has deadlines, in memory. A new leader restarts all leases with their full TTL, so they never expire
-//! early, but may live longer. A deposed leader must neither extend nor end a lease: renewals require confirmed
-//! leadership, and expiry is a logged command with the leader's term.
+//! Only the leader has deadlines, in memory. A new leader restarts all leases from their checkpoints or with their full
+//! TTL, so they never expire early, but may live longer. A deposed leader must neither extend nor end a lease: renewals
+//! require confirmed leadership, and expiry is a logged command with the leader's term.
 //!
 //! Clients cannot renew without a quorum, so a leader also restarts the leases when its own has returned.
 
@@ -10,9 +10,10 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_proto::log::{Outcome, outcome};
+use holdfast_proto::log::{Batch, Outcome, outcome};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -23,9 +24,10 @@ use super::propose::{NewEntry, with_timeout, write_entry};
 use super::{Deadline, Ops, OpsError};
 use crate::env::{mutant_active, sometimes};
 use crate::lease::LeaseTable;
+use crate::raft::EncodedBatch;
 use crate::rt;
 use crate::state::command;
-use crate::types::{LeaseId, MemberId};
+use crate::types::{FeatureLevel, LeaseId, MemberId};
 
 /// Maximum leases per expiry command.
 const EXPIRE_BATCH_MAX: usize = 1000;
@@ -33,9 +35,11 @@ const EXPIRE_BATCH_MAX: usize = 1000;
 const EXPIRE_KEYS_MAX: u64 = 4096;
 /// Leases with so few keys join any expiry command, so that a lock does not wait for a backlog of large leases.
 const SMALL_LEASE_KEYS_MAX: u64 = 4;
-/// Polling interval for expired leases.
+/// Leases in a checkpoint command. With one command in each tick, this bounds the work of apply.
+const CHECKPOINT_BATCH_MAX: usize = 1000;
+/// Polling interval for expired leases and for checkpoints.
 const EXPIRY_TICK: Duration = Duration::from_millis(100);
-/// Then an expiry command is proposed again.
+/// Then an expiry or a reset is proposed again.
 const EXPIRE_DEADLINE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +54,9 @@ pub struct LeasePromotion {
     promoted_in: Mutex<Option<u64>>,
     /// Since the leases were last restarted.
     has_lost_quorum: AtomicBool,
-    /// Notified when pending expiries are applied or failed, and when leadership is lost.
-    expiries_finished: Notify,
+    /// Notified when pending expiries are applied or failed, when checkpoints are committed, and when leadership
+    /// changes.
+    commands_finished: Notify,
 }
 
 impl Ops {
@@ -96,13 +101,14 @@ impl Ops {
         Ok(answer.map_err(|status| self.retryable_error(leader, &status))?.into_inner().ttls)
     }
 
-    /// Renews on the leader. For an expiring lease, answers after its keys are deleted, as etcd does.
+    /// Renews on the leader. For an expiring lease, answers after its keys are deleted, as etcd does. For one with a
+    /// checkpoint, answers after its reset is committed.
     pub async fn renew_leases_as_leader(&self, ids: &[LeaseId], deadline: Deadline) -> Result<Vec<i64>, OpsError> {
         loop {
             if !mutant_active!(LeaseRenewedUnproved) {
                 self.confirm_leadership(ids, deadline).await?;
             }
-            let mut finished = pin!(self.inner.lease_promotion.expiries_finished.notified());
+            let mut finished = pin!(self.inner.lease_promotion.commands_finished.notified());
             finished.as_mut().enable();
             let renewed = renew_in(&mut self.inner.leases.lock(), ids, self.lease_now())?;
             if let Some(renewed) = renewed {
@@ -190,6 +196,7 @@ impl Ops {
         if *promoted_in < Some(term) {
             self.inner.leases.lock().promote(self.lease_now(), self.inner.timing.election_max());
             *promoted_in = Some(term);
+            self.inner.lease_promotion.commands_finished.notify_waiters();
             self.inner.lease_promotion.has_lost_quorum.store(false, Ordering::Relaxed);
         }
     }
@@ -205,16 +212,16 @@ impl Ops {
         let mut promoted_in = self.inner.lease_promotion.promoted_in.lock();
         if promoted_in.take().is_some() {
             self.inner.leases.lock().demote();
-            self.inner.lease_promotion.expiries_finished.notify_waiters();
+            self.inner.lease_promotion.commands_finished.notify_waiters();
         }
     }
 }
 
-/// The new TTLs in seconds, 0 for missing leases. `None` if a lease is expiring.
+/// The new TTLs in seconds, 0 for missing leases. `None` if a lease is expiring or awaits a reset.
 fn renew_in(table: &mut LeaseTable, ids: &[LeaseId], now: Duration) -> Result<Option<Vec<i64>>, OpsError> {
     check_promoted(table)?;
     let renewed = ids.iter().map(|id| table.renew(*id, now).map_or(0, whole_seconds)).collect();
-    Ok((!ids.iter().any(|id| table.is_expiring(*id))).then_some(renewed))
+    Ok((!ids.iter().any(|id| table.is_expiring(*id) || table.awaits_reset(*id))).then_some(renewed))
 }
 
 fn remaining_in(table: &LeaseTable, id: LeaseId, now: Duration) -> Result<Option<LeaseTtl>, OpsError> {
@@ -235,7 +242,7 @@ fn whole_seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Expires leases while this member leads.
+/// Expires and checkpoints leases while this member leads.
 pub async fn run(ops: Ops) {
     // Beside the expiries, because one of them may wait for as long as the quorum is lost.
     let check_quorum = async {
@@ -244,7 +251,52 @@ pub async fn run(ops: Ops) {
             ops.check_lease_quorum();
         }
     };
-    futures::future::join(check_quorum, run_expiries(&ops)).await;
+    futures::future::join3(check_quorum, run_expiries(&ops), run_checkpoints(&ops)).await;
+}
+
+/// Beside the expiries too, which wait for apply.
+async fn run_checkpoints(ops: &Ops) {
+    let mut has_level = false;
+    loop {
+        rt::sleep(EXPIRY_TICK).await;
+        let Some(term) = *ops.inner.lease_promotion.promoted_in.lock() else { continue };
+        if !ops.inner.leases.lock().has_checkpoints_due(ops.lease_now()) {
+            continue;
+        }
+        has_level = has_level || ops.feature_level().is_ok_and(|level| level >= FeatureLevel::LEASE_CHECKPOINTS);
+        if has_level && let Ok(Err(error)) = rt::timeout(EXPIRE_DEADLINE, checkpoint(ops, term)).await {
+            tracing::debug!(%error, "lease checkpoint failed");
+        }
+    }
+}
+
+/// Waits only for the commit, because renewals must not wait for the apply of other writes. Apply rejects no
+/// checkpoint.
+async fn checkpoint(ops: &Ops, term: u64) -> Result<(), OpsError> {
+    let (promotion, writes) = (&ops.inner.lease_promotion, &ops.inner.lease_writes);
+    let turn = writes.wait_for_turn().await;
+    ops.check_write_stop()?;
+    // Time without a quorum must not count: the leases are about to restart.
+    if !ops.check_lease_quorum() || promotion.has_lost_quorum.load(Ordering::Relaxed) {
+        return Ok(());
+    }
+    let applied = ops.replica().applied().index;
+    let fits = |id| !writes.may_be_granted_again(id, applied);
+    let taken = ops.inner.leases.lock().take_checkpoints(ops.lease_now(), CHECKPOINT_BATCH_MAX, fits);
+    if taken.is_empty() {
+        return Ok(());
+    }
+    let commands = vec![command::lease_checkpoint(&taken)];
+    let batch = Batch { leader_unix_ms: rt::wall_unix_ms(), commands, ..Batch::default() };
+    let committed = ops.replica().submit(EncodedBatch(batch.encode_to_vec().into()), term).await?;
+    drop(turn);
+    committed.await?;
+    let promoted_in = promotion.promoted_in.lock();
+    if *promoted_in == Some(term) {
+        ops.inner.leases.lock().record_committed(&taken);
+        promotion.commands_finished.notify_waiters();
+    }
+    Ok(())
 }
 
 async fn run_expiries(ops: &Ops) {
@@ -352,7 +404,7 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
             ops.inner.leases.lock().retry_revoking(&expired);
         }
     }
-    ops.inner.lease_promotion.expiries_finished.notify_waiters();
+    ops.inner.lease_promotion.commands_finished.notify_waiters();
     expiry
 }
 

@@ -98,9 +98,12 @@ impl Alarms {
     }
 
     /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users and limits changed, to lock
-    /// out a client that fills the disk.
+    /// out a client that fills the disk. Leases can always be renewed, which may take a checkpoint.
     pub fn check_alarms(&self, request: &Request) -> Result<(), CommandError> {
-        if matches!(request, Request::Alarm(_) | Request::AuthChange(_) | Request::PolicyChange(_)) {
+        if matches!(
+            request,
+            Request::Alarm(_) | Request::AuthChange(_) | Request::PolicyChange(_) | Request::LeaseCheckpoint(_)
+        ) {
             return Ok(());
         }
         if self.is_active(AlarmType::Corrupt) {
@@ -117,6 +120,7 @@ impl Alarms {
             | Request::JumpRevision(_)
             | Request::LeaseRevoke(_)
             | Request::LeaseExpire(_)
+            | Request::LeaseCheckpoint(_)
             | Request::AuthChange(_)
             | Request::RaiseFeatureLevel(_)
             | Request::PolicyChange(_)

@@ -13,10 +13,12 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{
-    AuthChange, Command, Guard, JumpRevision, LeaseExpire, PolicyChange, RaiseFeatureLevel, policy_change,
+    AuthChange, Command, Guard, JumpRevision, LeaseCheckpoint, LeaseExpire, PolicyChange, RaiseFeatureLevel,
+    lease_checkpoint, policy_change,
 };
 
 use crate::auth::Caller;
+use crate::lease::Checkpoint;
 use crate::types::{FeatureLevel, LeaseId, Revision, value_checksum};
 
 pub fn put(request: PutRequest) -> Command {
@@ -63,6 +65,14 @@ pub fn alarm_of_member(request: AlarmRequest) -> Command {
 /// `leader_term` is the proposer's term.
 pub fn lease_expire(ids: &[LeaseId], leader_term: u64) -> Command {
     as_internal(of(Request::LeaseExpire(LeaseExpire { lease_ids: ids.iter().map(|id| id.0).collect(), leader_term })))
+}
+
+pub fn lease_checkpoint(checkpoints: &[Checkpoint]) -> Command {
+    let to_wire = |checkpoint: &Checkpoint| lease_checkpoint::Lease {
+        id: checkpoint.id.0,
+        remaining_ms: checkpoint.remaining.map(|remaining| remaining.as_micros().div_ceil(1000) as u64),
+    };
+    as_internal(of(Request::LeaseCheckpoint(LeaseCheckpoint { leases: checkpoints.iter().map(to_wire).collect() })))
 }
 
 /// Passwords must be hashed.
@@ -115,6 +125,7 @@ pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)
+        | Request::LeaseCheckpoint(_)
         | Request::AuthChange(_)
         | Request::RaiseFeatureLevel(_)
         | Request::PolicyChange(_)

@@ -3,6 +3,8 @@
 //! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command_context.rs`,
 //! `txn.rs` or a function in this file.
 
+use std::time::Duration;
+
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
@@ -12,8 +14,8 @@ use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
-    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseExpire, LeaseExpired, Outcome,
-    Policy, PolicyChange, RaiseFeatureLevel, Rejection,
+    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseCheckpoint, LeaseCheckpointed,
+    LeaseExpire, LeaseExpired, Outcome, Policy, PolicyChange, RaiseFeatureLevel, Rejection,
 };
 use prost::Message as _;
 
@@ -28,7 +30,7 @@ use super::{
 };
 use crate::auth::{self, AuthState, Caller};
 use crate::env::{mutant_active, sometimes};
-use crate::lease::{self, LeaseChange};
+use crate::lease::{self, Checkpoint, LeaseChange};
 use crate::mvcc::{Overlay, ReadError, RevisionBounds};
 use crate::policy;
 use crate::storage::{Column, EngineError, View};
@@ -280,6 +282,7 @@ impl<'v> ApplyRun<'v> {
             Request::LeaseGrant(request) => self.grant(request).map(Answer::LeaseGrant),
             Request::LeaseRevoke(request) => self.revoke(request).map(Answer::LeaseRevoke),
             Request::LeaseExpire(request) => self.expire(log_id, request).map(Answer::LeaseExpire),
+            Request::LeaseCheckpoint(request) => self.checkpoint(request).map(Answer::LeaseCheckpoint),
             Request::Alarm(request) => Ok(Answer::Alarm(self.alarm(request, raised_by(command)))),
             Request::AuthChange(request) => self.change_auth(request).map(Answer::AuthChange),
             Request::RaiseFeatureLevel(request) => self.raise_feature_level(request).map(Answer::RaiseFeatureLevel),
@@ -362,6 +365,19 @@ impl<'v> ApplyRun<'v> {
             expired.lease_ids.push(id.0);
         }
         Ok(expired)
+    }
+
+    fn checkpoint(&mut self, request: &LeaseCheckpoint) -> Result<LeaseCheckpointed, CommandError> {
+        for lease in &request.leases {
+            let checkpoint =
+                Checkpoint { id: LeaseId(lease.id), remaining: lease.remaining_ms.map(Duration::from_millis) };
+            if let Some(ttl_s) = lease::granted(&self.overlay, checkpoint.id)? {
+                let (row_key, row) = lease::checkpointed_row(checkpoint, ttl_s);
+                self.overlay.put(Column::Lease, row_key, row);
+                self.effects.lease_changes.push(LeaseChange::Checkpointed(checkpoint));
+            }
+        }
+        Ok(LeaseCheckpointed {})
     }
 
     fn alarm(&mut self, request: &AlarmRequest, by: RaisedBy) -> AlarmResponse {

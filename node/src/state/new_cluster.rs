@@ -4,12 +4,13 @@ use holdfast_proto::peer::Membership;
 
 use super::{alarm, meta, revision_jump, times};
 use crate::auth::{self, AuthState};
+use crate::lease;
 use crate::mvcc::Overlay;
 use crate::storage::{Column, Engine, EngineError};
 use crate::types::LogId;
 
 /// Keeps keys, history, leases, users and roles. Replaces the log position and the members, and drops alarms, the
-/// secret of tokens and the old leaders' times.
+/// secret of tokens, the old leaders' times and the checkpoints of leases.
 pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Membership)) -> Result<(), EngineError> {
     while change(engine, times::clear_some)? {}
     change(engine, |overlay| {
@@ -17,6 +18,10 @@ pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Members
         meta::store_membership(overlay, log_id, membership);
         meta::store_leader_unix_ms(overlay, 0);
         alarm::clear(overlay)?;
+        for stored in lease::stored_leases(overlay)?.into_iter().filter(|stored| stored.remaining.is_some()) {
+            let (key, row) = lease::lease_row(stored.id, stored.ttl_s);
+            overlay.put(Column::Lease, key, row);
+        }
         let old = AuthState::load(overlay)?;
         let (key, row) = auth::state_row(&AuthState { token_secret: bytes::Bytes::new(), ..old });
         overlay.put(Column::Auth, key, row);

@@ -11,7 +11,7 @@
 //! History    rev                          kind u8 (0 put, 1 delete) | create revision i64 | version i64 |
 //!                                         lease i64 | replaced rev (16) | checksum u32 | key length u32 | key | value
 //! Versions   escaped key | rev            kind u8 | create revision i64 | version i64 | lease i64 | checksum u32
-//! Lease      lease id u64                 granted TTL in seconds i64
+//! Lease      lease id u64                 granted TTL in seconds i64 | remaining ms u64, if checkpointed (level 5)
 //! LeaseKey   lease id u64 | key           empty
 //! Meta       a name, see below            see below
 //! Auth       "state"                      enabled u8 | auth revision u64 | token secret (32, none while disabled)

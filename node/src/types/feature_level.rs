@@ -20,6 +20,8 @@ impl FeatureLevel {
     pub const MEMBER_ROLES: Self = Self(4);
     /// Adds the jump of the revision after a restore.
     pub const REVISION_JUMP: Self = Self(5);
+    /// Adds the remaining times of leases.
+    pub const LEASE_CHECKPOINTS: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
     pub const SUPPORTED: Self = Self(5);
 }

@@ -1,16 +1,19 @@
 //! Not testable with scripts: entries without commands, and commands that stop the node.
 
-use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest};
+use std::time::Duration;
+
+use holdfast_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest};
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::{log, peer};
 
 use super::member::{self, Member};
 use super::rows;
+use crate::lease::{self, Checkpoint};
 use crate::mvcc::ReadError;
 use crate::mvcc::tests::CountingView;
 use crate::state::{self, ApplyError, CommittedEntry, CommittedPayload, ReadTxnError, StateMachine, command};
 use crate::storage::{Column, Engine, feature_level};
-use crate::types::{FeatureLevel, LogId, Revision};
+use crate::types::{FeatureLevel, LeaseId, LogId, Revision};
 
 fn entry(term: u64, index: u64, payload: CommittedPayload) -> CommittedEntry {
     CommittedEntry { log_id: LogId { term, index }, payload }
@@ -123,6 +126,22 @@ fn feature_level_is_raised_when_every_member_supports_it() {
     let needed = format!("feature level 4 needed, this version supports 3; run Holdfast {version} or newer");
     assert_eq!(stopped, format!("log entry <1,6>: {needed}"));
     assert_eq!(state::applied(&*engine.view()).unwrap(), Some(LogId { term: 1, index: 5 }), "it wrote nothing");
+}
+
+#[test]
+fn checkpoint_of_a_lease_ends_with_its_reset_or_a_restore() {
+    let (engine, left) = (super::engine(), Some(Duration::from_millis(1500)));
+    let grant = |id| command::lease_grant(LeaseGrantRequest { id, ttl: 60 }, Duration::ZERO);
+    let checkpoint = |id, remaining| command::lease_checkpoint(&[Checkpoint { id: LeaseId(id), remaining }]);
+    let batch =
+        vec![grant(1), grant(2), checkpoint(1, left), checkpoint(2, left), checkpoint(2, None), checkpoint(3, left)];
+    let effects = StateMachine::default().apply(&*engine.view(), &[entry(1, 1, commands(0, batch))]).unwrap();
+    engine.write(effects.batch).unwrap();
+    let stored =
+        || Vec::from_iter(lease::stored_leases(&*engine.view()).unwrap().iter().map(|it| (it.ttl_s, it.remaining)));
+    assert_eq!(stored(), [(60, left), (60, None)]);
+    state::begin_cluster(&*engine, (LogId::default(), &peer::Membership::default())).unwrap();
+    assert_eq!(stored(), [(60, None), (60, None)]);
 }
 
 #[test]

@@ -303,7 +303,10 @@ impl Model {
                 Answer::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
             }
             Request::AuthChange(_) => panic!("users have scripts of their own"),
-            Request::JumpRevision(_) | Request::RaiseFeatureLevel(_) | Request::PolicyChange(_) => {
+            Request::JumpRevision(_)
+            | Request::LeaseCheckpoint(_)
+            | Request::RaiseFeatureLevel(_)
+            | Request::PolicyChange(_) => {
                 panic!("these have tests of their own")
             }
             Request::LeaseExpire(request) => {

@@ -34,6 +34,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         Answer::AuthChange(changed) => format!("auth rev {}\n", changed.auth_revision),
         Answer::RaiseFeatureLevel(raised) => format!("feature level {}\n", raised.level),
         Answer::PolicyChange(policy) => format!("{policy:?}\n"),
+        Answer::LeaseCheckpoint(_) => "checkpointed\n".to_owned(),
         Answer::LeaseExpire(response) => format!("expired {:?}\n", response.lease_ids),
     }
 }
