@@ -158,7 +158,7 @@ impl WriteGate {
             || lane.waiting_bytes + bytes > self.shared.waiting_bytes_max / divisor;
         let is_admitted = match priority {
             Priority::P0 => true,
-            Priority::P2 if is_p1_overloaded => lane.waiting.is_empty(),
+            Priority::P2 if is_p1_overloaded && !wait.has_far_deadline() => lane.waiting.is_empty(),
             Priority::P1 | Priority::P2 => lane.delay.admits(wait, lane.waiting.len()),
         };
         if is_full || !is_admitted {

@@ -3,6 +3,9 @@
 //! A queue that drains again is a burst, and nothing is rejected. A queue in which every request has waited too long
 //! for a whole interval is overload. Then a request that would wait too long is rejected on arrival, when it is cheap.
 //! A flood is overload sooner: as soon as the queue is so long that a new request would miss its deadline.
+//!
+//! A request with a far deadline is rejected only if it would wait for most of its timeout. Most etcd clients do not
+//! repeat a rejected request, so a late answer is better for them.
 
 use std::time::Duration;
 
@@ -17,6 +20,8 @@ const RATE_WINDOW: Duration = Duration::from_millis(250);
 /// The time and the starts from which the rate of a late queue is known.
 const FLOOD_TIME_MIN: Duration = Duration::from_millis(100);
 const FLOOD_STARTS_MIN: u32 = 16;
+/// A longer timeout is a far deadline.
+const NEAR_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// This many requests may always wait, so that the server does not run idle.
 const WAITING_MIN: usize = 2;
 
@@ -30,6 +35,15 @@ pub struct Wait {
 impl Wait {
     pub fn timeout(self) -> Duration {
         if self.deadline > self.since { self.deadline - self.since } else { Duration::ZERO }
+    }
+
+    pub fn has_far_deadline(self) -> bool {
+        self.far_wait_max().is_some()
+    }
+
+    /// How long a request with a far deadline may wait under overload. The rest is for the work itself.
+    fn far_wait_max(self) -> Option<Duration> {
+        (self.timeout() > NEAR_TIMEOUT_MAX).then(|| self.timeout() / 4 * 3)
     }
 }
 
@@ -63,11 +77,15 @@ impl QueueDelay {
 
     /// Whether a new request may wait behind `waiting` others.
     pub fn admits(&mut self, wait: Wait, waiting: usize) -> bool {
-        if !(self.is_overloaded(wait.since) || self.is_flooded(wait, waiting)) || waiting < WAITING_MIN {
-            return true;
-        }
-        let expected = self.start_interval.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
-        if expected <= self.tolerance(wait) {
+        let is_too_long = match wait.far_wait_max() {
+            Some(wait_max) => self.is_flooded(wait_max, waiting),
+            None => {
+                let expected = self.start_interval.saturating_mul(u32::try_from(waiting).unwrap_or(u32::MAX));
+                (self.is_overloaded(wait.since) || self.is_flooded(wait.timeout(), waiting))
+                    && expected > self.tolerance(wait)
+            }
+        };
+        if !is_too_long || waiting < WAITING_MIN {
             return true;
         }
         self.overloaded_until = Some(wait.since + CALM_TIME);
@@ -82,7 +100,7 @@ impl QueueDelay {
             self.late = None;
         } else {
             self.record_late(now);
-            if self.is_overloaded(now) && waited > 2 * tolerance {
+            if self.is_overloaded(now) && waited > wait.far_wait_max().unwrap_or(2 * tolerance) {
                 return false;
             }
         }
@@ -98,7 +116,7 @@ impl QueueDelay {
     /// Whether a request may go on waiting. For a queue in which nothing starts for seconds, so that [`Self::starts`]
     /// would notice the overload too late.
     pub fn keeps(&mut self, wait: Wait, now: Instant) -> bool {
-        if now - wait.since <= 2 * self.tolerance(wait) + INTERVAL {
+        if now - wait.since <= wait.far_wait_max().unwrap_or(2 * self.tolerance(wait) + INTERVAL) {
             return true;
         }
         self.overloaded_until = Some(now + CALM_TIME);
@@ -115,11 +133,11 @@ impl QueueDelay {
         }
     }
 
-    /// Whether the queue will be late for a whole interval, and beyond this request's deadline.
-    fn is_flooded(&self, wait: Wait, waiting: usize) -> bool {
+    /// Whether the queue will be late for a whole interval, and a new request would wait longer than `limit`.
+    fn is_flooded(&self, limit: Duration, waiting: usize) -> bool {
         self.late.is_some_and(|LateRun { first, last, count }| {
             let is_measured = last - first >= FLOOD_TIME_MIN && count >= FLOOD_STARTS_MIN;
-            is_measured && (last - first).mul_f64(waiting as f64 / f64::from(count)) > wait.timeout().max(INTERVAL)
+            is_measured && (last - first).mul_f64(waiting as f64 / f64::from(count)) > limit.max(INTERVAL)
         })
     }
 
@@ -163,7 +181,7 @@ mod tests {
                     delay.record_late(now);
                     served.timed_out += 1;
                 } else if delay.starts(wait, now) {
-                    served.in_time += usize::from(now + timeout / 4 < wait.deadline);
+                    served.in_time += usize::from(now + timeout / 4 <= wait.deadline);
                     served.longest_wait = served.longest_wait.max(now - wait.since);
                     break;
                 }
@@ -181,11 +199,19 @@ mod tests {
 
     #[test]
     fn overload_keeps_goodput_and_bounds_the_wait() {
-        for (load, timeout_ms) in [(2, 5000), (10, 5000), (10, 1000), (10, 90)] {
+        for (load, timeout_ms) in [(2, 2000), (10, 2000), (10, 1000), (10, 90)] {
             let served = serve(|_| load, Duration::from_millis(timeout_ms), 3000, 8000);
             assert_eq!(served.in_time, 5000, "load {load}, timeout {timeout_ms} ms");
             assert!(served.longest_wait <= TARGET * 11 / 10, "{:?}", served.longest_wait);
         }
+    }
+
+    #[test]
+    fn request_with_a_far_deadline_waits_while_it_can_be_served_in_time() {
+        let served = serve(|ms| if ms < 5000 { 3 } else { 0 }, Duration::from_secs(30), 0, 15_000);
+        assert_eq!((served.in_time, served.rejected), (15_000, 0));
+        let served = serve(|_| 10, Duration::from_secs(5), 10_000, 20_000);
+        assert!(served.in_time >= 9900 && served.timed_out == 0, "{} in time", served.in_time);
     }
 
     #[test]
@@ -199,7 +225,7 @@ mod tests {
     #[test]
     fn rejections_end_with_the_overload() {
         let arrivals = |ms| if ms < 5000 { 10 } else { usize::from(ms == 7000) * 1000 };
-        let served = serve(arrivals, Duration::from_secs(5), 5000, 9000);
+        let served = serve(arrivals, Duration::from_secs(2), 5000, 9000);
         assert_eq!(served.rejected, 0);
     }
 }

@@ -298,7 +298,7 @@ impl Scheduler {
         }
         let is_admitted = match job.bounded_wait() {
             _ if !has_space => false,
-            Some(_) if job.queue > SHORT && must_yield => queue.waiting.is_empty(),
+            Some(wait) if job.queue > SHORT && must_yield && !wait.has_far_deadline() => queue.waiting.is_empty(),
             Some(wait) => queue.delay.admits(wait, queue.waiting.len()),
             None => true,
         };

@@ -196,15 +196,15 @@ async fn panic_ends_only_its_own_read() {
 }
 
 #[tokio::test]
-async fn reads_behind_an_endless_one_are_rejected_long_before_their_deadline() {
+async fn reads_behind_an_endless_one_are_rejected_before_their_deadline() {
     let (pool, endless) = (Arc::new(pool()), EndlessRead::default());
     let running = endless.start(&pool);
     EndlessRead::until(&endless.is_whole).await;
-    let read = || pool.read(info(KIND, Duration::from_secs(60)), |_attempt| ());
-    let mut waiting: FuturesUnordered<_> = (0..21).map(|_| read()).collect();
+    let read = |timeout_s| pool.read(info(KIND, Duration::from_secs(timeout_s)), |_attempt| ());
+    let mut waiting: FuturesUnordered<_> = (0..21).map(|_| read(8)).collect();
     let rejected: Vec<_> = within_10_s(waiting.by_ref().take(20).collect()).await;
     assert!(rejected.iter().all(|result| matches!(result, Err(NotRun::Busy(Priority::P2)))));
-    let on_arrival = [(); 2].map(|()| read().now_or_never());
+    let on_arrival = [(); 2].map(|()| read(2).now_or_never());
     assert!(matches!(on_arrival, [None, Some(Err(NotRun::Busy(_)))]), "only two may wait now");
     endless.is_ended.store(true, Ordering::Relaxed);
     running.await.unwrap().unwrap();
@@ -224,7 +224,7 @@ fn job(queue: usize) -> Job {
 
 fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {
     let read =
-        ReadInfo { class: RequestClass::Data(priority), is_member_overloaded, ..info(None, Duration::from_secs(60)) };
+        ReadInfo { class: RequestClass::Data(priority), is_member_overloaded, ..info(None, Duration::from_secs(2)) };
     Job { read: Some(read), ..job(SHORT) }
 }
 
@@ -232,7 +232,7 @@ fn read_job(priority: Priority, is_member_overloaded: bool) -> Job {
 fn late_reads_are_rejected_a_few_at_a_time() {
     let mut queues = Scheduler::default();
     (0..1000).for_each(|_| assert!(queues.push(Job { queue: WHOLE, ..read_job(Priority::P1, false) })));
-    queues.age(WHOLE, Duration::from_secs(6));
+    queues.age(WHOLE, Duration::from_secs(60));
     queues.record_pause(WHOLE, 1);
     assert_eq!(queues.waiting(Group::Background), 996);
 }
@@ -250,14 +250,15 @@ fn p0_passes_waiting_reads_and_p2_yields_under_overload() {
     let mut queues = Scheduler::default();
     let priorities = [Priority::P1, Priority::P2, Priority::P2, Priority::P1, Priority::P0];
     assert_eq!(priorities.map(|priority| queues.push(read_job(priority, true))), [true, true, false, true, true]);
-    assert!(queues.push(read_job(Priority::P2, false)));
+    let far = ReadInfo { is_member_overloaded: true, ..info(None, Duration::from_secs(60)) };
+    assert!(queues.push(Job { read: Some(far), ..job(SHORT + 1) }));
     let taken = std::iter::from_fn(|| take(&mut queues)).map(|job| job.caller.priority(job.read));
     assert_eq!(taken.collect::<Vec<_>>(), [Priority::P0, Priority::P1, Priority::P1, Priority::P2, Priority::P2]);
 }
 
 #[test]
 fn overloaded_queue_rejects_a_read_before_it_is_prepared() {
-    let (mut queues, read) = (Scheduler::default(), info(None, Duration::from_secs(60)));
+    let (mut queues, read) = (Scheduler::default(), info(None, Duration::from_secs(2)));
     assert!(matches!(queues.reserve(read), Ok(None)));
     queues.overload(SHORT, Duration::from_millis(100));
     let places: Vec<_> = std::iter::from_fn(|| queues.reserve(read).ok()?).take(10).collect();
