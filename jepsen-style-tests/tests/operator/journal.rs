@@ -63,6 +63,16 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn report_of_a_failover_has_the_time_without_a_leader() {
+    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    cluster.kill9(leader);
+    cluster.wait_leader(Some(leader)).await;
+    let report = ctl(&cluster, &["incident", "--from=2m"], 0).await;
+    assert!(report.contains("s without a leader") && !report.contains("; 0s without"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn missing_login_is_reported_without_a_quorum() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     for command in ["user add root:secret", "user grant-role root root", "auth enable"] {

@@ -158,6 +158,11 @@ impl Replica {
         self.live_leader_of(&self.raft.metrics().borrow_watched())
     }
 
+    /// The same with another time for "recently".
+    pub fn leader_heard_within(&self, time: Duration) -> Option<MemberId> {
+        find_live_leader(&self.raft.metrics().borrow_watched(), &self.peers, time)
+    }
+
     pub(super) fn live_leader_of(&self, metrics: &openraft::RaftMetrics<TypeConfig>) -> Option<MemberId> {
         find_live_leader(metrics, &self.peers, self.leader_timeout)
     }

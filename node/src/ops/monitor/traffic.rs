@@ -13,7 +13,9 @@ use crate::rt;
 /// 3.5 MB.
 const SAMPLES_MAX: usize = 24 * 3600;
 const STEPS_MAX: u64 = 300;
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A leader counts as lost once it has been silent this long. A failover ends before members call their leader lost.
+const SILENT_HEARTBEATS: u64 = 3;
 
 pub(super) struct Samples {
     meter: TrafficMeter,
@@ -81,19 +83,24 @@ impl Samples {
 }
 
 pub(super) async fn run(monitor: Monitor) {
-    // A start is no outage.
+    let silence = Duration::from_millis(monitor.ops().timing().heartbeat_ms * SILENT_HEARTBEATS);
+    // The time up to which the samples cover the leader. `None` before the first one: a start is no outage.
+    let mut counted_until: Option<rt::Instant> = None;
     let mut had_leader = false;
     loop {
         rt::sleep(LEADER_POLL_INTERVAL).await;
         if let Some(fault) = rt::take_ended_fault() {
             tracing::info!(event = "gameday", %fault, "fault ended");
         }
-        let has_leader = monitor.ops().replica().live_leader().is_some();
-        had_leader |= has_leader;
+        let (replica, now) = (monitor.ops().replica(), rt::now());
+        let has_leader = replica.leader_heard_within(silence).is_some();
+        // The silence before it was noticed counts too. An orderly transfer has none.
+        let was_silent = had_leader && !has_leader && replica.leader().is_some();
         let mut samples = monitor.inner.samples.lock();
-        if had_leader && !has_leader {
-            samples.leaderless += LEADER_POLL_INTERVAL;
+        if let Some(from) = counted_until.filter(|_| !has_leader) {
+            samples.leaderless += (now - from).max(if was_silent { silence } else { Duration::ZERO });
         }
+        (counted_until, had_leader) = ((has_leader || counted_until.is_some()).then_some(now), has_leader);
         samples.advance_to(rt::wall_unix_ms() / 1000);
     }
 }

@@ -79,13 +79,18 @@ impl Incident {
     /// Of all members together. The cluster counts as leaderless only while no member has a leader.
     fn steps(&self) -> Vec<TrafficSample> {
         let mut steps = BTreeMap::new();
-        for sample in self.traffic.members.iter().flat_map(|member| &member.samples) {
+        // A member that has started during a step has missed a part of it, so the earlier ones decide.
+        let mut members: Vec<_> = self.traffic.members.iter().collect();
+        members.sort_by_key(|member| member.started_unix_ms);
+        for (member, sample) in members.iter().flat_map(|member| member.samples.iter().map(move |it| (member, it))) {
             let add = |sum: &mut TrafficSample| {
                 sum.requests += sample.requests;
                 sum.errors += sample.errors;
                 sum.rejected += sample.rejected;
                 sum.p99_us = sum.p99_us.max(sample.p99_us);
-                sum.leaderless_ms = sum.leaderless_ms.min(sample.leaderless_ms);
+                if member.started_unix_ms <= sample.unix_s * 1000 {
+                    sum.leaderless_ms = sum.leaderless_ms.min(sample.leaderless_ms);
+                }
             };
             steps.entry(sample.unix_s).and_modify(add).or_insert(*sample);
         }
@@ -309,6 +314,14 @@ mod tests {
             let text = incident.markdown();
             assert!(!text.contains("was affected") && !text.contains("no failed request"), "{text}");
         }
+    }
+
+    #[test]
+    fn restarted_leader_does_not_hide_the_time_without_one() {
+        let mut incident = incident(&[]);
+        let samples = vec![TrafficSample { unix_s: 11, ..Default::default() }];
+        incident.traffic.members.insert(0, MemberTraffic { started_unix_ms: 11_900, samples, ..Default::default() });
+        assert!(incident.markdown().contains("750ms without a leader"));
     }
 
     #[test]
