@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use holdfast_proto::metadata::DETAIL;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
@@ -24,7 +25,7 @@ pub type Channel = tower::util::BoxCloneSyncService<
 >;
 
 /// Error text of a request that was never sent. The text is etcd's, because etcd clients match on it. A Holdfast member
-/// that is starting also sends it, but only to etcd's Go client.
+/// that cannot serve also sends it, but only to etcd's Go client.
 pub const NO_CONNECTION: &str = "there is no connection available";
 
 /// Follows [`NO_CONNECTION`] if a login failed, so that the request was not sent.
@@ -108,9 +109,22 @@ impl Connector for TcpConnector {
                 _ => endpoint.connect_with_connector(tower::service_fn(dial::connect)).await,
             };
             let channel = connected.map_err(|error| not_connected(describe(&error)))?;
-            Ok(Channel::new(channel.map_err(move |error| status_of(error, &address))))
+            Ok(Channel::new(channel.map_response(with_detail).map_err(move |error| status_of(error, &address))))
         })
     }
+}
+
+/// Appends the detail of an error to its text. Holdfast sends it apart, because etcd's clients compare whole texts.
+fn with_detail<B>(mut response: http::Response<B>) -> http::Response<B> {
+    let headers = response.headers_mut();
+    if let Some(Ok(detail)) = headers.get(DETAIL).map(http::HeaderValue::to_str)
+        && let Some(Ok(text)) = headers.get(Status::GRPC_MESSAGE).map(http::HeaderValue::to_str)
+        // The text is percent-encoded.
+        && let Ok(both) = http::HeaderValue::try_from(format!("{text}: {}", detail.replace('%', "%25")))
+    {
+        headers.insert(Status::GRPC_MESSAGE, both);
+    }
+    response
 }
 
 /// An address as a URL. Like etcd's tools, accepts `host:port`.

@@ -25,6 +25,8 @@ pub const MAX_STALENESS_MS: &str = "holdfast-max-staleness-ms";
 
 /// Error: the request was rejected before it entered the log, and may succeed on another member or later.
 pub const NOT_PROPOSED: &str = "holdfast-not-proposed";
+/// Error: what Holdfast knows beyond etcd's text, which stays exact because clients compare all of it. Printable ASCII.
+pub const DETAIL: &str = "holdfast-detail";
 /// Error: milliseconds to wait before the next attempt. The status has the same as `google.rpc.RetryInfo`.
 pub const RETRY_AFTER_MS: &str = "holdfast-retry-after-ms";
 

@@ -7,7 +7,8 @@ pub const STALE_DISK: &str = "stale(disk)";
 /// Health of a member whose disk does not answer reads.
 pub const READ_STALLED: &str = "read-stalled";
 
-/// A starting member rejects calls with `etcdserver: ` and one of these, if it waits for more than a quorum.
+/// The text and the detail of a starting member's rejection begin with `etcdserver: ` and one of these, if it waits for
+/// more than a quorum.
 pub const WAITING_STARTS: [&str; 3] = [START_NEEDS_SPACE, START_NEEDS_REPAIR, START_REPLACES_MEMBER];
 pub const START_NEEDS_SPACE: &str = "no leader: disk full, startup waiting";
 pub const START_NEEDS_REPAIR: &str = "no leader: state corrupt";

@@ -6,6 +6,7 @@ mod addresses;
 mod bootstrap;
 mod bootstrapped_twice;
 mod directory;
+mod go_clients;
 mod joining;
 mod leader_transfer;
 mod links;

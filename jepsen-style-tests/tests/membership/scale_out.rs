@@ -19,7 +19,7 @@ use tonic::Code;
 
 /// Far below the deadline of any request.
 const AT_ONCE: Duration = Duration::from_secs(2);
-const REMOVED: &str = "etcdserver: server stopped: member removed from cluster";
+const REMOVED: &str = "holdfast: member removed from cluster; use another";
 
 /// As in etcd, the second member is added before it starts, and is listed as an unstarted voter. Unlike in etcd, the
 /// cluster stays available. Once the new member has caught up, both are needed.

@@ -78,6 +78,23 @@ pub async fn impatient_client() {
     assert!(executed <= applied_meanwhile + 8, "{executed} writes have entered the log");
 }
 
+/// Each write waits for most of a second, for much longer than a burst may.
+pub async fn patient_clients() {
+    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
+    let client = cluster.client().with_timeout(WAIT_TIMEOUT);
+    let (txn, kv) = (scanning_write(&client).await, KvClient::new(channel(&cluster)));
+    let end = Instant::now() + Duration::from_millis(2500);
+    client.inject_fault(&cluster.endpoint(0), Fault::Scan, Duration::from_millis(20)).await.expect("a fault");
+    let write = async |_| {
+        while Instant::now() < end {
+            let mut request = Request::new(txn.clone());
+            request.set_timeout(Duration::from_secs(30));
+            kv.clone().txn(request).await.expect("there is time to wait");
+        }
+    };
+    join_all((0..35).map(write)).await;
+}
+
 /// Each write takes half as long again on one follower, whose locks wait for its whole backlog.
 pub async fn slower_follower() {
     const COST: Duration = Duration::from_millis(100);

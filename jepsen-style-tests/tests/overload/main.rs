@@ -89,6 +89,16 @@ async fn waiters_and_watches_reconnect_despite_a_limit_and_without_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn limit_delays_new_watchers_and_cancels_none() {
+    policy::delayed_watchers().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_with_a_far_deadline_wait_on_a_busy_member() {
+    floods::patient_clients().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn background_work_waits_while_it_is_switched_off() {
     policy::background_switches().await;
 }

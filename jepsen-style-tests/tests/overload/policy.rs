@@ -5,7 +5,12 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
-use holdfast_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion;
+use holdfast_client::proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+};
+use holdfast_client::proto::metadata::DETAIL;
 use holdfast_client::proto::v3lockpb::lock_client::LockClient;
 use holdfast_client::proto::v3lockpb::{LockRequest, UnlockRequest};
 use holdfast_client::{
@@ -91,7 +96,9 @@ async fn rates(cluster: &ProcessCluster) {
     client.get("h").prefix().await.expect("the response to a wider range does not count");
     get("heavy/a").await.expect("the size of a response is known only afterwards");
     let rejected = get("heavy/a").await.expect_err("the debt is not paid");
-    assert_eq!(rejected.message(), "etcdserver: too many requests: prefix heavy/ is limited to 1000 bytes per second");
+    assert_eq!(rejected.message(), "etcdserver: too many requests");
+    assert_eq!(rejected.metadata().get(DETAIL).expect("a detail"), "prefix heavy/ is limited to 1000 bytes per second");
+    expect_error(client.get("heavy/a").await, "too many requests: prefix heavy/ is limited to 1000 bytes per second");
     let delay = rejected.get_details_retry_info().and_then(|info| info.retry_delay).expect("RetryInfo");
     assert!((30..=60).contains(&delay.as_secs()), "{delay:?}");
 }
@@ -133,7 +140,7 @@ async fn rates_of_kept_values(cluster: &ProcessCluster) {
     let again = PutRequest { key: "kept/a".into(), ignore_value: true, ..PutRequest::default() };
     kv.put(again.clone()).await.expect("the tenant has no debt");
     let rejected = kv.put(again).await.expect_err("the value was written again");
-    assert!(rejected.message().ends_with("kept/ is limited to 5000 bytes per second"), "{rejected}");
+    assert_eq!(rejected.metadata().get(DETAIL).expect("a detail"), "prefix kept/ is limited to 5000 bytes per second");
 }
 
 pub async fn switches() {
@@ -234,6 +241,32 @@ pub async fn waiters_and_watches() {
     expect_events(&mut watches).await;
     holder.unlock().await.expect("a release");
     drop(timeout(WAIT_TIMEOUT, waiter).await.expect("in time").expect("no panic").expect("it has kept its place"));
+}
+
+/// On one stream, as etcd's Go client resumes them. That client never repeats a watcher that was canceled.
+pub async fn delayed_watchers() {
+    const RATE: u64 = 20;
+    let cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let (client, limit) = (cluster.client(), Limit { requests_per_s: RATE, ..Limit::default() });
+    client.set_limit(prefix("app/"), limit).await.expect("a limit");
+    let create = |key: &'static str| WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest { key: key.into(), ..Default::default() })),
+    };
+    let requests = futures::stream::iter(["free"].into_iter().chain(["app/key"; 3 * RATE as usize]).map(create));
+    let begun = Instant::now();
+    let mut responses = WatchClient::new(channel(&cluster)).watch(requests).await.expect("a stream").into_inner();
+    let (mut created, mut events) = (0, 0);
+    while created <= 3 * RATE {
+        let response = timeout(WAIT_TIMEOUT, responses.message()).await.expect("in time").expect("no error");
+        let response = response.expect("an open stream");
+        assert!(!response.canceled, "{response:?}");
+        (created, events) = (created + u64::from(response.created), events + response.events.len());
+        if response.created && created == RATE {
+            client.put("free", "").await.expect("a write");
+        }
+    }
+    assert!(begun.elapsed() > Duration::from_millis(1500), "the limit had no effect");
+    assert_eq!(events, 1, "delayed watchers held up the events of another");
 }
 
 pub async fn background_switches() {

@@ -66,11 +66,24 @@ impl Tenants {
     /// Counts the request for all tenants, unless one is over its rates.
     pub fn admit(self, request_bytes: usize) -> Result<Self, OverRate> {
         self.check_rates()?;
+        self.count_request(request_bytes);
+        Ok(self)
+    }
+
+    /// Counts a request that is delayed instead of rejected, and returns its delay. It takes its token now, so that
+    /// later requests cannot keep it waiting.
+    pub fn reserve(&self) -> Option<Duration> {
+        let buckets = self.of_request.iter().flat_map(|rates| [&rates.requests, &rates.bytes]);
+        let delay = buckets.filter_map(|bucket| bucket.lock().time_to_token(rt::now())).max();
+        self.count_request(0);
+        delay
+    }
+
+    fn count_request(&self, request_bytes: usize) {
         for rates in &self.of_request {
             rates.requests.lock().take(1);
             rates.bytes.lock().take(request_bytes);
         }
-        Ok(self)
     }
 
     /// When an admitted read starts. Reads that arrive together are all admitted before the first response counts, so

@@ -221,6 +221,10 @@ impl AuthService {
         call: CallContext,
     ) -> Result<pb::AuthenticateResponse, Status> {
         let call = with_hash_deadline(call);
+        // An operator may log in without a leader.
+        if request.name != auth::ROOT {
+            self.context.reject_if_leaderless(call.client_kind).await?;
+        }
         self.create_token_secret(&call).await?;
         let token = self.context.authenticator().authenticate(&request.name, request.password, call.deadline).await?;
         Ok(pb::AuthenticateResponse { header: Some(self.context.ops().header()?), token })

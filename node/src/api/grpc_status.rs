@@ -1,7 +1,7 @@
 //! Maps all errors to gRPC statuses.
 //!
 //! Codes and texts are those of etcd (`api/v3rpc/rpctypes`), because clients match on them and retry by code. Errors
-//! that etcd lacks start with `holdfast:`.
+//! that etcd lacks start with `holdfast:`. Details of etcd's errors are in the metadata [`DETAIL`].
 //!
 //! A write with unknown outcome never gets a status that means it failed.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_proto::log::Rejection;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::metadata::{NOT_PROPOSED, RETRY_AFTER_MS};
+use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED, RETRY_AFTER_MS};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -26,6 +26,8 @@ use crate::watch::WatchError;
 
 /// About the time for which a full queue has work.
 const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
+/// A detail may name a key, and gRPC libraries reject metadata of over 8 KiB.
+const DETAIL_CHARS_MAX: usize = 512;
 
 macro_rules! texts {
     ($($name:ident = $code:ident, $text:literal;)*) => {
@@ -108,7 +110,6 @@ texts! {
     no_leader = Unavailable, "etcdserver: no leader";
     leader_changed = Unavailable, "etcdserver: leader changed";
     stopped = Unavailable, "etcdserver: server stopped";
-    removed = Unavailable, "etcdserver: server stopped: member removed from cluster";
     timed_out = Unavailable, "etcdserver: request timed out";
     outcome_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     unhealthy_cluster = Unavailable, "etcdserver: unhealthy cluster";
@@ -116,6 +117,10 @@ texts! {
     state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
     paused = Unavailable, "holdfast: disk almost full on this member; use another";
     lagging = Unavailable, "holdfast: this member is lagging; retry";
+    // Not `server stopped`, after which the Go client gives up a single renewal.
+    removed = Unavailable, "holdfast: member removed from cluster; use another";
+    leaderless = Unavailable, "holdfast: this member has no leader; use another";
+    learner = Unavailable, "holdfast: this member is a learner; use another";
     upstream_lost = Unavailable, "holdfast: stream from another member ended; retry";
     change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
     no_election_leader = Unknown, "election: no leader";
@@ -242,6 +247,11 @@ pub fn damage(status: &Status) -> Option<String> {
     cause.is_corruption().then(|| cause.to_string())
 }
 
+/// For a member whose data is not open yet.
+pub fn starting(step: &str) -> Status {
+    with_detail(&no_leader(), step)
+}
+
 pub fn replaying() -> Status {
     Status::unavailable("holdfast: this member is replaying its log; use the endpoint of another")
 }
@@ -315,7 +325,7 @@ impl From<OpsError> for Status {
             OpsError::NoLeader | OpsError::NotLeader { .. } => no_leader(),
             OpsError::Overloaded => overloaded(),
             OpsError::RateLimited { limit, retry_after } => {
-                with_retry_hint(&with_detail(&too_many_requests(), &limit), retry_after)
+                with_detail(&with_retry_hint(&too_many_requests(), retry_after), &limit)
             }
             OpsError::SwitchedOff { switch } => with_detail(&switched_off(), &switch),
             OpsError::NoSpace { disks } => with_detail(&no_space(), &disks),
@@ -340,7 +350,7 @@ pub fn overloaded() -> Status {
 /// Whether the status is that of [`overloaded`], and not of a tenant's limit.
 pub fn is_overloaded(status: &Status) -> bool {
     static TEXT: LazyLock<String> = LazyLock::new(|| too_many_requests().message().to_owned());
-    status.message() == *TEXT
+    status.message() == *TEXT && !status.metadata().contains_key(DETAIL)
 }
 
 pub fn is_compacted(status: &Status) -> bool {
@@ -410,15 +420,33 @@ pub fn is_outcome_unknown(status: &Status) -> bool {
 
 /// Whether this node is shutting down, or was removed.
 pub fn is_stopped(status: &Status) -> bool {
-    status.message().starts_with(stopped().message())
+    [stopped(), removed()].iter().any(|ours| ours.message() == status.message())
 }
 
-/// Appends details to etcd's text.
+/// The text with its detail, for logs.
+pub fn full_text(status: &Status) -> String {
+    match status.metadata().get(DETAIL).and_then(|detail| detail.to_str().ok()) {
+        Some(detail) => format!("{}: {detail}", status.message()),
+        None => status.message().to_owned(),
+    }
+}
+
+/// Appends details to a text of Holdfast. Those of etcd's texts go into metadata.
 fn with_detail(status: &Status, detail: &str) -> Status {
     if detail.is_empty() {
         return status.clone();
     }
-    Status::new(status.code(), format!("{}: {detail}", status.message()))
+    if status.message().starts_with("holdfast: ") {
+        return Status::new(status.code(), format!("{}: {detail}", status.message()));
+    }
+    let printable = |letter: char| match letter {
+        ' '..='~' => letter.to_string(),
+        _ => letter.escape_default().to_string(),
+    };
+    let detail: String = detail.chars().take(DETAIL_CHARS_MAX).map(printable).collect();
+    let mut status = status.clone();
+    status.metadata_mut().insert(DETAIL, detail.parse().expect("printable ASCII is valid metadata"));
+    status
 }
 
 #[cfg(test)]
@@ -435,6 +463,23 @@ mod tests {
             assert_eq!(twice, 1, "{text}");
             let beginnings = ["etcdserver: ", "holdfast: ", "election: ", "mutex: ", "\"leader\" ", "RangeStream "];
             assert!(beginnings.iter().any(|begins| text.starts_with(begins)), "{text}");
+        }
+    }
+
+    #[test]
+    fn details_leave_the_texts_of_etcd_exact() {
+        let detail = || "größe\n".to_owned();
+        let mismatch = Rejection { reason: Reason::ChecksumMismatch as i32, detail: detail() };
+        let limited = Status::from(OpsError::RateLimited { limit: detail(), retry_after: Duration::ZERO });
+        assert!(is_overloaded(&overloaded()) && !is_overloaded(&limited));
+        for (status, exact) in [
+            (limited, too_many_requests()),
+            (OpsError::NoSpace { disks: detail() }.into(), no_space()),
+            (from_rejection(&mismatch), corrupt()),
+            (starting(&detail()), no_leader()),
+        ] {
+            assert_eq!(status.message(), exact.message());
+            assert_eq!(full_text(&status), format!(r"{}: gr\u{{f6}}\u{{df}}e\n", exact.message()));
         }
     }
 

@@ -19,6 +19,8 @@ const LEADER_LOST_ELECTION_TIMEOUTS: u32 = 3;
 #[derive(Clone)]
 pub struct LeaderMonitor {
     is_learner: Arc<AtomicBool>,
+    /// Since this member's start.
+    has_had_leader: Arc<AtomicBool>,
     /// False after too long without a leader.
     has_leader: rt::watch::Receiver<bool>,
 }
@@ -30,8 +32,13 @@ impl LeaderMonitor {
         let (leader_sender, has_leader) = rt::watch::channel(true);
         let leader_timeout = ops.timing().election_max() * LEADER_LOST_ELECTION_TIMEOUTS;
         let halt = ops.halt().clone();
-        halt.supervise("leader-monitor", run(ops, Arc::clone(&is_learner), leader_sender, leader_timeout));
-        Self { is_learner, has_leader }
+        let monitor = Self { is_learner, has_had_leader: Arc::default(), has_leader };
+        halt.supervise("leader-monitor", run(ops, monitor.clone(), leader_sender, leader_timeout));
+        monitor
+    }
+
+    pub fn has_had_leader(&self) -> bool {
+        self.has_had_leader.load(Ordering::Relaxed)
     }
 
     pub fn is_learner(&self) -> bool {
@@ -60,13 +67,14 @@ fn is_learner(ops: &Ops) -> bool {
     members.get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner)
 }
 
-async fn run(ops: Ops, is_learner_now: Arc<AtomicBool>, has_leader: rt::watch::Sender<bool>, leader_timeout: Duration) {
+async fn run(ops: Ops, monitor: LeaderMonitor, has_leader: rt::watch::Sender<bool>, leader_timeout: Duration) {
     let mut status_watcher = ops.replica().watch_status();
     let mut leaderless_since = None;
     loop {
-        is_learner_now.store(is_learner(&ops), Ordering::Relaxed);
+        monitor.is_learner.store(is_learner(&ops), Ordering::Relaxed);
         let is_led = if ops.replica().live_leader().is_some() {
             leaderless_since = None;
+            monitor.has_had_leader.store(true, Ordering::Relaxed);
             true
         } else {
             rt::elapsed_since(*leaderless_since.get_or_insert_with(rt::now)) < leader_timeout

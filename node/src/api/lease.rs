@@ -20,7 +20,7 @@ use super::large_response::Reply;
 use super::response_stream::streamed;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
 use super::shutdown::TerminationSignal;
-use super::{ApiOptions, transport};
+use super::{ApiOptions, ClientKind, transport};
 use crate::auth::RequiredAccess;
 use crate::lease;
 use crate::metrics::RpcKind::{BidiStream, Unary};
@@ -116,7 +116,7 @@ impl LeaseService {
         let ops = self.context.ops();
         let tenants = ops.admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
-        let term = ops.lease_remaining(id, call.deadline).await?;
+        let term = self.context.unless_leaderless(call.client_kind, ops.lease_remaining(id, call.deadline)).await??;
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         if let Some(term) = term {
             response.ttl = term.remaining_s;
@@ -262,6 +262,7 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (call_record, _renewing_needs_nothing_more) = self.keep_alive.open_stream(&request).await?;
+        let client = ClientKind::of(request.metadata().as_ref());
         let mut renewals = KeepAliveRequests::new(request);
         let (context, rpc) = (self.context.clone(), self.keep_alive.clone());
         let mut stopping = self.stopping.clone();
@@ -277,7 +278,9 @@ impl Lease for LeaseService {
                     None => break,
                     Some(Ok(arrived)) => {
                         // It may wait for a leader.
-                        stopping.or_stopped(renewals.receive_during(renew(&context, &rpc, &arrived))).await
+                        let renewal = context.unless_leaderless(client, renew(&context, &rpc, &arrived));
+                        let renewal = async { renewal.await? };
+                        stopping.or_stopped(renewals.receive_during(renewal)).await
                     }
                     Some(Err(status)) => Err(status),
                 };

@@ -142,7 +142,7 @@ impl MaintenanceService {
             raft_applied_index: status.applied_index,
             errors,
             db_size_in_use: to_wire_bytes(usage.live_bytes.min(usage.total_bytes)),
-            is_learner: self.context.leader_monitor().is_learner(),
+            is_learner: ops.members().get(ops.member_id()).is_some_and(|member| member.is_learner()),
             storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: to_wire_bytes(ops.limits().quota_bytes_max),
             // Always empty, but clients of 3.6 expect the message.

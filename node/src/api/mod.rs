@@ -16,7 +16,8 @@
 //!   them.
 //! - No view of the engine is held across an await. Reads of many rows run in a pool (`ops::Ops::read`), and their
 //!   responses are encoded there.
-//! - A member that is damaged or behind passes calls to a healthy one (`proxy/`).
+//! - A member that is damaged or behind passes calls to a healthy one (`proxy/`). One that cannot serve rejects them
+//!   so that the client repeats them elsewhere (`client_kind.rs`).
 //! - Responses of streams are built when the client reads them, so slow clients use bounded memory.
 
 mod audit;
@@ -24,6 +25,7 @@ mod auditor;
 mod auth;
 mod authenticator;
 mod backup;
+mod client_kind;
 mod cluster;
 mod deferred_ranges;
 mod direct;
@@ -92,6 +94,8 @@ use tonic::service::Routes;
 
 pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use authenticator::FromGateway;
+pub use client_kind::ClientKind;
+pub use grpc_status::starting;
 pub use large_response::EncodedResponse;
 pub use pieces::PieceWriter;
 pub use proxy::InboundCalls;

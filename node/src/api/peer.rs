@@ -66,6 +66,10 @@ impl Peer for PeerService {
         let member = self.ops.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
         self.ops.peers().serving_followers().record_request(member);
+        // A removed member would wait in vain for the entry. It notices its removal only seconds later.
+        if self.ops.replica().is_leader() && !self.ops.replica().has_member(member) {
+            return Err(grpc_status::as_not_proposed(Status::failed_precondition(REMOVED)));
+        }
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
         let proposed = self

@@ -44,6 +44,7 @@ impl RpcContext {
         if call.request_bytes > self.ops().limits().request_bytes_max {
             return Err(grpc_status::request_too_large());
         }
+        self.reject_if_leaderless(call.client_kind).await?;
         command.caller = call.caller.to_wire();
         let tenants = match &command.request {
             Some(
@@ -104,7 +105,12 @@ impl RpcContext {
             self.ops().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
                 |error| {
                     self.raft_metrics().proposals_failed.inc();
-                    Status::from(error)
+                    match error {
+                        // A lock takes several writes, and an earlier one may have been executed.
+                        _ if call.class == RequestClass::Essential => Status::from(error),
+                        OpsError::NoLeader | OpsError::Removed => grpc_status::as_not_proposed(error.into()),
+                        _ => Status::from(error),
+                    }
                 },
             )?;
         if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
@@ -197,12 +203,11 @@ impl RpcContext {
 
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
-        rt::Trace::in_span(call.trace.as_ref(), "read index", self.ops().read_barrier(call.deadline)).await.map_err(
-            |error| {
-                self.raft_metrics().read_indexes_failed.inc();
-                Status::from(self.ops().count_rejection(error, call.class.priority()))
-            },
-        )?;
+        let barrier = self.unless_leaderless(call.client_kind, self.ops().read_barrier(call.deadline));
+        rt::Trace::in_span(call.trace.as_ref(), "read index", barrier).await?.map_err(|error| {
+            self.raft_metrics().read_indexes_failed.inc();
+            Status::from(self.ops().count_rejection(error, call.class.priority()))
+        })?;
         if !self.ops().auth_cache().is_enabled() {
             return Ok(());
         }

@@ -31,7 +31,7 @@ use super::deferred_ranges::LargeTxns;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::response_memory::BudgetUsedUp;
-use super::{ApiOptions, grpc_status, proxy, shutdown};
+use super::{ApiOptions, ClientKind, grpc_status, proxy};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use crate::ops::{Deadline, Ops};
@@ -316,7 +316,8 @@ impl RpcMethod {
         }
         self.record_request_bytes(call.request_bytes);
         let credentials = Credentials::from_request(metadata, extensions);
-        let checked = self.check_member_policy(learner_policy).await.and_then(|()| self.require_leader_now(metadata));
+        let checked = self.check_member_policy(learner_policy, call.client_kind).await;
+        let checked = checked.and_then(|()| self.require_leader_now(metadata));
         let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
             Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
             // Boxed, because its future is larger than all the rest of a call.
@@ -354,10 +355,7 @@ impl RpcMethod {
         let remote = proxy::client_address(extensions);
         let mut call_record = self.start(Subject::None, remote);
         let credentials = Credentials::from_request(metadata, extensions);
-        shutdown::delay_if_removed(self.context.ops()).await;
-        let admitted = self.check_member_policy(self.learner_policy).await.and_then(|()| {
-            if requires_leader(metadata) { self.context.inner.leader_monitor.require_leader() } else { Ok(()) }
-        });
+        let admitted = self.check_stream_policy(metadata).await;
         let identified = match admitted {
             Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, rt::now(), 0), &mut call_record).await,
             Err(status) => Err(status),
@@ -386,7 +384,11 @@ impl RpcMethod {
                 let deadline = if self.context.ops().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
                 authenticator.identify(&credentials, deadline).await.unwrap_or_default()
             }
-            RequiredRole::User | RequiredRole::Root => authenticator.identify(&credentials, call.deadline).await?,
+            RequiredRole::User | RequiredRole::Root => {
+                // A token may be newer than the state.
+                let identified = authenticator.identify(&credentials, call.deadline);
+                self.context.unless_leaderless(call.client_kind, identified).await??
+            }
         };
         call_record.caller = caller.clone();
         match self.required_role {
@@ -411,7 +413,8 @@ impl RpcMethod {
         self.call(&MetadataMap::new(), rt::now(), request_bytes)
     }
 
-    fn record_request_bytes(&self, bytes: usize) {
+    /// Counts a request.
+    pub fn record_request_bytes(&self, bytes: usize) {
         self.metrics.messages_received.inc();
         self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
     }
@@ -447,7 +450,8 @@ impl RpcMethod {
 
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
         let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
-        CallContext::new(rt::timeout_of(metadata.as_ref()), usual, received_at, request_bytes)
+        let call = CallContext::new(rt::timeout_of(metadata.as_ref()), usual, received_at, request_bytes);
+        CallContext { client_kind: ClientKind::of(metadata.as_ref()), ..call }
     }
 
     fn require_leader_now(&self, metadata: &MetadataMap) -> Result<(), Status> {

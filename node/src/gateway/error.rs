@@ -1,10 +1,10 @@
 //! Error responses to HTTP requests.
 //!
 //! The fields `error`, `code` and `message` of etcd up to 3.5 include those of 3.6 and later. Streams have their own
-//! format, also etcd's.
+//! format, also etcd's. `detail` is Holdfast's.
 
 use axum::response::{IntoResponse, Response};
-use holdfast_proto::metadata::RETRY_AFTER_MS;
+use holdfast_proto::metadata::{DETAIL, RETRY_AFTER_MS};
 use http::{StatusCode, header};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -15,12 +15,13 @@ use super::json::JsonError;
 pub struct HttpError {
     pub code: Code,
     pub message: String,
+    detail: Option<String>,
     retry_after_s: Option<u64>,
 }
 
 impl HttpError {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), retry_after_s: None }
+        Self { code, message: message.into(), detail: None, retry_after_s: None }
     }
 
     pub fn http_status(&self) -> StatusCode {
@@ -31,7 +32,8 @@ impl HttpError {
     pub fn into_http_response(self) -> Response {
         // To keep etcd's field order.
         let message = json!(self.message);
-        let body = format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code as i32);
+        let detail = self.detail.as_ref().map(|detail| format!(r#","detail":{}"#, json!(detail))).unwrap_or_default();
+        let body = format!(r#"{{"error":{message},"code":{},"message":{message}{detail}}}"#, self.code as i32);
         let retry_after = self.retry_after_s.map(|seconds| [(header::RETRY_AFTER, seconds)]);
         (self.http_status(), retry_after, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
@@ -53,6 +55,7 @@ impl From<Status> for HttpError {
     fn from(status: Status) -> Self {
         let retry_after_ms = status.metadata().get(RETRY_AFTER_MS).and_then(|ms| ms.to_str().ok()?.parse().ok());
         Self {
+            detail: status.metadata().get(DETAIL).and_then(|detail| detail.to_str().ok()).map(str::to_owned),
             retry_after_s: retry_after_ms.map(|ms: u64| ms.div_ceil(1000)),
             ..Self::new(status.code(), status.message())
         }

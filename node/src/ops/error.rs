@@ -43,6 +43,7 @@ pub enum OpsError {
     Read(#[from] ReadError),
     #[error(transparent)]
     Member(#[from] MemberChangeError),
+    /// Not executed.
     #[error("member removed from cluster")]
     Removed,
     #[error("member stopping: {0}")]

@@ -12,7 +12,7 @@ use crate::raft::MemberList;
 use crate::{rt, state};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// For this long after the start, requests wait: most members join at once, and etcd's clients repeat no write.
+/// For this long after the start, requests wait: most members join at once, and many clients repeat no write.
 const HOLD_TIME: Duration = Duration::from_secs(5);
 
 impl Ops {
@@ -35,9 +35,13 @@ impl Ops {
         !has_joined
     }
 
-    /// Delays a request while this member is joining, in its first seconds only.
-    pub async fn hold_while_joining(&self) {
-        while self.is_joining() && self.lease_now() < HOLD_TIME {
+    /// Delays a request while this member is joining, in its first seconds only, and by `hold_max` at most.
+    pub async fn hold_while_joining(&self, hold_max: Duration) {
+        if !self.is_joining() {
+            return;
+        }
+        let end = HOLD_TIME.min(self.lease_now().saturating_add(hold_max));
+        while self.is_joining() && self.lease_now() < end {
             // Boxed, because the future of every call contains this one.
             Box::pin(rt::sleep(POLL_INTERVAL)).await;
         }

@@ -57,6 +57,11 @@ impl Ops {
         self.replica().live_leader().is_some_and(|leader| leader != self.member_id() && is_unreachable(leader))
     }
 
+    /// Whether a call that needs the leader can reach one, directly or through an upstream.
+    pub fn can_reach_leader(&self) -> bool {
+        (self.replica().live_leader().is_some() && !self.is_cut_off_from_leader()) || self.has_upstream()
+    }
+
     /// Resolves when another leader is known.
     async fn wait_until_replaced(&self, leader: MemberId) {
         let mut status_watcher = self.replica().watch_status();

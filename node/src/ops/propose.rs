@@ -25,7 +25,7 @@ use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use holdfast_proto::log::Batch;
-use holdfast_proto::metadata::NOT_PROPOSED;
+use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED};
 use holdfast_proto::peer;
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
@@ -40,7 +40,7 @@ use super::{Deadline, Ops, OpsError, WriteDeadlines};
 use crate::admission::BATCHES_IN_FLIGHT_MIN;
 use crate::apply::{PartOutcome, PendingPart};
 use crate::env::{mutant_active, sometimes};
-use crate::raft::{AdmissionMode, EncodedBatch, Leadership, WriteError};
+use crate::raft::{AdmissionMode, EncodedBatch, Leadership, REMOVED, WriteError};
 use crate::rt;
 use crate::types::MemberId;
 
@@ -117,6 +117,8 @@ async fn propose_batch(ops: &Ops, lane: Lane, mut units: Vec<PendingProposal>) {
         let Some(deadline) = latest_deadline(&units) else { return };
         let result = if now.is_leader {
             write_as_leader(ops, lane, &units, now.term, deadline).await
+        } else if ops.is_removed() {
+            return answer(ops, units, Err(OpsError::Removed));
         } else if ops.is_cut_off_from_leader() {
             return answer(ops, units, Err(OpsError::NoLeader));
         } else if let Some(leader) = now.leader {
@@ -219,6 +221,7 @@ fn copy_error(error: &OpsError) -> OpsError {
         OpsError::NoLeader => OpsError::NoLeader,
         OpsError::NotLeader { leader } => OpsError::NotLeader { leader: *leader },
         OpsError::Overloaded => OpsError::Overloaded,
+        OpsError::Removed => OpsError::Removed,
         OpsError::NoSpace { disks } => OpsError::NoSpace { disks: disks.clone() },
         OpsError::DeadlineExceeded => OpsError::DeadlineExceeded,
         OpsError::Stopped(reason) => OpsError::Stopped(reason.clone()),
@@ -443,10 +446,11 @@ pub const NO_SPACE: &str = "no-space";
 fn forward_error(status: &Status) -> OpsError {
     if let Some(reason) = status.metadata().get(NOT_PROPOSED) {
         return match status.code() {
-            // After etcd's text, the leader's status names the disks.
             _ if reason == NO_SPACE => {
-                OpsError::NoSpace { disks: status.message().splitn(4, ": ").nth(3).unwrap_or_default().to_owned() }
+                let disks = status.metadata().get(DETAIL).and_then(|disks| disks.to_str().ok());
+                OpsError::NoSpace { disks: disks.unwrap_or_default().to_owned() }
             }
+            _ if status.message() == REMOVED => OpsError::Removed,
             Code::ResourceExhausted => OpsError::Overloaded,
             _ => OpsError::NotLeader { leader: None },
         };

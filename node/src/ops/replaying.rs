@@ -21,7 +21,7 @@ use crate::storage::{Column, Store};
 use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// For this long after the start, requests wait: most replays are shorter, and etcd's clients repeat no write.
+/// For this long after the start, requests wait: most replays are shorter, and many clients repeat no write.
 const HOLD_TIME: Duration = Duration::from_secs(5);
 /// The wait of later requests. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
@@ -61,13 +61,14 @@ impl Ops {
         (awaits_leader || status.applied_index < status.committed_index) && !self.is_apply_blocked()
     }
 
-    /// Delays a request until the replay ends. One that `may_be_proxied` waits only until there is an upstream.
-    pub async fn hold_while_replaying(&self, may_be_proxied: bool) {
+    /// Delays a request until the replay ends, by `hold_max` at most. One that `may_be_proxied` waits only until there
+    /// is an upstream.
+    pub async fn hold_while_replaying(&self, may_be_proxied: bool, hold_max: Duration) {
         if !self.is_replaying() {
             return;
         }
         let left = HOLD_TIME.saturating_sub(rt::elapsed_since(self.inner.log_replay.started_at));
-        let end = Deadline::after(left.max(HOLD_TIME_MIN));
+        let end = Deadline::after(left.max(HOLD_TIME_MIN).min(hold_max));
         while self.is_replaying() && !end.is_expired() && !(may_be_proxied && self.has_upstream()) {
             // Boxed, because the future of every call contains this one.
             Box::pin(rt::sleep(POLL_INTERVAL)).await;

@@ -44,9 +44,9 @@ impl MemberEntry {
         !self.is_voter && self.member.is_pending_voter
     }
 
-    /// A learner that rejects most requests of clients: any but a read replica.
+    /// A learner that rejects most requests of clients: any but a read replica or a standby.
     pub fn is_plain_learner(&self) -> bool {
-        self.is_learner() && self.member.role != MemberRole::ReadReplica
+        self.is_learner() && !matches!(self.member.role, MemberRole::ReadReplica | MemberRole::Standby)
     }
 
     pub fn is_witness(&self) -> bool {

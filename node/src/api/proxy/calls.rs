@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb::TxnRequest;
+use holdfast_proto::metadata::NOT_PROPOSED;
 use http::{Request, Response};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -20,7 +21,7 @@ use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
 use crate::api::response_stream::trailers;
 use crate::api::rpc::RequestHead;
-use crate::api::{grpc_status, message_bytes_max, txn_shape};
+use crate::api::{ClientKind, grpc_status, message_bytes_max, txn_shape};
 use crate::env::{mutant_active, sometimes};
 use crate::rt;
 use crate::state::validate;
@@ -55,6 +56,7 @@ impl LocalServices {
 struct UnaryCall {
     kind: MethodKind,
     needs_keys: bool,
+    client: ClientKind,
     request: ReplayableRequest,
 }
 
@@ -67,6 +69,12 @@ impl UnaryCall {
             MethodKind::Txn if txn().is_some_and(|txn| validate::is_read_only(&txn)) => true,
             MethodKind::Txn | MethodKind::Write | MethodKind::Compound => mutant_active!(ProxiedWriteRepeated),
         }
+    }
+
+    fn is_unexecuted_write(&self, response: &Response<Body>) -> bool {
+        let is_unexecuted = response.headers().contains_key(NOT_PROPOSED)
+            || (self.kind != MethodKind::Compound && has_failed_there(response));
+        is_unexecuted && !self.is_read()
     }
 
     /// Resolves after `event`, but only for a read.
@@ -90,12 +98,12 @@ impl Proxy {
                 return Box::pin(Arc::clone(&self).open_stream(request, local.router.clone()).map(Ok));
             }
             let Some(kind) = methods::kind_of(request.uri().path()) else { return local.router.handle(request) };
-            let needs_keys = methods::needs_keys(request.uri().path());
+            let (needs_keys, client) = (methods::needs_keys(request.uri().path()), ClientKind::of(request.headers()));
             let (proxy, local) = (Arc::clone(&self), Arc::clone(&local));
             Box::pin(async move {
                 let call = match ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await
                 {
-                    Ok(request) => UnaryCall { kind, needs_keys, request },
+                    Ok(request) => UnaryCall { kind, needs_keys, client, request },
                     Err(invalid) => return local.router.handle(invalid).await,
                 };
                 let (path, parts_max) = (call.request.uri.path(), proxy.context.ops().limits().request_parts_max());
@@ -103,7 +111,11 @@ impl Proxy {
                     proxy.metrics.unreadable.inc();
                     return Ok(status.into_http());
                 }
-                Ok(proxy.answer(&call, &local).await)
+                let mut response = proxy.answer(&call, &local).await;
+                if call.is_unexecuted_write(&response) {
+                    client.make_repeatable(response.headers_mut());
+                }
+                Ok(response)
             })
         })
     }
@@ -111,7 +123,7 @@ impl Proxy {
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
     async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
         let ops = self.context.ops();
-        ops.hold_while_replaying(true).await;
+        ops.hold_while_replaying(true, call.client.hold_max()).await;
         if ops.is_degraded() {
             if let Some(response) = Box::pin(self.try_upstreams(call)).await {
                 return response;
@@ -148,7 +160,7 @@ impl Proxy {
     /// anyway, and `watch/relay.rs` moves watches.
     async fn open_stream(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
         let ops = self.context.ops();
-        ops.hold_while_replaying(true).await;
+        ops.hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
         let is_replaying = ops.is_replaying();
         if (is_replaying || request.uri().path() == KEEP_ALIVE)
             && let Some(&upstream) = ops.upstreams().await.first()

@@ -36,7 +36,7 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::rpc::{CallContext, RpcContext};
 use super::shutdown::TerminationSignal;
-use super::{ApiOptions, grpc_status};
+use super::{ApiOptions, ClientKind, grpc_status};
 use crate::auth::{Caller, RequiredAccess};
 use crate::lock::key;
 use crate::ops::{Deadline, LockWait, LockWaiter};
@@ -128,6 +128,9 @@ impl LockRecipe {
         let Some(permit) = self.waiters.admit(call.caller.name()) else {
             return Err(self.context.ops().reject_by_overload(call.class.priority()).into());
         };
+        self.context.reject_if_leaderless(call.client_kind).await?;
+        // From its first write on, the call must not be rejected as if it had done nothing.
+        let call = CallContext { client_kind: ClientKind::Other, ..call };
         let ((answer, mut answered), deadline) = (oneshot::channel(), candidate.deadline);
         rt::spawn(Arc::clone(self).run(candidate, call, permit, answer));
         tokio::select! {

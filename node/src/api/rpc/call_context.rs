@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::RequiredRole;
 use super::idempotency::KeyedCall;
+use crate::api::ClientKind;
 use crate::auth::Caller;
 use crate::ops::{Deadline, Requester};
 use crate::rt;
@@ -19,6 +20,7 @@ const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone, Debug)]
 pub struct CallContext {
     pub caller: Caller,
+    pub client_kind: ClientKind,
     /// Checked again after a read barrier.
     pub required_role: RequiredRole,
     pub deadline: Deadline,
@@ -48,6 +50,7 @@ impl CallContext {
         let start = if client_timeout.is_some() { received_at } else { rt::now() };
         Self {
             caller: Caller::Anonymous,
+            client_kind: ClientKind::Other,
             required_role: RequiredRole::Nothing,
             deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
             has_client_deadline: client_timeout.is_some(),

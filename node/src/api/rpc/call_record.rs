@@ -61,16 +61,16 @@ impl CallRecord {
     /// Logs client errors at debug level, errors of this member at error level. Rate-limited, as clients retry.
     fn log(&self, status: &Status) {
         let (context, request_id) = (&self.rpc.context.inner, self.id);
-        let (code, reason) = (status.code(), status.message());
+        let code = status.code();
         let is_unreadable = transport::is_unreadable(status);
         if is_unreadable {
             context.grpc_metrics.unreadable.inc();
         }
         // etcd's lock and election recipes reject requests with `Unknown`, so it is no error of this member.
         if is_unreadable || !matches!(code, Code::Internal | Code::DataLoss) {
-            tracing::debug!(request_id, ?code, reason, "request rejected");
+            tracing::debug!(request_id, ?code, reason = grpc_status::full_text(status), "request rejected");
         } else if let Some(suppressed) = context.failure_log_limit.admit(rt::now()) {
-            tracing::error!(request_id, ?code, reason, suppressed, "request failed");
+            tracing::error!(request_id, ?code, reason = grpc_status::full_text(status), suppressed, "request failed");
         }
     }
 

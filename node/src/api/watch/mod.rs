@@ -10,6 +10,7 @@
 
 mod memory;
 mod relay;
+mod requests;
 mod session;
 
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, TryStreamExt as _};
 use holdfast_proto::etcdserverpb::watch_server::Watch;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use parking_lot::Mutex;
@@ -26,10 +27,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::memory::{WatcherMemory, response_bytes};
 use self::relay::{Relay, Relayed};
+use self::requests::Requests;
 use self::session::{Session, SessionStep};
 use super::proxy::{Proxy, ProxyClient};
 use super::response_stream::streamed;
-use super::rpc::{RequiredRole, RpcContext, RpcMethod};
+use super::rpc::{RequiredRole, RpcContext, RpcMethod, requires_leader};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status, transport};
 use crate::env::sometimes;
@@ -76,7 +78,8 @@ impl Watch for WatchService {
             let memory = Arc::clone(&watcher_memory);
             move |request| memory.lock().record_request(request)
         });
-        let requests = requests.map_err(transport::with_grpc_go_text).boxed();
+        let requests = Requests::new(requests.map_err(transport::with_grpc_go_text));
+        let requires_leader = requires_leader(&metadata);
         let mut stream = ClientStream {
             session: Session::new(self, stream_caller, &metadata, requests),
             client: self.proxy.client(metadata.as_ref(), &extensions),
@@ -104,8 +107,19 @@ impl Watch for WatchService {
             // A client that disconnects is not an error.
             let is_hung_up = failed.code() == tonic::Code::Cancelled;
             call_record.finish((!is_hung_up).then_some(&failed));
-            yield Err(failed);
+            yield Err(as_resumable(failed, requires_leader));
         }))
+    }
+}
+
+/// Replaces passing errors after which etcd's Go client would end its watches for good.
+fn as_resumable(status: Status, requires_leader: bool) -> Status {
+    if grpc_status::is_overloaded(&status) {
+        grpc_status::lagging()
+    } else if !requires_leader && status.message() == grpc_status::no_leader().message() {
+        grpc_status::leaderless()
+    } else {
+        status
     }
 }
 

@@ -26,7 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::WatchService;
-use super::session::{Requests, Session, SessionStep};
+use super::requests::Requests;
+use super::session::{Session, SessionStep};
 use crate::api::grpc_status;
 use crate::api::proxy::ProxyClient;
 use crate::api::response_stream::streamed;
@@ -78,10 +79,8 @@ impl Relay {
 
 /// Takes a request only when it can be sent, so that dropping this future loses none.
 async fn forward(from_client: &mut Requests, to_upstream: &mpsc::Sender<Sent>) -> Result<(), Status> {
-    while let Ok(permit) = to_upstream.reserve().await
-        && let Some(request) = from_client.next().await
-    {
-        permit.send(Sent::Request(request?));
+    while let Ok(permit) = to_upstream.reserve().await {
+        permit.send(Sent::Request(from_client.next().await?.request));
     }
     Ok(())
 }
@@ -101,7 +100,7 @@ impl proxy_server::Proxy for WatchService {
             return Err(Status::invalid_argument("holdfast: proxied watch without a position"));
         };
         let (end, mut ended) = oneshot::channel();
-        let mut session = Session::new(self, stream_caller, &metadata, client_requests(messages, end).boxed());
+        let mut session = Session::new(self, stream_caller, &metadata, Requests::new(client_requests(messages, end)));
         session.resume(&position);
         let mut stopping = self.stopping.clone();
         let steps = async_stream::stream! {

@@ -4,25 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use holdfast_proto::peer::WatchPosition;
 use holdfast_proto::v1::switch::Feature;
 use prost::Message;
 use tokio::sync::Notify;
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tonic::{Code, Status};
 
 use super::WatchService;
+use super::requests::{NextRequest, Requests};
 use crate::api::grpc_status;
 use crate::api::leader_monitor::LeaderMonitor;
 use crate::api::rpc::{RpcContext, RpcMethod, StreamCaller, requires_leader};
 use crate::auth::{self, Caller, KeyRequest};
-use crate::ops::{Deadline, Requester};
+use crate::ops::Deadline;
 use crate::rt;
-use crate::types::{KeyRange, Priority, RequestClass, Revision};
+use crate::types::{KeyRange, Priority, Revision};
 use crate::watch::{Step, StreamOptions, WatchError, WatchId, WatchStream, watched_range};
 
 /// Progress notices are spread over this fraction of the interval.
@@ -33,9 +33,6 @@ const CHECKS_BETWEEN_YIELDS: usize = 100;
 const RECENT_REVISIONS: i64 = 1000;
 /// A stalled member waits this long for a step, after which the stream could move to an upstream.
 const STALLED_STEP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The inputs of a session. They never end: a client that has closed its side may still receive.
-pub(super) type Requests = BoxStream<'static, Result<WatchRequest, Status>>;
 
 /// Watchers that have lost their permission, each with its cancellation. `None` if the last step has canceled it.
 type Revoked = BTreeMap<i64, Option<WatchResponse>>;
@@ -90,7 +87,7 @@ impl Session {
         let options = StreamOptions::new(context.ops().limits(), with_jitter(service.progress_interval));
         Self {
             context: context.clone(),
-            requests: requests.chain(futures::stream::pending()).boxed(),
+            requests,
             rpc: service.watch.clone(),
             epoch: service.epoch,
             stream_caller,
@@ -112,7 +109,7 @@ impl Session {
                 return Ok(SessionStep::Damaged(grpc_status::state_corrupt()));
             }
             // So that watchers can be created and canceled on a busy stream.
-            if let Some(request) = self.requests.next().now_or_never().flatten() {
+            if let Some(request) = self.requests.next().now_or_never() {
                 break self.handle(request?).await?;
             }
             if let Some(revoked) = self.recheck_access().await? {
@@ -129,7 +126,7 @@ impl Session {
             let request = tokio::select! {
                 biased;
                 () = wait_leader_lost(self.leader_monitor.as_mut()) => return Err(grpc_status::no_leader()),
-                Some(request) = self.requests.next() => request?,
+                request = self.requests.next() => request?,
                 () = self.woken.notified() => continue,
                 _ = &mut interrupt => return Ok(SessionStep::Interrupted),
                 () = alarm => continue,
@@ -199,27 +196,37 @@ impl Session {
         })
     }
 
-    async fn handle(&mut self, request: WatchRequest) -> Result<Vec<WatchResponse>, Status> {
-        let call = self.rpc.stream_call(request.encoded_len());
+    async fn handle(
+        &mut self,
+        NextRequest { request, was_delayed }: NextRequest,
+    ) -> Result<Vec<WatchResponse>, Status> {
+        if !was_delayed {
+            self.rpc.record_request_bytes(request.encoded_len());
+        }
+        let deadline = Deadline::after_ms(self.context.ops().limits().request_deadline_ms);
         let keys = match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) => Some(watched_range(create)),
             Some(RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_)) | None => None,
         };
         let permitted = match &keys {
-            Some(keys) => {
-                self.stream_caller.authorize(&auth::required_access(KeyRequest::Watch(keys)), call.deadline).await
-            }
+            Some(keys) => self.stream_caller.authorize(&auth::required_access(KeyRequest::Watch(keys)), deadline).await,
             None => Ok(Caller::Anonymous),
         };
-        let permitted = permitted.and_then(|caller| self.admit(&request, &caller).map(|()| caller));
+        let permitted =
+            permitted.and_then(|caller| Ok((if was_delayed { None } else { self.admit(&request, &caller)? }, caller)));
         let engine = self.context.ops().store().engine();
         let now = rt::elapsed_since(self.epoch);
-        let watchers = self.watchers();
         let caller = match permitted {
-            Ok(caller) => caller,
-            Err(rejected) => return Ok(vec![watchers.reject(&go_status_text(&rejected), &engine)?]),
+            Ok((None, caller)) => caller,
+            Ok((Some(delay), _)) => {
+                self.requests.delay(request, delay);
+                return Ok(Vec::new());
+            }
+            // Clients resume a stream, but not a canceled watcher.
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) => return Err(status),
+            Err(rejected) => return Ok(vec![self.watchers().reject(&go_status_text(&rejected), &engine)?]),
         };
-        let reply: Result<_, WatchError> = watchers.handle(request, &engine, now);
+        let reply: Result<_, WatchError> = self.watchers().handle(request, &engine, now);
         let reply = reply?;
         if let (Some(keys), Some(created)) = (keys, reply.as_ref().filter(|reply| reply.created && !reply.canceled)) {
             self.authorized_watches.insert(created.watch_id, AuthorizedWatch { keys, caller });
@@ -227,18 +234,17 @@ impl Session {
         Ok(reply.into_iter().collect())
     }
 
-    /// Applies switches and limits to a new watcher.
-    fn admit(&self, request: &WatchRequest, caller: &Caller) -> Result<(), Status> {
-        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(()) };
+    /// Applies switches and limits to a new watcher. Returns how long a limit delays it.
+    fn admit(&self, request: &WatchRequest, caller: &Caller) -> Result<Option<Duration>, Status> {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
         let ops = self.context.ops();
         if let Some(switch) = ops.switched_off(Feature::WatchHistory)
             && (1..ops.revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
         {
             return Err(ops.reject_by_switch(&switch, Priority::P2).into());
         }
-        let requester = Requester { caller, class: RequestClass::Data(Priority::P1), request_bytes: 0 };
-        ops.admit_tenants(requester, || auth::required_access(KeyRequest::Watch(&watched_range(create))))?;
-        Ok(())
+        let tenants = ops.find_tenants(caller, || auth::required_access(KeyRequest::Watch(&watched_range(create))));
+        Ok(tenants.map_err(|error| ops.count_rejection(error, Priority::P1))?.reserve())
     }
 
     /// Cancels watchers that lost read permission. Events after the change have not been sent yet.

@@ -15,9 +15,10 @@ use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use super::router::{SwappableRouter, reject, reject_early_request, starting_status};
+use super::router::{SwappableRouter, reject, reject_early_request};
 use super::status::StartupStatus;
 use crate::admin;
+use crate::api::ClientKind;
 use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 
@@ -84,13 +85,14 @@ async fn wait_until_open(
     match rt::timeout(wait_limit(&request), open(opened)).await {
         Ok(Some(routes)) => routes.handle(request.map(tonic::body::Body::new)).await.into_response(),
         // The node is not open in time, or failed to start.
-        Ok(None) | Err(_) => reject(&request, &status),
+        Ok(None) | Err(_) => reject(&request, &status, status.rejection()),
     }
 }
 
 fn wait_limit(request: &HttpRequest) -> Duration {
     let client_timeout = rt::timeout_of(request.headers());
-    client_timeout.map_or(STARTUP_WAIT_MAX, |requested| (requested / STARTUP_WAIT_DIVISOR).min(STARTUP_WAIT_MAX))
+    let wait_max = STARTUP_WAIT_MAX.min(ClientKind::of(request.headers()).hold_max());
+    client_timeout.map_or(wait_max, |requested| (requested / STARTUP_WAIT_DIVISOR).min(wait_max))
 }
 
 /// Resolves when the node is open, or to `None` if startup failed.
@@ -125,7 +127,7 @@ impl Health for StartupHealth {
         let answers = async_stream::stream! {
             yield Ok(not_serving());
             let _now_or_never = open(opened).await;
-            yield Err(starting_status());
+            yield Err(StartupStatus::default().rejection());
         };
         Ok(Response::new(Box::pin(answers)))
     }
@@ -180,7 +182,7 @@ mod tests {
         let (response, took) = rejection("/etcdserverpb.KV/Put", &[grpc, ("grpc-timeout", "1S")]).await;
         assert!(took >= Duration::from_millis(190) && took < Duration::from_millis(600), "{took:?}");
         assert_eq!(response.headers()["grpc-status"], "14");
-        assert!(response.headers()["grpc-message"].to_str().unwrap().starts_with("etcdserver:%20no%20leader"));
+        assert_eq!(response.headers()["grpc-message"], "etcdserver:%20no%20leader");
         // etcd's Go client repeats a write only after this text.
         let go = ("user-agent", "grpc-go/1.26.0");
         let (response, _) = rejection("/etcdserverpb.KV/Put", &[grpc, go, ("grpc-timeout", "100m")]).await;

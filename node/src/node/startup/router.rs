@@ -12,14 +12,12 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::status::StartupStatus;
+use crate::api::ClientKind;
 use crate::gateway;
 use crate::node::identity::NodeIdentity;
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, STARTING_STATE};
 use crate::rt;
 use crate::types::MemberId;
-
-/// The only text after which etcd's Go client repeats a write on the next endpoint.
-const NO_CONNECTION: &str = "there is no connection available";
 
 /// A router whose routes can be replaced while it is served. Cheap to clone.
 #[derive(Clone)]
@@ -62,19 +60,18 @@ pub fn bootstrap_peer_routes(
 
 /// Rejects any request.
 pub async fn reject_early_request(request: HttpRequest) -> HttpResponse {
-    reject(&request, &StartupStatus::default())
+    reject(&request, &StartupStatus::default(), starting_status())
 }
 
 /// Rejects a request in the format of its protocol: gRPC, JSON or text.
-pub fn reject(request: &HttpRequest, status: &StartupStatus) -> HttpResponse {
-    let unavailable = || Status::unavailable(status.message());
+pub fn reject(request: &HttpRequest, status: &StartupStatus, rejection: Status) -> HttpResponse {
     if rt::is_grpc(request.headers()) {
-        let user_agent = request.headers().get(http::header::USER_AGENT);
-        let is_go = user_agent.is_some_and(|agent| agent.as_bytes().starts_with(b"grpc-go/"));
-        return if is_go { Status::unavailable(NO_CONNECTION) } else { unavailable() }.into_http();
+        let mut response: HttpResponse = rejection.into_http();
+        ClientKind::of(request.headers()).make_repeatable(response.headers_mut());
+        return response;
     }
     if gateway::is_for(request.uri().path()) {
-        return gateway::reject(unavailable());
+        return gateway::reject(rejection);
     }
     (http::StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", status.message())).into_response()
 }

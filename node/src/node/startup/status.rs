@@ -4,7 +4,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use tonic::Status;
 
+use crate::api;
 use crate::raft::STARTING;
 
 /// Cheap to clone; clones share it.
@@ -36,7 +38,12 @@ impl StartupStatus {
         self.set(STARTING.to_owned());
     }
 
-    /// Begins like etcd's error, so that clients repeat the request on another member.
+    /// etcd's error, so that clients repeat the request on another member.
+    pub fn rejection(&self) -> Status {
+        api::starting(self.step.read().trim_start_matches("no leader: "))
+    }
+
+    /// The same with its detail, for probes and for other members.
     pub fn message(&self) -> String {
         format!("etcdserver: {}", self.step.read())
     }
