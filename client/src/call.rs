@@ -64,6 +64,7 @@ answers!(
     pb::StatusResponse,
     pb::DefragmentResponse,
     pb::HashKvResponse,
+    pb::HashResponse,
     pb::MoveLeaderResponse,
     pb::AuthEnableResponse,
     pb::AuthDisableResponse,

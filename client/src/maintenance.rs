@@ -8,7 +8,7 @@ use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse,
-    MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+    HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
 
 use crate::call::Route;
@@ -29,14 +29,24 @@ impl Client {
         self.unary(route, StatusRequest {}, send).await
     }
 
-    /// The hash of the history up to `revision` (0: now) on the member at `endpoint`. Members with the same revision
-    /// and compaction revision must have the same hash.
+    /// The hash of the keys at `revision` (0: now) on the member at `endpoint`. Members must have the same hash for the
+    /// same revision.
     ///
     /// # Errors
     /// Rejected for a compacted or future revision.
     pub async fn hash_kv(&self, endpoint: &str, revision: i64) -> Result<HashKvResponse, Error> {
         let send = |channel, request| async move { MaintenanceClient::new(channel).hash_kv(request).await };
         self.unary(Route::at(RequestKind::Read, endpoint), HashKvRequest { revision }, send).await
+    }
+
+    /// The hash of all history on the member at `endpoint`. Members with the same revision and compaction revision must
+    /// have the same hash.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if it cannot be reached.
+    pub async fn hash(&self, endpoint: &str) -> Result<HashResponse, Error> {
+        let send = |channel, request| async move { MaintenanceClient::new(channel).hash(request).await };
+        self.unary(Route::at(RequestKind::Read, endpoint), HashRequest {}, send).await
     }
 
     /// Defragments the member at `endpoint`: returns free space to the file system.

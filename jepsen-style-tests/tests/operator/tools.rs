@@ -123,3 +123,21 @@ pub async fn starting_member_is_skipped() {
         assert!(begun.elapsed() < Duration::from_secs(4), "the put took {:?}", begun.elapsed());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hash_of_a_revision_survives_its_compaction() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let (client, endpoint) = (cluster.client(), cluster.endpoint(0));
+    for (key, value) in [("a", "1"), ("b", "1"), ("a", "2")] {
+        client.put(key, value).await.expect("a write");
+    }
+    let revision = client.delete("b").await.expect("a deletion").header.expect("a header").revision;
+    client.put("a", "3").await.expect("a later write");
+    let hash = async |revision| client.hash_kv(&endpoint, revision).await.expect("a hash").hash;
+    let before = hash(revision).await;
+    assert!(before != hash(revision - 1).await && before != hash(revision + 1).await);
+    for compacted in [revision - 1, revision] {
+        client.compact(compacted).physical().await.expect("a compaction");
+        assert_eq!(hash(revision).await, before, "after the compaction of {compacted}");
+    }
+}

@@ -23,7 +23,7 @@ use super::snapshot_resume::{KeptSnapshots, Resume};
 use super::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION, grpc_status, snapshot_stream};
 use crate::backup::STORAGE_VERSION;
 use crate::metrics::RpcKind::{ServerStream, Unary};
-use crate::mvcc::{HashPass, HashStep, KvHash};
+use crate::mvcc::{HashPass, HashScope, HashStep, KvHash};
 use crate::ops::{NodeState, OpsError, SpaceLevel};
 use crate::raft::MemberChangeError;
 use crate::rt;
@@ -165,12 +165,13 @@ impl MaintenanceService {
 
     /// Hashes the whole history: members need not be equal in anything else.
     async fn answer_hash(&self, call: CallContext) -> Result<HashResponse, Status> {
-        let found = self.hash_history(Revision(0), call).await?;
+        let found = self.hash_rows(HashScope::History, Revision(0), call).await?;
         Ok(HashResponse { header: Some(self.context.ops().header_at(found.hash_revision)), hash: found.hash })
     }
 
+    /// Hashes the keys at a revision, so that the result is the same before and after its compaction.
     async fn answer_hash_kv(&self, request: HashKvRequest, call: CallContext) -> Result<HashKvResponse, Status> {
-        let found = self.hash_history(Revision(request.revision), call).await?;
+        let found = self.hash_rows(HashScope::Keys, Revision(request.revision), call).await?;
         // etcd reports -1 if history was never compacted.
         let compact_revision = if found.compact_revision.0 == 0 { -1 } else { found.compact_revision.0 };
         Ok(HashKvResponse {
@@ -181,16 +182,16 @@ impl MaintenanceService {
         })
     }
 
-    async fn hash_history(&self, at: Revision, call: CallContext) -> Result<KvHash, Status> {
+    async fn hash_rows(&self, scope: HashScope, at: Revision, call: CallContext) -> Result<KvHash, Status> {
         let started = rt::now();
-        let hashed = self.hash_in_steps(at, call).await;
+        let hashed = self.hash_in_steps(scope, at, call).await;
         self.context.ops().state_metrics().hashing.observe(rt::elapsed_since(started).as_secs_f64());
         hashed
     }
 
-    async fn hash_in_steps(&self, at: Revision, call: CallContext) -> Result<KvHash, Status> {
+    async fn hash_in_steps(&self, scope: HashScope, at: Revision, call: CallContext) -> Result<KvHash, Status> {
         let store = self.context.ops().store();
-        let mut pass = HashPass::begin(&*store.engine().view(), at)?;
+        let mut pass = HashPass::begin_over(scope, &*store.engine().view(), at)?;
         loop {
             // Continues in the new state if a snapshot replaced the old one.
             let store = Arc::clone(store);

@@ -1,4 +1,5 @@
-//! HashKV: a hash of the history readable at a revision.
+//! Hashes of the history up to a revision (`Hash`), and of the keys that exist at it (`HashKV`). Only the second stays
+//! the same through compactions.
 //!
 //! Must not depend on the progress of GC, because members compare it: compacted rows are skipped even if they are still
 //! on disk. One pass over Versions suffices, because the next row of a key shows whether the current one is needed.
@@ -21,11 +22,11 @@ use super::step_budget::StepBudget;
 use crate::storage::{Column, Scan, View, try_scan};
 use crate::types::Revision;
 
-/// Equal on two members exactly if their histories are equal.
+/// Equal on two members exactly if the hashed rows are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvHash {
     pub hash: u32,
-    /// The last compaction, 0 if none. Compare only hashes with the same one.
+    /// The last compaction, 0 if none. Compare only hashes of the history with the same one.
     pub compact_revision: Revision,
     pub hash_revision: Revision,
 }
@@ -36,9 +37,18 @@ pub enum HashStep {
     Done(KvHash),
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashScope {
+    /// All rows that are not compacted.
+    History,
+    /// The last row of each key that exists at the revision.
+    Keys,
+}
+
 /// Keeps a few rows in memory.
 #[derive(Debug)]
 pub struct HashPass {
+    scope: HashScope,
     /// 0 for the newest revision.
     requested: Revision,
     at: Revision,
@@ -58,19 +68,24 @@ struct PendingRow {
 }
 
 impl HashPass {
-    /// `requested` 0 means the newest revision. The pass begins again after each compaction.
+    /// A pass over the history.
     pub fn begin(view: &dyn View, requested: Revision) -> Result<Self, ReadError> {
+        Self::begin_over(HashScope::History, view, requested)
+    }
+
+    /// `requested` 0 means the newest revision. The pass begins again after each compaction.
+    pub fn begin_over(scope: HashScope, view: &dyn View, requested: Revision) -> Result<Self, ReadError> {
         let bounds = RevisionBounds::load(view)?;
         let at = if bounds.resolve(requested)? == AsOf::Newest { bounds.revision } else { requested };
         let hasher = crc32fast::Hasher::new();
-        Ok(Self { requested, at, compacted: bounds.oldest(), hasher, next: Vec::new(), pending: None })
+        Ok(Self { scope, requested, at, compacted: bounds.oldest(), hasher, next: Vec::new(), pending: None })
     }
 
     /// `view` must not be older than that of the previous step.
     pub fn step(&mut self, view: &dyn View, rows_max: usize) -> Result<HashStep, ReadError> {
         assert!(rows_max > 0, "a step of no rows would never end");
         if RevisionBounds::load(view)?.oldest() != self.compacted {
-            *self = Self::begin(view, self.requested)?;
+            *self = Self::begin_over(self.scope, view, self.requested)?;
         }
         if let Some(pending) = &self.pending
             && is_collected(view, &pending.row_key, &pending.row, self.compacted)?
@@ -109,12 +124,16 @@ impl HashPass {
         Ok(())
     }
 
-    /// Hashes the pending row, unless it is compacted.
+    /// Hashes the pending row, if it is in the scope.
     fn hash_pending(&mut self, successor: Option<&PendingRow>) {
         let Some(row) = self.pending.take() else { return };
         let replaced_at =
             successor.filter(|next| next.encoded_key() == row.encoded_key()).map(|next| next.row.meta.mod_rev.main);
-        if is_compacted(&row.row, replaced_at, self.compacted) {
+        let is_skipped = match self.scope {
+            HashScope::History => is_compacted(&row.row, replaced_at, self.compacted),
+            HashScope::Keys => replaced_at.is_some() || row.row.kind == EventKind::Delete,
+        };
+        if is_skipped {
             return;
         }
         self.hasher.update(&row.row_key);

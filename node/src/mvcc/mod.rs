@@ -53,7 +53,7 @@ pub use gaps::KeyGaps;
 pub use gc::{
     GC_PROGRESS, GcStep, gc_backlog, gc_goal, gc_revision, gc_step, gc_step_until, has_gc_passed, set_gc_done,
 };
-pub use hash::{HashPass, HashStep, KvHash, hash_kv};
+pub use hash::{HashPass, HashScope, HashStep, KvHash, hash_kv};
 pub use history::{HistoryChunk, history, history_of_key, scan_events};
 pub use import::import_event;
 pub use overlay::Overlay;

@@ -123,10 +123,15 @@ impl ProcessCluster {
     /// For large stores.
     pub async fn hash_kv_within(&self, index: NodeIndex, limit: Duration) -> Result<Hash, String> {
         let (client, endpoint) = self.watcher_of(index, limit);
-        let answer = client.hash_kv(&endpoint, 0).await;
-        let answer = answer.map_err(|error| format!("{}: {error}", self.name(index)))?;
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        Ok(Hash { revision, compact_revision: answer.compact_revision, hash: answer.hash })
+        let failed = |error| format!("{}: {error}", self.name(index));
+        let answer = client.hash_kv(&endpoint, 0).await.map_err(failed)?;
+        let (header, hash) = match self.server {
+            // Its `HashKV` covers only the keys.
+            super::Server::Holdfast => client.hash(&endpoint).await.map(|it| (it.header, it.hash)).map_err(failed)?,
+            super::Server::Etcd => (answer.header, answer.hash),
+        };
+        let revision = header.map_or(0, |header| header.revision);
+        Ok(Hash { revision, compact_revision: answer.compact_revision, hash })
     }
 
     /// # Panics
