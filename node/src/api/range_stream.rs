@@ -177,6 +177,9 @@ impl RangeStreamReader {
                 Err(over) => rt::sleep(over.retry_after.min(POLICY_CHECK_INTERVAL)).await,
             }
         };
+        if after.needs_sorting() && chunk.header.is_none() {
+            return Err(validate::InvalidRequest::StreamSorted.into());
+        }
         *position = after;
         self.keys_read += chunk.kvs.len();
         self.bytes_read += chunk.encoded_len();

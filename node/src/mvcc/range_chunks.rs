@@ -3,11 +3,12 @@
 //! Each chunk uses its own view, so slow clients keep no engine resources. If the revision is compacted meanwhile, the
 //! next chunk fails.
 //!
-//! Only the last chunk has the total count.
+//! Only the last chunk has the total count. A range is sorted only if it has one chunk.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::error::ReadError;
@@ -44,6 +45,11 @@ impl RangeChunks {
     pub fn new(request: RangeRequest) -> Self {
         let next_key = request.key.clone();
         Self { request, next_key, pinned: None, count: 0 }
+    }
+
+    /// Whether the request has another order than that of the chunks, and so must end with the first.
+    pub fn needs_sorting(&self) -> bool {
+        self.request.sort_target() != SortTarget::Key
     }
 
     /// A request for the keys that were not read yet, for any member. Pass its chunks to [`Self::complete`].
@@ -100,6 +106,9 @@ impl RangeChunks {
         if let Some(behind) = behind {
             self.next_key = behind;
             return Ok(RangeResponse { kvs, ..RangeResponse::default() });
+        }
+        if self.needs_sorting() {
+            return super::range::range(view, &self.request);
         }
         let header = Some(ResponseHeader { revision: pinned.newest.0, ..ResponseHeader::default() });
         Ok(RangeResponse { header, kvs, more, count: self.count })

@@ -47,7 +47,8 @@ pub fn range(request: &RangeRequest) -> Result<(), InvalidRequest> {
     if is_known { Ok(()) } else { Err(InvalidRequest::InvalidSortOption) }
 }
 
-/// Streamed ranges cannot be sorted. As in etcd, a target without an order is ignored.
+/// Streamed ranges cannot be sorted. As in etcd, a target without an order passes; the reader sorts such a range if it
+/// fits into one chunk.
 pub fn range_stream(request: &RangeRequest) -> Result<(), InvalidRequest> {
     range(request)?;
     let (order, target) = (request.sort_order(), request.sort_target());

@@ -101,7 +101,7 @@ async fn range_stream_equals_range() {
         span("k10", "k20"),
         span("k20", "k10"),
         span("nothing", "nowhere"),
-        RangeRequest { sort_target: SortTarget::Mod as i32, ..all() },
+        RangeRequest { sort_target: SortTarget::Mod as i32, ..span("k10", "k14") },
         RangeRequest { sort_order: SortOrder::Ascend as i32, ..all() },
     ];
     for limit in [0, 1, 7, 38, 39, 40] {
@@ -113,10 +113,7 @@ async fn range_stream_equals_range() {
     }
     let mut cut = 0;
     for request in requests {
-        // RangeStream ignores a sort target without an order, but Range sorts by it, so the comparison uses the default
-        // target.
-        let plain = RangeRequest { sort_target: SortTarget::Key as i32, ..request.clone() };
-        let expected = kv.range(plain).await.unwrap().into_inner();
+        let expected = kv.range(request.clone()).await.unwrap().into_inner();
         let (pieces, ended) = pieces(&mut kv, request.clone()).await;
         assert!(ended.is_none(), "{request:?}: {ended:?}");
         let largest = pieces.iter().map(|piece| piece.kvs.iter().map(|kv| kv.value.len()).sum()).max();
@@ -197,6 +194,23 @@ async fn range_stream_rejects_same_requests_as_etcd() {
     let method = r#"grpc_method="RangeStream",grpc_service="etcdserverpb.KV",grpc_type="server_stream""#;
     let line = format!("grpc_server_started_total{{{method}}} 9");
     assert!(metrics.lines().any(|found| found == line), "{line} is missing in\n{metrics}");
+    server.node.stop().await;
+}
+
+/// `etcdctl get --sort-by=VALUE --stream` sends a target without an order.
+#[tokio::test(flavor = "multi_thread")]
+async fn range_stream_with_a_sort_target_is_sorted_or_rejected() {
+    let server = server::start().await;
+    let mut kv = kv(&server);
+    for (key, value) in [("a", b'3'), ("b", b'1'), ("c", b'2')] {
+        put(&mut kv, key, vec![value]).await;
+    }
+    let by_value = RangeRequest { sort_target: SortTarget::Value as i32, ..all() };
+    let keys: Vec<_> = merged(pieces(&mut kv, by_value.clone()).await.0).kvs.into_iter().map(|kv| kv.key).collect();
+    assert_eq!(keys, ["b", "c", "a"]);
+    put(&mut kv, "a", vec![b'3'; 600_000]).await;
+    let (sent, ended) = pieces(&mut kv, by_value).await;
+    assert_eq!((sent.len(), ended.unwrap().code()), (0, Code::Unimplemented));
     server.node.stop().await;
 }
 
