@@ -76,6 +76,17 @@ impl Jwt {
                 let secret = private
                     .or(public)
                     .ok_or(JwtError::Missing("priv-key missing: HS methods need the shared secret"))?;
+                if secret.trim_ascii().is_empty() {
+                    let what = if private.is_some() { "priv-key" } else { "pub-key" };
+                    return Err(JwtError::key(what, method, &"the file is empty; write 32 or more random bytes to it"));
+                }
+                if secret.trim_ascii_start().starts_with(b"-----BEGIN ") && private.is_none() {
+                    return Err(JwtError::key(
+                        "pub-key",
+                        method,
+                        &"a public key is no secret; use RS, PS or ES methods",
+                    ));
+                }
                 Keys {
                     signing_key: Some(EncodingKey::from_secret(secret)),
                     verifying_key: DecodingKey::from_secret(secret),
@@ -125,6 +136,15 @@ impl Jwt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secret_that_anyone_knows_is_rejected() {
+        for (method, secret) in [("HS256", ""), ("HS512", " \n")] {
+            let error = Jwt::new(method, None, Some(secret.as_bytes()), Duration::from_secs(1)).unwrap_err();
+            assert!(error.to_string().contains("empty"), "{error}");
+        }
+        Jwt::new("HS256", Some(b"-----BEGIN PUBLIC KEY-----"), None, Duration::from_secs(1)).unwrap_err();
+    }
 
     fn shared(secret: &[u8]) -> Jwt {
         Jwt::new("HS256", None, Some(secret), Duration::from_secs(300)).unwrap()
