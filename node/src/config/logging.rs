@@ -39,14 +39,15 @@ fn log_outputs(text: &str) -> Result<Vec<LogOutput>, InvalidValue> {
 fn log_filter(text: &str) -> Result<String, InvalidValue> {
     // These libraries log a warning for every client error.
     const LIBRARY_FILTER: &str = "h2=off,hyper=off,hyper_util=off,tonic=off,tower=off,axum=off,rustls=off";
+    // raft/ logs openraft's important events, and the errors that its calls return. openraft would log an error for
+    // each call and heartbeat during a clean stop.
+    const RAFT_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
     let filter = match text {
-        "error" | "warn" => format!("{text},{LIBRARY_FILTER}"),
+        "error" | "warn" | "info" => format!("{text},{RAFT_FILTER},{LIBRARY_FILTER}"),
         "trace" => text.to_owned(),
-        // openraft logs the same events in more detail; raft/ logs the important ones.
-        "info" => format!("info,openraft=error,openraft::raft::api=off,{LIBRARY_FILTER}"),
         "debug" => "debug,openraft=info,h2=info,hyper=info,hyper_util=info,tower=info".to_owned(),
         // Levels of etcd without an equivalent here.
-        "dpanic" | "panic" | "fatal" => format!("error,{LIBRARY_FILTER}"),
+        "dpanic" | "panic" | "fatal" => format!("error,{RAFT_FILTER},{LIBRARY_FILTER}"),
         _ if text.contains('=') && tracing_subscriber::EnvFilter::try_new(text).is_ok() => text.to_owned(),
         _ => {
             return values::expected(
@@ -66,4 +67,21 @@ pub(super) fn traces(reader: &FlagReader<'_>) -> Result<Option<TraceConfig>, Con
         }
         _ => values::expected("http://host:port of a collector that takes OTLP over gRPC"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
+    #[test]
+    fn calls_into_a_stopped_raft_log_no_error() {
+        for level in ["info", "warn", "error", "fatal"] {
+            let filter: Targets = super::log_filter(level).unwrap().parse().unwrap();
+            for target in ["openraft::raft::raft_inner", "openraft::raft::stream_append", "openraft::raft::api"] {
+                assert!(!filter.would_enable(target, &Level::ERROR), "{level}: {target}");
+            }
+            assert!(filter.would_enable("openraft::core::raft_core", &Level::ERROR), "{level}");
+        }
+    }
 }
