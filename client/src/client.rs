@@ -37,15 +37,19 @@ impl std::fmt::Debug for Client {
 }
 
 impl Client {
-    /// A client of the cluster that `endpoints` belong to (`http://host:port` or `host:port`). Connects lazily, when an
-    /// endpoint is first needed.
+    /// A client of the cluster that `endpoints` belong to (`http://host:port`, `host:port` or `unix://path`). Connects
+    /// lazily, when an endpoint is first needed.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an empty list or invalid options.
+    /// [`Error::InvalidArgument`] for an empty list, invalid options, or an `http` endpoint with TLS options.
     pub fn connect<E>(endpoints: impl IntoIterator<Item = E>, options: Options) -> Result<Self, Error>
     where
         E: Into<String>,
     {
+        let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
+        for endpoint in &endpoints {
+            crate::connect::url_for(endpoint.trim(), &options).map_err(Error::InvalidArgument)?;
+        }
         let connector = Arc::new(TcpConnector::new(options.clone()));
         Self::with_connector(endpoints, options, connector)
     }

@@ -3,6 +3,7 @@
 //! The trait sits below gRPC and above the network, so a test or a simulator can replace the transport and keep real
 //! protobuf encoding, statuses, metadata and streams.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -69,7 +70,7 @@ pub(crate) fn is_connect_deadline_exceeded(status: &Status) -> bool {
     status.message().strip_prefix(NO_CONNECTION).is_some_and(|reason| reason.starts_with(CONNECT_DEADLINE_EXCEEDED))
 }
 
-/// HTTP/2 over TCP, with TLS for `https` addresses.
+/// HTTP/2 over TCP or a Unix socket, with TLS for `https` and `unixs` addresses.
 #[derive(Clone, Debug)]
 pub struct TcpConnector {
     options: Options,
@@ -86,9 +87,10 @@ impl TcpConnector {
 impl Connector for TcpConnector {
     fn connect(&self, address: &str) -> BoxFuture<'static, Result<Channel, Status>> {
         let options = self.options.clone();
-        let url = if options.tls.is_some() { secure_url_of(address) } else { url_of(address) };
+        let route = url_for(address, &options).map(|url| (url, unix_socket_path(address).map(PathBuf::from)));
         let address: Arc<str> = Arc::from(address);
         Box::pin(async move {
+            let (url, socket) = route.map_err(not_connected)?;
             let endpoint = tonic::transport::Endpoint::from_shared(url)
                 .map_err(|error| not_connected(describe(&error)))?
                 .connect_timeout(options.connect_timeout)
@@ -103,10 +105,14 @@ impl Connector for TcpConnector {
             let connected = match endpoint.uri().scheme_str() {
                 Some("https") => {
                     let tls = options.tls.unwrap_or_default();
-                    let connect = move |uri| dial::connect_tls(uri, tls.clone());
+                    let connect = move |uri| dial::connect_tls(uri, socket.clone(), tls.clone());
                     endpoint.connect_with_connector(tower::service_fn(connect)).await
                 }
-                _ => endpoint.connect_with_connector(tower::service_fn(dial::connect)).await,
+                _ => {
+                    endpoint
+                        .connect_with_connector(tower::service_fn(move |uri| dial::connect(uri, socket.clone())))
+                        .await
+                }
             };
             let channel = connected.map_err(|error| not_connected(describe(&error)))?;
             Ok(Channel::new(channel.map_response(with_detail).map_err(move |error| status_of(error, &address))))
@@ -133,9 +139,22 @@ pub(crate) fn url_of(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
-/// Like [`url_of`], for a client with TLS options.
-fn secure_url_of(address: &str) -> String {
-    if address.contains("://") { address.to_owned() } else { format!("https://{address}") }
+fn unix_socket_path(address: &str) -> Option<&str> {
+    address.strip_prefix("unix://").or_else(|| address.strip_prefix("unixs://"))
+}
+
+/// The URL of the requests to `address`. With TLS options, nothing crosses the network in plain text.
+pub(crate) fn url_for(address: &str, options: &Options) -> Result<String, String> {
+    match address.split_once("://") {
+        Some(("unix", _)) => Ok("http://localhost".to_owned()),
+        Some(("unixs", _)) => Ok("https://localhost".to_owned()),
+        _ if options.tls.is_none() => Ok(url_of(address)),
+        None => Ok(format!("https://{address}")),
+        Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => Ok(address.to_owned()),
+        Some(_) => {
+            Err(format!("TLS options with an endpoint without TLS: {address}; use https://, or remove the options"))
+        }
+    }
 }
 
 /// Text of a request without an answer from `address`. tonic's own is only "Timeout expired".

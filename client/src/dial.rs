@@ -6,6 +6,7 @@
 //! it again.
 
 use std::io;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -13,7 +14,7 @@ use bytes::{Buf, BytesMut};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -32,18 +33,27 @@ const HTTP_1: &[u8] = b"HTTP/1";
 const TLS_ALERT: &[u8] = &[0x15, 0x03];
 const TLS_REQUIRED_TEXT: &[u8] = b"HTTPS server";
 
-/// Connects to the host of `uri` and waits for its first bytes.
-pub(crate) async fn connect(uri: Uri) -> io::Result<TokioIo<PrefacedStream<TcpStream>>> {
-    let stream = connect_tcp(host_of(&uri), uri.port_u16().unwrap_or(HTTP_PORT)).await?;
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+type Connection<S> = TokioIo<PrefacedStream<S>>;
+
+/// Connects to the Unix `socket`, or else to the host of `uri`, and waits for its first bytes.
+pub(crate) async fn connect(uri: Uri, socket: Option<PathBuf>) -> io::Result<Connection<Box<dyn Stream>>> {
+    let stream = open(host_of(&uri), uri.port_u16().unwrap_or(HTTP_PORT), socket).await?;
     Ok(TokioIo::new(PrefacedStream::new(stream).await?))
 }
 
 /// Like [`connect`], with TLS; the server's certificate must match the host.
-pub(crate) async fn connect_tls(uri: Uri, tls: Tls) -> io::Result<TokioIo<PrefacedStream<TlsStream<TcpStream>>>> {
+pub(crate) async fn connect_tls(
+    uri: Uri,
+    socket: Option<PathBuf>,
+    tls: Tls,
+) -> io::Result<Connection<TlsStream<Box<dyn Stream>>>> {
     let host = host_of(&uri);
     let name = tls.name_at(host).map_err(io::Error::other)?;
     let config = tls.config().map_err(io::Error::other)?;
-    let stream = connect_tcp(host, uri.port_u16().unwrap_or(HTTPS_PORT)).await?;
+    let stream = open(host, uri.port_u16().unwrap_or(HTTPS_PORT), socket).await?;
     let stream = TlsConnector::from(config).connect(name, stream).await.map_err(explain_tls_error)?;
     Ok(TokioIo::new(PrefacedStream::new(stream).await?))
 }
@@ -52,10 +62,13 @@ fn host_of(uri: &Uri) -> &str {
     uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']')
 }
 
-async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+async fn open(host: &str, port: u16, socket: Option<PathBuf>) -> io::Result<Box<dyn Stream>> {
+    if let Some(path) = socket {
+        return Ok(Box::new(UnixStream::connect(path).await?));
+    }
     let stream = TcpStream::connect((host, port)).await?;
     stream.set_nodelay(true)?;
-    Ok(stream)
+    Ok(Box::new(stream))
 }
 
 /// Replaces rustls' "corrupt message" error of a handshake with a server that does not speak TLS.
@@ -64,7 +77,11 @@ fn explain_tls_error(error: io::Error) -> io::Error {
         .get_ref()
         .and_then(|inner| inner.downcast_ref::<rustls::Error>())
         .is_some_and(|inner| matches!(inner, rustls::Error::InvalidMessage(_)));
-    if is_no_tls { io::Error::other("server does not speak TLS; use http:// in the endpoint") } else { error }
+    if is_no_tls {
+        io::Error::other("server does not speak TLS; use http:// in the endpoint, and no TLS options")
+    } else {
+        error
+    }
 }
 
 /// A connection whose preface was sent and answered.

@@ -4,6 +4,7 @@
 
 mod command_line;
 mod etcd_process;
+mod listeners;
 mod metrics;
 
 use std::os::unix::net::UnixDatagram;

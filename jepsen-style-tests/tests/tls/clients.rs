@@ -116,3 +116,20 @@ pub async fn strange_servers() {
     let options = Options { tls: Some(fixture.tls()), ..Options::default() };
     Client::connect([bare], options).expect("options").put("key", "value").await.expect("a write");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_options_never_send_plain_text() {
+    let fixture = TlsFixture::new();
+    let server = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    server.set_nonblocking(true).expect("a socket");
+    let url = format!("http://{}", server.local_addr().expect("an address"));
+    let ca = fixture.authority.file().display().to_string();
+    let args = ["--endpoints", &url, "--cacert", &ca, "--user=root:secret", "get", "key"].map(str::to_owned);
+    let ran = run(&holdfastctl_bin(), &args, "", WAIT_TIMEOUT);
+    assert!(ran.code != Some(0) && ran.err().contains("use https://"), "{}", ran.combined_output());
+
+    // As for a URL that a member advertises.
+    let connector = holdfast_client::TcpConnector::new(Options { tls: Some(fixture.tls()), ..Options::default() });
+    assert!(holdfast_client::Connector::connect(&connector, &url).await.is_err());
+    server.accept().expect_err("nothing has connected");
+}

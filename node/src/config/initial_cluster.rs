@@ -14,7 +14,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, Vec<String>>, InvalidValue> 
         let Some((name, url)) = part.split_once('=').filter(|(name, _)| !name.is_empty()) else {
             return expected(format!("{EXPECTED_FORMAT}; {part:?} has no name"));
         };
-        let url = urls::advertise(url)?.remove(0);
+        let url = urls::advertise(url, urls::Callers::Peers)?.remove(0);
         if let Some((other, _)) = members.iter().find(|(_, urls)| urls.contains(&url)) {
             return expected(format!("each URL once; {url:?} belongs to {other} and {name}"));
         }

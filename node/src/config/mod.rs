@@ -52,7 +52,8 @@ pub fn peer_urls_by_name(
     advertised: &str,
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
     let members = all_peer_urls_by_name(initial_cluster)?;
-    let advertised = urls::advertise(advertised).map_err(|expected| format!("expected {}", expected.0))?;
+    let advertised =
+        urls::advertise(advertised, urls::Callers::Peers).map_err(|expected| format!("expected {}", expected.0))?;
     initial_cluster::check_own(&members, name, &advertised)?;
     Ok(members)
 }

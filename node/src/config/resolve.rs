@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::flags::{SETTINGS, has_no_effect, setting};
 use super::sources::{RawValue, Sources};
+use super::urls::Callers;
 use super::values::{InvalidValue, Switch};
 use super::{
     CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls, urls, values,
@@ -207,15 +208,17 @@ pub(super) struct Addresses {
 }
 
 fn addresses(reader: &FlagReader<'_>, initial_flags: InitialFlags) -> Result<Addresses, ConfigError> {
-    let mut listen_client = reader.read("listen-client-urls", "http://localhost:2379", urls::listen)?;
-    let advertise_client = advertised(reader, "advertise-client-urls", "listen-client-urls", &listen_client)?;
+    let for_clients = |text: &str| urls::listen(text, Callers::Clients);
+    let mut listen_client = reader.read("listen-client-urls", "http://localhost:2379", for_clients)?;
+    let advertise_client = advertised(reader, Callers::Clients, &listen_client)?;
     // In etcd these ports serve only HTTP; here every client port serves HTTP and gRPC.
     if let Some(given) = reader.sources.get("listen-client-http-urls") {
-        listen_client.extend(reader.parse("listen-client-http-urls", given, urls::listen)?);
+        listen_client.extend(reader.parse("listen-client-http-urls", given, for_clients)?);
     }
-    let listen_peer = reader.read("listen-peer-urls", "http://localhost:2380", urls::listen)?;
+    let listen_peer =
+        reader.read("listen-peer-urls", "http://localhost:2380", |text| urls::listen(text, Callers::Peers))?;
     let listen_metrics = match reader.sources.get("listen-metrics-urls") {
-        Some(given) => reader.parse("listen-metrics-urls", given, urls::listen)?,
+        Some(given) => reader.parse("listen-metrics-urls", given, for_clients)?,
         None => Vec::new(),
     };
     let all: Vec<&String> = listen_client.iter().chain(&listen_peer).chain(&listen_metrics).collect();
@@ -226,32 +229,27 @@ fn addresses(reader: &FlagReader<'_>, initial_flags: InitialFlags) -> Result<Add
     }
     let advertise_peer = match reader.sources.get("initial-advertise-peer-urls") {
         None if initial_flags == InitialFlags::Ignored => listen_peer.clone(),
-        _ => advertised(reader, "initial-advertise-peer-urls", "listen-peer-urls", &listen_peer)?,
+        _ => advertised(reader, Callers::Peers, &listen_peer)?,
     };
     Ok(Addresses { listen_client, listen_peer, listen_metrics, advertise_client, advertise_peer })
 }
 
 /// The given URLs, else the listen URLs if others can use them.
-fn advertised(
-    reader: &FlagReader<'_>,
-    name: &str,
-    listen_name: &str,
-    listen: &[String],
-) -> Result<Vec<String>, ConfigError> {
-    match reader.sources.get(name) {
-        Some(given) if reader.sources.compat_mode() == CompatMode::Etcd => {
-            reader.parse(name, given, urls::advertise_any)
-        }
-        Some(given) => reader.parse(name, given, urls::advertise),
-        None if urls::can_be_advertised(listen) => Ok(listen.to_vec()),
+fn advertised(reader: &FlagReader<'_>, callers: Callers, listen: &[String]) -> Result<Vec<String>, ConfigError> {
+    let (name, listen_name) = match callers {
+        Callers::Clients => ("advertise-client-urls", "listen-client-urls"),
+        Callers::Peers => ("initial-advertise-peer-urls", "listen-peer-urls"),
+    };
+    let is_etcd = reader.sources.compat_mode() == CompatMode::Etcd;
+    match (reader.sources.get(name), urls::default_advertised(listen)) {
+        (Some(given), _) if is_etcd => reader.parse(name, given, |text| urls::advertise_any(text, callers)),
+        (Some(given), _) => reader.parse(name, given, |text| urls::advertise(text, callers)),
+        (None, Some(urls)) => Ok(urls),
         // etcd then advertises its default, which is enough for a cluster of one member.
-        None if name == "initial-advertise-peer-urls"
-            && reader.sources.compat_mode() == CompatMode::Etcd
-            && reader.sources.get("initial-cluster").is_none() =>
-        {
+        (None, None) if is_etcd && callers == Callers::Peers && reader.sources.get("initial-cluster").is_none() => {
             Ok(vec!["http://localhost:2380".to_owned()])
         }
-        None => Err(ConfigError::Conflict(format!(
+        (None, None) => Err(ConfigError::Conflict(format!(
             "--{name} missing: --{listen_name} is {}, which others cannot reach",
             listen.join(",")
         ))),

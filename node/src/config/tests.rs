@@ -169,6 +169,8 @@ fn invalid_settings_are_rejected_with_the_expected_format() {
     type Row = (&'static [(&'static str, &'static str)], &'static str);
     let rows: &[Row] = &[
         (&[("listen-client-urls", "localhost:2379")], "http://"),
+        (&[("listen-peer-urls", "unix:///run/peer")], "is only for clients"),
+        (&[("listen-client-urls", "unixs:///run/client")], "no certificate for unixs"),
         (&[("listen-client-urls", "http://localhost")], "has no port"),
         (&[("listen-client-urls", "http://example.com:2379")], "is a name"),
         (&[("listen-client-urls", "ftp://127.0.0.1:2379")], "no http:// or https://"),

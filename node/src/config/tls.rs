@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::ConfigError;
 use super::resolve::{Addresses, FlagReader};
 use super::values::{self, InvalidValue, Switch};
-use super::{ConfigError, urls};
 use crate::tls::{Suite, classify, suite_names};
 use crate::types::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
+    has_tls,
 };
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -64,7 +65,7 @@ pub fn tls(
 ) -> Result<TlsSettings, ConfigError> {
     let listen_client: Vec<&String> = addresses.listen_client.iter().chain(&addresses.listen_metrics).collect();
     let listen_peer: Vec<&String> = addresses.listen_peer.iter().collect();
-    let dials_https = initial_cluster.values().flatten().any(|url| urls::is_https(url));
+    let dials_https = initial_cluster.values().flatten().any(|url| has_tls(url));
     let client = Port { reader, names: &CLIENT, listen: &listen_client, dials_https: false }.read(warnings)?;
     let peer = Port { reader, names: &PEER, listen: &listen_peer, dials_https }.read(warnings)?;
     let oldest = reader.read("tls-min-version", "TLS1.2", version)?;
@@ -178,7 +179,7 @@ impl Port<'_> {
 
     fn check_urls(&self, port: PortTlsSettings, warnings: &mut Vec<String>) -> Result<PortTlsSettings, ConfigError> {
         let names = self.names;
-        let (https, http): (Vec<&String>, Vec<&String>) = self.listen.iter().partition(|url| urls::is_https(url));
+        let (https, http): (Vec<&String>, Vec<&String>) = self.listen.iter().partition(|url| has_tls(url));
         if let Some(url) = https.first()
             && port.server_certificate == ServerCertSource::None
         {

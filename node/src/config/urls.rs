@@ -3,9 +3,17 @@
 use std::net::IpAddr;
 
 use super::values::{InvalidValue, expected};
+use crate::types::unix_socket_path;
 
 const LISTEN: &str = "URLs like http://127.0.0.1:2379, separated by commas: an IP address or localhost, and a port";
 const ADVERTISE: &str = "URLs like http://node-1.example:2380, separated by commas: a host and a port";
+
+/// Who connects to a URL. Members reach each other over TCP only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callers {
+    Clients,
+    Peers,
+}
 
 struct Address {
     host: String,
@@ -38,6 +46,15 @@ fn split_urls(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// The URLs that need a host and a port: all but the Unix sockets of clients.
+fn tcp_urls(urls: &[String], callers: Callers) -> Result<Vec<&String>, InvalidValue> {
+    let (unix, tcp): (Vec<_>, Vec<_>) = urls.iter().partition(|url| unix_socket_path(url).is_some());
+    match unix.first() {
+        Some(url) if callers == Callers::Peers => expected(format!("http:// or https://; {url:?} is only for clients")),
+        _ => Ok(tcp),
+    }
+}
+
 fn reject_duplicates(urls: &[String]) -> Result<(), InvalidValue> {
     match urls.iter().enumerate().find(|(i, url)| urls[..*i].contains(url)) {
         Some((_, url)) => expected(format!("each URL once; {url:?} is there twice")),
@@ -46,12 +63,12 @@ fn reject_duplicates(urls: &[String]) -> Result<(), InvalidValue> {
 }
 
 /// Parses listen URLs. Host names are rejected, as in etcd: a name could resolve to several addresses, or change.
-pub fn listen(text: &str) -> Result<Vec<String>, InvalidValue> {
+pub fn listen(text: &str, callers: Callers) -> Result<Vec<String>, InvalidValue> {
     let urls = split_urls(text);
     if urls.is_empty() {
         return expected(LISTEN);
     }
-    for url in &urls {
+    for url in tcp_urls(&urls, callers)? {
         let host = address(url, LISTEN)?.host;
         if host != "localhost" && host.parse::<IpAddr>().is_err() {
             return expected(format!("{LISTEN}; {host:?} is a name"));
@@ -61,8 +78,8 @@ pub fn listen(text: &str) -> Result<Vec<String>, InvalidValue> {
     Ok(urls)
 }
 
-pub fn advertise(text: &str) -> Result<Vec<String>, InvalidValue> {
-    let urls = advertise_any(text)?;
+pub fn advertise(text: &str, callers: Callers) -> Result<Vec<String>, InvalidValue> {
+    let urls = advertise_any(text, callers)?;
     match unreachable(&urls) {
         Some(url) => expected(format!("{ADVERTISE}; others cannot reach {url:?}")),
         None => Ok(urls),
@@ -70,12 +87,12 @@ pub fn advertise(text: &str) -> Result<Vec<String>, InvalidValue> {
 }
 
 /// Like [`advertise`], but accepts 0.0.0.0, as etcd does: many containers are started with it.
-pub fn advertise_any(text: &str) -> Result<Vec<String>, InvalidValue> {
+pub fn advertise_any(text: &str, callers: Callers) -> Result<Vec<String>, InvalidValue> {
     let urls = split_urls(text);
     if urls.is_empty() {
         return expected(ADVERTISE);
     }
-    for url in &urls {
+    for url in tcp_urls(&urls, callers)? {
         address(url, ADVERTISE)?;
     }
     reject_duplicates(&urls)?;
@@ -88,11 +105,8 @@ pub fn unreachable(urls: &[String]) -> Option<&String> {
     urls.iter().find(|url| address(url, ADVERTISE).is_ok_and(|address| is_any(&address.host)))
 }
 
-pub fn is_https(url: &str) -> bool {
-    url.starts_with("https://")
-}
-
-/// Whether others can use the listen URLs: not with an unspecified address.
-pub fn can_be_advertised(listen: &[String]) -> bool {
-    advertise(&listen.join(",")).is_ok()
+/// The listen URLs, if others can use them: not with an unspecified address. Unix sockets only if there is no other.
+pub fn default_advertised(listen: &[String]) -> Option<Vec<String>> {
+    let tcp: Vec<_> = listen.iter().filter(|url| unix_socket_path(url).is_none()).cloned().collect();
+    Some(if tcp.is_empty() { listen.to_vec() } else { tcp }).filter(|urls| unreachable(urls).is_none())
 }

@@ -1,6 +1,8 @@
 //! Binds and serves the ports. They are open before the data is; until then `node/startup/ports.rs` answers.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use crate::metrics::ConnectionMetrics;
 use crate::node::settings::Settings;
 use crate::rt;
 use crate::tls::{NodeTls, SelfSignedHosts};
+use crate::types::{has_tls, unix_socket_path};
 
 /// With a lower limit of open files, a member works but can serve few clients.
 const OPEN_FILES_WARN_BELOW: u64 = 1024;
@@ -164,18 +167,55 @@ impl ServerBuilder {
     }
 }
 
-/// Binds the ports of `urls`. Those with `https` use `tls`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ListenAddress<'u> {
+    Ip(SocketAddr),
+    Unix(&'u Path),
+}
+
+/// One listener. Several URLs may name it, such as one with `http` and one with `https`.
+#[derive(Debug)]
+struct Binding<'u> {
+    address: ListenAddress<'u>,
+    urls: Vec<&'u str>,
+}
+
+impl Binding<'_> {
+    /// Whether the machine may lack the address: `localhost` stands for `::1` only where that exists.
+    fn is_optional(&self) -> bool {
+        matches!(self.address, ListenAddress::Ip(SocketAddr::V6(_)))
+            && self.urls.iter().all(|url| url.contains("://localhost:"))
+    }
+
+    fn tls(&self, tls: Option<&rt::ServerTls>) -> Result<Option<rt::ServerTls>, StartError> {
+        let Some(url) = self.urls.iter().find(|url| has_tls(url)) else { return Ok(None) };
+        let tls = tls.cloned().ok_or_else(|| StartError::NoCertificate { url: (*url).to_owned() })?;
+        Ok(Some(if self.urls.iter().all(|url| has_tls(url)) { tls } else { tls.optional() }))
+    }
+}
+
+/// Binds the addresses of `urls`. Those with `https` or `unixs` use `tls`.
 async fn bind_all(urls: &[String], tls: Option<&rt::ServerTls>) -> Result<Vec<rt::BoundListener>, StartError> {
-    let mut listeners = Vec::with_capacity(urls.len());
+    let mut bindings: Vec<Binding<'_>> = Vec::new();
     for url in urls {
-        let failed = |source| StartError::Listen { url: url.clone(), source };
-        let address = address_of(url).map_err(failed)?;
-        let tls = match (url.starts_with("https://"), tls) {
-            (false, _) => None,
-            (true, Some(tls)) => Some(tls.clone()),
-            (true, None) => return Err(StartError::NoCertificate { url: url.clone() }),
+        for address in addresses_of(url).map_err(|source| StartError::Listen { url: url.clone(), source })? {
+            match bindings.iter_mut().find(|binding| binding.address == address) {
+                Some(binding) => binding.urls.push(url),
+                None => bindings.push(Binding { address, urls: vec![url] }),
+            }
+        }
+    }
+    let mut listeners = Vec::new();
+    for binding in bindings {
+        let bound = match binding.address {
+            ListenAddress::Ip(address) => rt::bind(address, binding.tls(tls)?).await,
+            ListenAddress::Unix(path) => rt::bind_unix(path, binding.tls(tls)?).await,
         };
-        listeners.push(rt::bind(address, tls).await.map_err(failed)?);
+        match bound {
+            Ok(listener) => listeners.push(listener),
+            Err(error) if binding.is_optional() && error.kind() != io::ErrorKind::AddrInUse => {}
+            Err(source) => return Err(StartError::Listen { url: binding.urls.join(","), source }),
+        }
     }
     Ok(listeners)
 }
@@ -205,12 +245,22 @@ fn hosts_of(urls: &[&[String]]) -> Vec<String> {
     hosts
 }
 
-fn address_of(url: &str) -> std::io::Result<SocketAddr> {
-    let invalid = |detail: &str| std::io::Error::new(std::io::ErrorKind::InvalidInput, detail.to_owned());
-    let authority =
-        url.split_once("://").map(|(_, rest)| rest.trim_end_matches('/')).ok_or_else(|| invalid("no scheme"))?;
-    if let Ok(address) = authority.parse() {
-        return Ok(address);
+/// `localhost` means the loopback addresses of IPv4 and IPv6, whatever the hosts file has: clients may use either.
+fn addresses_of(url: &str) -> io::Result<Vec<ListenAddress<'_>>> {
+    if let Some(path) = unix_socket_path(url) {
+        return Ok(vec![ListenAddress::Unix(Path::new(path))]);
     }
-    authority.to_socket_addrs()?.next().ok_or_else(|| invalid("host has no address"))
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "expected an IP address or localhost, and a port");
+    let authority = url.split_once("://").ok_or_else(invalid)?.1.trim_end_matches('/');
+    if let Some(port) = authority.strip_prefix("localhost:") {
+        let port: u16 = port.parse().map_err(|_| invalid())?;
+        let loopback = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
+        return Ok(loopback.map(ListenAddress::Ip).into());
+    }
+    let mut address: SocketAddr = authority.parse().map_err(|_| invalid())?;
+    if address.ip().is_unspecified() {
+        // `[::]` is the same listener.
+        address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+    Ok(vec![ListenAddress::Ip(address)])
 }

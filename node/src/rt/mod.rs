@@ -72,8 +72,8 @@ pub use net::AuthorityRewriter;
 pub use net::{
     BoundListener, CallMemory, Channel, ClientCertificate, Connections, Handler, KEEPS_CONNECTIONS, KeyedLogLimit,
     LogLimit, NotConnected, PROXIED_CALL, PeerTls, Resolver, ServerOptions, ServerTls, ServerTlsConfig, TIMEOUT_HEADER,
-    Traffic, Windows, bind, call_memory, connect, connect_for, deadline_exceeded, is_grpc, parse_timeout, serve,
-    set_call_under_way, timeout_of,
+    Traffic, Windows, bind, bind_unix, call_memory, connect, connect_for, deadline_exceeded, is_grpc, parse_timeout,
+    serve, set_call_under_way, timeout_of,
 };
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use queue_delay::{QueueDelay, Wait};

@@ -12,6 +12,7 @@ mod range;
 mod rfc3339;
 mod size;
 mod tls;
+mod url;
 
 pub use checksum::value_checksum;
 pub use derive_id::{derive_cluster_id, derive_member_id};
@@ -26,3 +27,4 @@ pub use size::ByteSize;
 pub use tls::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
 };
+pub use url::{has_tls, unix_socket_path};

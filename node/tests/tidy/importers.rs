@@ -79,8 +79,8 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["std::fs", "rustix::fs"],
-        // metrics/process.rs reads /proc, which is not a disk.
-        allowed: &["env/real.rs", "storage/rocks.rs", "storage/rocks/", "metrics/process.rs"],
+        // metrics/process.rs reads /proc, which is not a disk. rt/net/listener.rs removes Unix sockets.
+        allowed: &["env/real.rs", "storage/rocks.rs", "storage/rocks/", "metrics/process.rs", "rt/net/listener.rs"],
         why: "all files except RocksDB's use the Disk trait, so that the faulty disk can inject errors",
     },
     Rule {

@@ -15,19 +15,19 @@ use std::time::Duration;
 
 use futures::stream::{BoxStream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::ClientCertificate;
 use super::connections::Connections;
+use super::listener::Listener;
 use super::log_limit::LogLimit;
 use super::maybe_tls::MaybeTlsStream;
 use super::run_queue::RunQueue;
 use super::server_connection::ServerConnection;
 use super::socket::Socket;
-use super::tls::{ServerTls, ServerTlsConfig};
+use super::tls::ServerTls;
 use crate::rt;
 
 /// Timeout of a TLS handshake.
@@ -54,7 +54,7 @@ type WeakReady = mpsc::WeakSender<ServerConnection>;
 
 /// The accepted connections of a listener.
 pub fn incoming(
-    listener: TcpListener,
+    listener: Listener,
     tls: Option<ServerTls>,
     connections: Connections,
     queue: RunQueue,
@@ -75,13 +75,7 @@ async fn run_idle_checks(connections: Connections, ready: WeakReady) {
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    tls: Option<ServerTls>,
-    connections: Connections,
-    queue: RunQueue,
-    ready: Ready,
-) {
+async fn accept(listener: Listener, tls: Option<ServerTls>, connections: Connections, queue: RunQueue, ready: Ready) {
     let rejections = tls.map(|tls| Arc::new(RejectionLog { tls, log: LogLimit::new(REJECTED_LOG_INTERVAL) }));
     let failures = LogLimit::new(ACCEPT_FAILED_LOG_INTERVAL);
     loop {
@@ -137,11 +131,10 @@ fn accept_failed(error: &io::Error, connections: &Connections, failures: &LogLim
 }
 
 async fn complete_handshake(socket: Socket, from: SocketAddr, rejections: Arc<RejectionLog>, ready: Ready) {
-    let config = rejections.tls.config();
     let shaken = tokio::select! {
         biased;
         () = ready.closed() => return,
-        shaken = rt::timeout(HANDSHAKE_TIMEOUT, tls_handshake(socket, &config)) => shaken,
+        shaken = rt::timeout(HANDSHAKE_TIMEOUT, tls_handshake(socket, &rejections.tls)) => shaken,
     };
     match shaken {
         Ok(Ok(Some(accepted))) => {
@@ -160,21 +153,25 @@ fn describe(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(own))) => own.0.to_string(),
+        Some(rustls::Error::NoCertificatesPresented) => {
+            format!("{error}; a client also sends none if its key is not RSA, P-256, P-384 or Ed25519")
+        }
         _ => error.to_string(),
     }
 }
 
 /// `None` if the client sent nothing.
-async fn tls_handshake(mut socket: Socket, config: &ServerTlsConfig) -> io::Result<Option<ServerConnection>> {
-    let mut first = [0];
-    match socket.peek(&mut first).await? {
-        0 => return Ok(None),
-        _ if first[0] == TLS_HANDSHAKE => {}
-        _ => {
+async fn tls_handshake(mut socket: Socket, tls: &ServerTls) -> io::Result<Option<ServerConnection>> {
+    match socket.peek().await? {
+        None => return Ok(None),
+        Some(TLS_HANDSHAKE) => {}
+        Some(_) if tls.is_optional() => return Ok(Some(ServerConnection::new(MaybeTlsStream::Plain(socket), None))),
+        Some(_) => {
             reply_not_tls(&mut socket).await;
             return Err(io::Error::other("client does not speak TLS, this URL is https"));
         }
     }
+    let config = tls.config();
     let stream = TlsAcceptor::from(Arc::clone(&config.config)).accept(socket).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let certificate = match (config.common_name_of, shown) {

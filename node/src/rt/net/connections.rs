@@ -112,6 +112,8 @@ pub struct Connection {
     /// Active calls whose response has begun and waits for more data.
     streams_open: AtomicUsize,
     has_called: AtomicBool,
+    /// Reads of the socket that returned data.
+    reads: AtomicU64,
     /// Last received data or ended call, or when a new connection was accepted, in milliseconds since the table was
     /// created.
     used_ms: AtomicU64,
@@ -187,6 +189,7 @@ impl Connections {
             calls_open: AtomicUsize::new(0),
             streams_open: AtomicUsize::new(0),
             has_called: AtomicBool::new(false),
+            reads: AtomicU64::new(0),
             used_ms: AtomicU64::new(self.table.now_ms()),
             must_check: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
@@ -301,7 +304,7 @@ impl OpenConnections {
     fn find_candidates(&self, connections_max: usize) -> VecDeque<Candidate> {
         let (mut known, mut new) = (Vec::new(), Vec::new());
         for connection in self.by_id.values().filter(|connection| connection.is_idle()) {
-            let group = if connection.has_called.load(Ordering::Relaxed) { &mut known } else { &mut new };
+            let group = if connection.has_called() { &mut known } else { &mut new };
             group.push(Candidate { used_ms: connection.used_ms(), id: connection.id });
         }
         let surplus = new.len().saturating_sub(connections_max / NEW_SHARE);
@@ -337,9 +340,22 @@ impl Connection {
         self.used_ms.load(Ordering::Relaxed)
     }
 
+    pub fn has_called(&self) -> bool {
+        self.has_called.load(Ordering::Relaxed)
+    }
+
+    pub fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
+    pub fn record_read(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.record_activity();
+    }
+
     /// Records activity, but not on new connections: an incomplete request does not protect them.
-    pub fn record_activity(&self) {
-        if self.has_called.load(Ordering::Relaxed) {
+    fn record_activity(&self) {
+        if self.has_called() {
             self.used_ms.store(self.table.now_ms(), Ordering::Relaxed);
         }
     }

@@ -127,11 +127,15 @@ mod connections;
 #[cfg(not(madsim))]
 mod dial;
 #[cfg(not(madsim))]
+mod head_timer;
+#[cfg(not(madsim))]
 mod hpack;
 #[cfg(not(madsim))]
 mod http2_preface;
 #[cfg(not(madsim))]
 mod injected_faults;
+#[cfg(not(madsim))]
+mod listener;
 #[cfg(not(madsim))]
 mod maybe_tls;
 #[cfg(not(madsim))]
@@ -157,11 +161,13 @@ pub use connections::{CallMemory, Connections};
 #[cfg(not(madsim))]
 pub use dial::{connect, connect_for};
 #[cfg(not(madsim))]
+pub use listener::{BoundListener, bind, bind_unix};
+#[cfg(not(madsim))]
 pub use resolve::Resolver;
 #[cfg(not(madsim))]
 pub use rewrite_authority::AuthorityRewriter;
 #[cfg(not(madsim))]
-pub use tcp::{BoundListener, bind, serve};
+pub use tcp::serve;
 
 #[cfg(all(test, not(madsim)))]
 mod http2_tests;
@@ -178,6 +184,6 @@ pub use link_faults::{LinkFaults, set_link_faults};
 pub use simulated::ClosedWindow;
 #[cfg(madsim)]
 pub use simulated::{
-    BoundListener, CallMemory, Connections, Resolver, bind, call_memory, connect, connect_for, serve,
+    BoundListener, CallMemory, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for, serve,
     set_call_under_way,
 };

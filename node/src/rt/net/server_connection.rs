@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::{Connected, TcpConnectInfo};
+use tonic::transport::server::TcpConnectInfo;
 
 use super::ClientCertificate;
 use super::batched_writes::BatchedWrites;
@@ -38,7 +38,7 @@ impl ServerConnection {
     pub fn info(&self) -> ConnectionInfo {
         let socket = self.stream.get_ref().socket();
         ConnectionInfo {
-            tcp: socket.tcp().connect_info(),
+            tcp: socket.addresses(),
             certificate: self.certificate.clone(),
             connection: Arc::clone(socket.slot().connection()),
         }

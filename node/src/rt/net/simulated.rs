@@ -264,6 +264,11 @@ pub async fn bind(address: SocketAddr, _tls: Option<ServerTls>) -> io::Result<Bo
     Ok(BoundListener { endpoint: Endpoint::bind(address).await? })
 }
 
+/// The simulated network has no Unix sockets.
+pub async fn bind_unix(_path: &std::path::Path, _tls: Option<ServerTls>) -> io::Result<BoundListener> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
     let Ok(Frame::RequestHead { path, headers, link_kind, is_window_closed }) = receive(&mut receiver).await else {
         return;

@@ -13,10 +13,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio_util::either::Either;
+use tonic::transport::server::TcpConnectInfo;
 
 use super::connections::{ConnectionCommand, ConnectionSlot};
+use super::listener::{Stream, unmapped};
 
 /// Idle time before the first probe.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
@@ -29,41 +32,53 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Socket {
     // Dropped in this order: release the slot after the descriptor.
-    stream: TcpStream,
+    stream: Stream,
     slot: ConnectionSlot,
+    /// Returned by the next read.
+    peeked: Option<u8>,
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, slot: ConnectionSlot) -> io::Result<Self> {
-        // Send small responses at once: Nagle's algorithm would cost clients with delayed acknowledgements 40 ms.
-        stream.set_nodelay(true)?;
-        set_keepalive(&stream)?;
-        Ok(Self { stream, slot })
+    pub fn new(stream: Stream, slot: ConnectionSlot) -> io::Result<Self> {
+        if let Either::Left(tcp) = &stream {
+            // Send small responses at once: Nagle's algorithm would cost clients with delayed acknowledgements 40 ms.
+            tcp.set_nodelay(true)?;
+            set_keepalive(tcp)?;
+        }
+        Ok(Self { stream, slot, peeked: None })
     }
 
-    pub fn tcp(&self) -> &TcpStream {
-        &self.stream
+    /// `None` for a Unix socket.
+    fn tcp(&self) -> Option<&TcpStream> {
+        match &self.stream {
+            Either::Left(tcp) => Some(tcp),
+            Either::Right(_) => None,
+        }
+    }
+
+    pub fn addresses(&self) -> TcpConnectInfo {
+        TcpConnectInfo {
+            local_addr: self.tcp().and_then(|tcp| tcp.local_addr().ok()).map(unmapped),
+            remote_addr: self.tcp().and_then(|tcp| tcp.peer_addr().ok()).map(unmapped),
+        }
     }
 
     pub fn slot(&self) -> &ConnectionSlot {
         &self.slot
     }
 
-    /// Does not consume the bytes.
-    pub async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut buffer = ReadBuf::new(buffer);
-        std::future::poll_fn(|context| {
-            self.handle_command(context)?;
-            self.stream.poll_peek(context, &mut buffer)
-        })
-        .await
+    /// The next byte, without consuming it. `None` at the end of the stream.
+    pub async fn peek(&mut self) -> io::Result<Option<u8>> {
+        let mut byte = [0];
+        self.peeked = (self.read(&mut byte).await? > 0).then_some(byte[0]);
+        Ok(self.peeked)
     }
 
     fn handle_command(&self, context: &Context<'_>) -> io::Result<()> {
         let connection = self.slot.connection();
         match connection.next_command(context.waker()) {
             ConnectionCommand::Continue => Ok(()),
-            ConnectionCommand::Check if is_unreachable(&self.stream) => {
+            ConnectionCommand::Check if self.tcp().is_some_and(is_unreachable) => {
                 connection.close_unreachable();
                 Err(io::Error::new(io::ErrorKind::TimedOut, "client unreachable: no acknowledgements"))
             }
@@ -113,10 +128,14 @@ impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.handle_command(context)?;
+        if let Some(byte) = this.peeked.take_if(|_| buffer.remaining() > 0) {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
         if buffer.filled().len() > before {
-            this.slot.connection().record_activity();
+            this.slot.connection().record_read();
         }
         Poll::Ready(Ok(()))
     }

@@ -1,29 +1,29 @@
-//! Serves HTTP/2 and HTTP/1 on one TCP port.
+//! Serves HTTP/2 and HTTP/1 on one listener.
 //!
 //! With hyper directly: tonic's server clones and boxes a stack of services for every request.
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 
 use super::calls::ConnectionService;
 use super::connection_task::{CallExecutor, ConnectionTask};
+use super::head_timer::HeadTimer;
 use super::partial::PartialMessages;
 use super::run_queue::RunQueue;
-use super::{Handler, ServerOptions, ServerTls, accept};
+use super::{BoundListener, Handler, ServerOptions, accept};
 use crate::rt;
 use crate::rt::watch::WatchReceiver as _;
 
-/// Connections completed by the kernel before the server accepts them. Also limited by the system (Linux:
-/// `net.core.somaxconn`, 4096 by default).
-const BACKLOG: u32 = 4096;
+/// From the first byte of an HTTP/1 request to the end of its head.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Cancelled calls per connection that the library has not passed on; with more, it closes the connection. `pace.rs`
 /// keeps clients below this.
 const GIVEN_UP_UNSEEN_MAX: usize = 16 * 1024;
@@ -31,27 +31,6 @@ const GIVEN_UP_UNSEEN_MAX: usize = 16 * 1024;
 const METADATA_BYTES_MAX: u32 = 256 * 1024;
 /// With the default of 16 KiB, a large append takes many reads and writes.
 const PEER_FRAME_BYTES_MAX: u32 = 256 * 1024;
-
-#[derive(Debug)]
-pub struct BoundListener {
-    listener: TcpListener,
-    tls: Option<ServerTls>,
-}
-
-impl BoundListener {
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-/// Binds the port. With `tls`, clients must use it.
-pub async fn bind(address: SocketAddr, tls: Option<ServerTls>) -> io::Result<BoundListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Otherwise connections of the previous process would prevent a restart.
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(BoundListener { listener: socket.listen(BACKLOG)?, tls })
-}
 
 /// Serves until `stop` resolves, then lets active requests finish.
 pub async fn serve(
@@ -76,9 +55,11 @@ pub async fn serve(
             queue: queue.clone(),
             unsent_bytes_max: options.unsent_bytes_max,
         };
+        let head_timer = HeadTimer(Arc::clone(&service.info.connection));
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
         let (task, executor) = ConnectionTask::new(queue.clone());
-        let connection = builder(&options, executor).serve_connection(TokioIo::new(stream), service).into_owned();
+        let connection =
+            builder(&options, executor, head_timer).serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
         let running = task.run(Box::pin(async move {
             let mut connection = pin!(connection);
@@ -103,10 +84,9 @@ pub async fn serve(
     Ok(())
 }
 
-fn builder(options: &ServerOptions, executor: CallExecutor) -> Builder<CallExecutor> {
+fn builder(options: &ServerOptions, executor: CallExecutor, head_timer: HeadTimer) -> Builder<CallExecutor> {
     let mut builder = Builder::new(executor);
-    // With a timer, the head of a request must arrive within 30 s.
-    builder.http1().timer(TokioTimer::new());
+    builder.http1().timer(head_timer).header_read_timeout(HEAD_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -196,6 +196,31 @@ async fn get_on(stream: &mut TcpStream, path: &str) -> Option<()> {
     Some(())
 }
 
+/// Lets the server see what was sent, and then `seconds` pass.
+async fn skip(seconds: u64) {
+    rt::sleep(Duration::from_millis(50)).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+    rt::sleep(Duration::from_millis(50)).await;
+}
+
+#[tokio::test]
+async fn idle_http1_connection_stays_open_and_an_incomplete_head_does_not() {
+    let server = LimitedServer::start(10).await;
+    let (mut idle, mut slow) = (server.connect_and_get("/").await, server.connect_and_get("/").await);
+    let mut new = server.connect().await;
+    for stream in [&mut slow, &mut new] {
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nAccept:").await.unwrap();
+    }
+    skip(3600).await;
+    get_on(&mut idle, "/").await.expect("the idle connection is open");
+    for mut stream in [slow, new] {
+        rt::timeout(Duration::from_secs(5), stream.read_to_end(&mut Vec::new())).await.expect("closed").unwrap();
+    }
+    server.stop().await;
+}
+
 #[tokio::test]
 async fn silent_connections_replace_one_another_and_not_clients() {
     // Nothing, partial headers, a partial body, a partial HTTP/2 preface.

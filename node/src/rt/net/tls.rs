@@ -13,6 +13,7 @@ use rustls::pki_types::CertificateDer;
 #[derive(Clone)]
 pub struct ServerTls {
     inner: Arc<ServerSlot>,
+    is_optional: bool,
 }
 
 struct ServerSlot {
@@ -30,7 +31,17 @@ pub struct ServerTlsConfig {
 impl ServerTls {
     pub fn new(config: ServerTlsConfig) -> Self {
         let terms = RwLock::new(Arc::new(config));
-        Self { inner: Arc::new(ServerSlot { config: terms, failed_handshakes: AtomicU64::new(0) }) }
+        Self { inner: Arc::new(ServerSlot { config: terms, failed_handshakes: AtomicU64::new(0) }), is_optional: false }
+    }
+
+    /// For a listener that also serves clients without TLS.
+    #[must_use]
+    pub fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
+    }
+
+    pub fn is_optional(&self) -> bool {
+        self.is_optional
     }
 
     /// Takes effect with the next connection.
