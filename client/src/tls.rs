@@ -10,7 +10,9 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::{Error, trust};
 
@@ -18,7 +20,7 @@ use crate::{Error, trust};
 const PROTOCOL: &[u8] = b"h2";
 
 /// TLS settings of a [`Client`](crate::Client) for `https` endpoints. With them, an endpoint without a scheme
-/// (`host:port`) means `https` too.
+/// (`host:port`) means `https` too, and an `http` endpoint is an error.
 ///
 /// ```no_run
 /// use holdfast_client::{Client, Options, Tls};
@@ -118,9 +120,10 @@ impl Tls {
                 let key_file = key.display();
                 let key = PrivateKeyDer::from_pem_slice(&read(key)?)
                     .map_err(|error| format!("no private key: {key_file}: {error}"))?;
-                builder.with_client_auth_cert(chain, key).map_err(|error| {
+                let pair = key_pair(chain, key, &provider).map_err(|error| {
                     format!("certificate and key do not match: {}, {key_file}: {error}", certificate.display())
-                })?
+                })?;
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
             }
         };
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -142,6 +145,20 @@ impl Tls {
         }
         trust::server_verifier(roots, trusted, provider)
     }
+}
+
+/// Unlike [`CertifiedKey::from_der`], this reads certificates of X.509 version 1 too, which servers may accept.
+fn key_pair(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, rustls::Error> {
+    let key = provider.key_provider.load_private_key(key)?;
+    let (_, leaf) = X509Certificate::from_der(&chain[0]).map_err(|_| rustls::CertificateError::BadEncoding)?;
+    if key.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
+        return Err(rustls::InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, String> {

@@ -29,6 +29,13 @@ pub struct Pair {
     serial: u64,
 }
 
+impl Pair {
+    /// Of files that no [`Authority`] has issued.
+    pub fn of_files(certificate: PathBuf, key: PathBuf) -> Self {
+        Self { certificate, key, serial: 0 }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Validity {
     Now,
@@ -87,6 +94,16 @@ impl Authority {
     }
 
     pub fn issue_valid(&self, common_name: &str, hosts: &[String], validity: Validity) -> Pair {
+        self.issue_changed(common_name, hosts, validity, |_| {})
+    }
+
+    pub fn issue_changed(
+        &self,
+        common_name: &str,
+        hosts: &[String],
+        validity: Validity,
+        change: fn(&mut CertificateParams),
+    ) -> Pair {
         let serial: u64 = rand::random_range(1..u64::MAX / 2);
         let mut params = CertificateParams::new(hosts).expect("hosts");
         params.distinguished_name.push(DnType::CommonName, common_name);
@@ -99,6 +116,7 @@ impl Authority {
             Validity::For(time) => in_days!(0) + time,
             Validity::Over => in_days!(-1),
         };
+        change(&mut params);
         let key = KeyPair::generate().expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
         let path = |suffix: &str| self.folder.join(format!("{}-{common_name}-{serial:x}{suffix}.pem", self.name));

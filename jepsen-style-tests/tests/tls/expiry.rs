@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_jepsen::testbed::process::{expect_first_alert, expect_status};
 
 use crate::authority::{Validity, replace_file};
-use crate::fixture::{TlsFixture, add_flag, hosts, start};
+use crate::fixture::{TlsFixture, add_flag, client_config, connect_with, hosts, http_get, start};
 
 fn metrics_url(endpoint: &str) -> String {
     format!("{}:2381", endpoint.rsplit_once(':').expect("a port").0.replace("https", "http"))
@@ -33,4 +33,23 @@ async fn status_names_a_certificate_before_and_after_its_expiry() {
     }
     let expired = ["unreachable for this client: n1: certificate expired", "openssl x509", "# on n1"];
     expect_first_alert(&metrics, "HoldfastCertificateExpired", &expect_status(&flags, 10, &expired).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_client_certificate_resumes_no_session() {
+    const VALIDITY: Duration = Duration::from_secs(3);
+    let fixture = TlsFixture::new();
+    let mut cluster = fixture.lay_out(1, fixture.tls_as(&fixture.authority.issue("good", &[])));
+    let (url, ca) = (cluster.endpoint(0), fixture.authority.file());
+    add_flag(&mut cluster, 0, "trusted-ca-file", &ca);
+    start(&mut cluster).await;
+    let short = fixture.authority.issue_valid("short", &[], Validity::For(VALIDITY));
+    let configs = [&rustls::version::TLS12, &rustls::version::TLS13].map(|it| client_config(&ca, Some(&short), &[it]));
+    for config in &configs {
+        http_get(connect_with(&url, config).await, "/version").await.expect("still valid");
+    }
+    tokio::time::sleep(VALIDITY + Duration::from_secs(1)).await;
+    for config in &configs {
+        http_get(connect_with(&url, config).await, "/version").await.expect_err("expired");
+    }
 }

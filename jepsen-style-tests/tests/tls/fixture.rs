@@ -10,6 +10,7 @@ use holdfast_jepsen::testbed::process::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -93,25 +94,42 @@ pub async fn connect(
     shown: Option<&Pair>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> std::io::Result<TlsStream<TcpStream>> {
+    connect_with(url, &client_config(roots, shown, versions)).await
+}
+
+/// Connections with the same one resume their sessions, if the server allows it.
+pub fn client_config(
+    roots: &Path,
+    shown: Option<&Pair>,
+    versions: &[&'static SupportedProtocolVersion],
+) -> Arc<ClientConfig> {
     let mut store = RootCertStore::empty();
     for root in CertificateDer::pem_file_iter(roots).expect("a file") {
         store.add(root.expect("PEM")).expect("an authority");
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions).expect("versions");
+    let builder =
+        ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions).expect("versions");
     let builder = builder.with_root_certificates(store);
     let config = match shown {
         None => builder.with_no_client_auth(),
         Some(pair) => {
             let certificate = CertificateDer::from_pem_file(&pair.certificate).expect("PEM");
             let key = PrivateKeyDer::from_pem_file(&pair.key).expect("PEM");
-            builder.with_client_auth_cert(vec![certificate], key).expect("a pair")
+            // Unchecked, so that any certificate can be shown with any key.
+            let pair =
+                CertifiedKey::new(vec![certificate], provider.key_provider.load_private_key(key).expect("a key"));
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
         }
     };
+    Arc::new(config)
+}
+
+pub async fn connect_with(url: &str, config: &Arc<ClientConfig>) -> std::io::Result<TlsStream<TcpStream>> {
     let address = authority_of(url);
     let host = address.rsplit_once(':').expect("a port").0.to_owned();
     let stream = TcpStream::connect(&address).await?;
-    TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(host).expect("a host"), stream).await
+    TlsConnector::from(Arc::clone(config)).connect(ServerName::try_from(host).expect("a host"), stream).await
 }
 
 /// GET over HTTP/1.1. With TLS 1.3 a client is rejected only when it reads.

@@ -6,6 +6,7 @@ mod authority;
 mod clients;
 mod expiry;
 mod fixture;
+mod forms;
 mod invalid_start;
 mod peers;
 mod reload;

@@ -7,8 +7,8 @@
 //!   files.rs               snapshot of the files of one port
 //!   certificate.rs         parses chains, keys, CAs and revocation lists; rejects expired certificates
 //!   self_signed.rs         generates a certificate for the node
-//!   trust.rs               verifies peers: CA, revocation, name
-//!   anchors.rs             accepts trusted CA certificates as peer certificates, as etcd does but not webpki
+//!   verifiers.rs           verifies peers: CA, revocation, name
+//!   trusted_certs.rs       accepts forms of certificates that etcd accepts but not webpki, with signatures.rs
 //!          |
 //!   port.rs                builds the configuration of one port, or returns the first error
 //!          |
@@ -27,6 +27,7 @@ mod files;
 mod port;
 mod reload;
 mod self_signed;
+mod signatures;
 mod trusted_certs;
 mod verifiers;
 

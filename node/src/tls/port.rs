@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use rustls::server::VerifierBuilderError;
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
@@ -107,6 +108,11 @@ impl PortTlsBuilder {
         };
         let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = SERVER_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
+        if self.settings.client_cert_policy != ClientCertPolicy::NotRequested {
+            // A resumed session skips the verifier, and so would outlive its certificate.
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
         let common_name: fn(&CertificateDer<'_>) -> String = certificate::common_name;
         let common_name_of = match self.settings.client_cert_policy {
             ClientCertPolicy::RequiredAsUserName => Some(common_name),
@@ -139,6 +145,8 @@ impl PortTlsBuilder {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = CLIENT_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
+        // As in `server`.
+        config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 

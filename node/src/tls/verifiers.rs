@@ -5,13 +5,17 @@ use std::sync::Arc;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
 
 use super::certificate::{Roots, common_name};
+use super::signatures::{key_of_version_1, verify_tls12_signature_with_raw_key};
 use super::trusted_certs::{CertificateRole, TrustedCerts};
 use crate::types::AllowedCertNames;
 
@@ -24,13 +28,19 @@ pub fn client_verifier(
     allowed: &AllowedCertNames,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let trusted_certs = TrustedCerts::new(roots.certificates, revoked.clone());
+    let trusted_certs =
+        TrustedCerts::new(roots.certificates, revoked.clone(), provider.signature_verification_algorithms);
     // Some CAs may have no revocation list.
     let signed = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.store), Arc::clone(provider))
         .with_crls(revoked)
         .allow_unknown_revocation_status()
         .build()?;
-    Ok(Arc::new(ClientVerifier { signed, trusted_certs, allowed: allowed.clone() }))
+    Ok(Arc::new(ClientVerifier {
+        signed,
+        trusted_certs,
+        allowed: allowed.clone(),
+        algorithms: provider.signature_verification_algorithms,
+    }))
 }
 
 /// Requires a certificate signed by one of `roots`, not revoked, valid for the host.
@@ -39,7 +49,8 @@ pub fn server_verifier(
     revoked: Revoked,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, VerifierBuilderError> {
-    let trusted_certs = TrustedCerts::new(roots.certificates, revoked.clone());
+    let trusted_certs =
+        TrustedCerts::new(roots.certificates, revoked.clone(), provider.signature_verification_algorithms);
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.store), Arc::clone(provider))
         .with_crls(revoked)
         .allow_unknown_revocation_status()
@@ -67,6 +78,7 @@ struct ClientVerifier {
     signed: Arc<dyn ClientCertVerifier>,
     trusted_certs: TrustedCerts,
     allowed: AllowedCertNames,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl ClientVerifier {
@@ -118,7 +130,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls12_signature(message, cert, dss)
+        match key_of_version_1(cert) {
+            Some(key) => verify_tls12_signature_with_raw_key(message, &key, dss, &self.algorithms),
+            None => self.signed.verify_tls12_signature(message, cert, dss),
+        }
     }
 
     fn verify_tls13_signature(
@@ -127,7 +142,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls13_signature(message, cert, dss)
+        match key_of_version_1(cert) {
+            Some(key) => verify_tls13_signature_with_raw_key(message, &key, dss, &self.algorithms),
+            None => self.signed.verify_tls13_signature(message, cert, dss),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
