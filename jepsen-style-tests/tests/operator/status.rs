@@ -180,3 +180,25 @@ async fn advertised_url_of_another_cluster_gets_no_login_and_stops_maintenance()
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_and_missing_zones_are_problems_before_writes_stop() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).zones(&["a", "b", ""])).await;
+    let all = endpoints(&cluster, &[0, 1, 2]);
+    expect_status(&all, 10, &["the loss of 1 more voter; zones are unknown", "Problems:  1"]).await;
+
+    // Random, so that the size is the same in memory and in files.
+    let mut value = vec![0; 1_000_000];
+    for number in 0..4 {
+        rand::rng().fill_bytes(&mut value);
+        cluster.client().put(format!("large/{number}"), value.clone()).await.expect("a write");
+    }
+    let leader = cluster.wait_leader(None).await;
+    for (offset, quota, problem) in [(1, 4_600_000, "quota nearly full: n"), (2, 1_000_000, "quota too small: n")] {
+        let follower = (leader + offset) % 3;
+        cluster.kill9(follower);
+        cluster.add_flag(follower, &format!("--quota-backend-bytes={quota}"));
+        cluster.spawn(follower);
+        expect_status(&all, 10, &["Writes:    yes", &format!("{problem}{}", follower + 1), "#nospace-alarm"]).await;
+    }
+}

@@ -25,7 +25,9 @@ function survives(topology: Topology) {
     const critical = topology.zones?.filter((zone) => zone.voters_up && !zone.has_quorum_without_zone) ?? [];
     const zones = critical.length
         ? `but not of zone ${critical.map(({ zone }) => zone).join(" or ")}`
-        : "or of any zone";
+        : topology.tolerates_any_zone_loss
+          ? "or of any zone"
+          : "but zones are unknown";
     return `the loss of ${counted(topology.spare_voters, "voter")}, ${zones}`;
 }
 

@@ -62,6 +62,8 @@ pub struct Assessment {
     /// Voters that may still fail, whichever they are.
     pub spare_voters: usize,
     pub zones: Vec<ZoneStatus>,
+    /// Otherwise voters may share a zone, although each is listed in its own.
+    are_zones_known: bool,
     /// Voters that cannot acknowledge until there is space, with their disks.
     pub full_disks: Vec<String>,
     /// Voters that cannot acknowledge until they have caught up, with what they lack.
@@ -220,6 +222,7 @@ pub fn assess(members: &[TopologyMember], sets: &[BTreeSet<MemberId>], alarm: Op
         quorum: sets.iter().map(|set| set.len() / 2 + 1).max().unwrap_or(0),
         spare_voters: spare_voters(&voters, sets),
         zones: zones.collect(),
+        are_zones_known: voters.iter().all(|voter| !voter.member.entry.member.zone.is_empty()),
         full_disks: voters.iter().filter_map(Voter::full_disk).collect(),
         catching_up: voters.iter().filter_map(Voter::catching_up).collect(),
         unreachable: voters.iter().filter_map(Voter::unreachable).collect(),
@@ -253,7 +256,11 @@ fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet
 impl Assessment {
     /// Whether writes work now and would without any one zone.
     pub fn tolerates_any_zone_loss(&self) -> bool {
-        self.availability == Availability::Available && self.zones.iter().all(|zone| zone.has_quorum_without_zone)
+        self.availability == Availability::Available && self.are_zones_known && !self.has_critical_zone()
+    }
+
+    fn has_critical_zone(&self) -> bool {
+        self.zones.iter().any(|zone| !zone.has_quorum_without_zone)
     }
 
     /// Why writes fail, if they do.
@@ -282,6 +289,9 @@ impl Assessment {
         match self.availability {
             Availability::Available if self.tolerates_any_zone_loss() => {
                 format!("OK: {up}; writes work, also without any one zone")
+            }
+            Availability::Available if !self.has_critical_zone() => {
+                format!("AT RISK: {up}; writes work, but voters without --zone may be lost together")
             }
             Availability::Available => {
                 let fatal =
@@ -393,7 +403,8 @@ mod tests {
             ("a:ok* a:ok b:ok b:ok c:?", "AT RISK: 4 of 5 voters up; writes work, but stop if zone a or b"),
             ("a:ok* a:ok b:? b:ok c:ok", "AT RISK: 4 of 5 voters up; writes work, but stop if zone a "),
             ("a:ok*", "AT RISK: 1 of 1 voters up; writes work, but stop if zone a"),
-            ("-:ok* -:ok -:ok", "OK: 3 of 3"),
+            ("-:ok* -:ok -:ok", "AT RISK: 3 of 3 voters up; writes work, but voters without --zone"),
+            ("a:ok* b:ok -:ok", "AT RISK: 3 of 3 voters up; writes work, but voters without --zone"),
             ("-:ok* -:ok -:?", "AT RISK: 2 of 3 voters up; writes work, but stop if zone (none: n1) or"),
         ] {
             let summary = assessed(layout).summary();

@@ -39,6 +39,7 @@ mod alarm;
 mod history_rewrite;
 mod level;
 mod pinned_files;
+mod quota;
 pub mod start_reserve;
 mod write_stop;
 
@@ -57,6 +58,7 @@ pub(super) use history_rewrite::run as run_history_rewrite;
 pub(super) use level::is_above_quota;
 pub use level::{SpaceLevel, SpaceStatus};
 pub(super) use pinned_files::run as run_checkpoint_renewal;
+pub(super) use quota::quota_warnings;
 
 use super::{Deadline, Ops, OpsError};
 use crate::env::Disk;
@@ -240,10 +242,12 @@ pub async fn run(ops: Ops) {
     let (mut is_unknown, mut has_start_reserve) = (false, false);
     loop {
         let before = ops.space().level;
-        let inner = ops.inner.clone();
+        let (inner, quota_bytes) = (ops.inner.clone(), ops.limits().quota_bytes_max);
         // A network file system may block the query.
         let checked = rt::spawn_blocking(move || {
-            (check(inner.disk.as_ref(), &[&inner.data_dir, &inner.wal_dir], before, &mut is_unknown), is_unknown)
+            let status = check(inner.disk.as_ref(), &[&inner.data_dir, &inner.wal_dir], before, &mut is_unknown);
+            let state_bytes = inner.store.engine().usage().map_or(0, |usage| usage.total_bytes);
+            (SpaceStatus { state_bytes, quota_bytes, ..status }, is_unknown)
         });
         let Ok((mut now, has_failed)) = checked.await else { return };
         is_unknown = has_failed;

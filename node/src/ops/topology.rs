@@ -12,7 +12,7 @@ use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
 
 use super::availability::{self, Assessment, Availability};
 use super::catch_up::CatchUp;
-use super::disk_space::is_above_quota;
+use super::disk_space::{is_above_quota, quota_warnings};
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
 use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus, standby};
@@ -194,6 +194,9 @@ impl Ops {
         warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
         let of_members = with_remedy_of(overload.as_ref(), member_warnings(&rows, &damage));
         warnings.extend(faults.into_iter().chain(overload).chain(of_members));
+        if assessment.quota_excess.is_none() {
+            warnings.extend(quota_warnings(&rows));
+        }
         warnings.extend(self.role_warnings(&members, &rows));
         warnings.extend(purged.into_iter().chain(broken_links));
         warnings.extend(self.policy().as_deref().and_then(switch_warning));

@@ -1,7 +1,7 @@
 //! `topology`: whether the cluster works, the members by zone, and the effect of losing a zone.
 //!
 //! Exit codes: 0 the cluster survives the loss of any one zone; 10 it accepts writes, but would not after the loss of
-//! one more zone; 11 it accepts no writes; 2 no member answered.
+//! one more zone, or zones are not set; 11 it accepts no writes; 2 no member answered.
 
 use holdfast_client::proto::v1::Availability;
 

@@ -63,6 +63,9 @@ pub struct SpaceStatus {
     pub cause: String,
     /// In files that the state has deleted, but that running backups and snapshot transfers keep.
     pub pinned_bytes: u64,
+    /// The size of the member's state, and its quota. 0 if unknown.
+    pub state_bytes: u64,
+    pub quota_bytes: u64,
 }
 
 impl SpaceStatus {
@@ -102,6 +105,8 @@ impl SpaceStatus {
             is_full: self.is_full,
             cause: self.cause.clone(),
             pinned_bytes: self.pinned_bytes,
+            state_bytes: self.state_bytes,
+            quota_bytes: self.quota_bytes,
         }
     }
 
@@ -119,6 +124,8 @@ impl SpaceStatus {
             is_full: wire.is_full,
             cause: wire.cause,
             pinned_bytes: wire.pinned_bytes,
+            state_bytes: wire.state_bytes,
+            quota_bytes: wire.quota_bytes,
         }
     }
 }

@@ -57,7 +57,8 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
     let survives = match critical_zones(topology) {
         _ if !can_write(topology) => "nothing: writes have stopped".to_owned(),
         _ if topology.spare_voters == 0 => "nothing: one more failure stops writes".to_owned(),
-        zones if zones.is_empty() => format!("the loss of {spare}, or of any one zone"),
+        _ if topology.tolerates_any_zone_loss => format!("the loss of {spare}, or of any one zone"),
+        zones if zones.is_empty() => format!("the loss of {spare}; zones are unknown"),
         zones => format!("the loss of {spare}, but not of zone {}", zones.join(" or ")),
     };
     let overview = [
