@@ -2,11 +2,11 @@
 # amtool check-config deploy/prometheus/alertmanager.yaml
 route:
   receiver: ticket
-  group_by: [job, alertname]
+  group_by: [job, cluster_id, alertname]
   routes:
     - matchers: [severity = page]
       receiver: page
-      group_by: [job]
+      group_by: [job, cluster_id]
 
 receivers:
   - name: page
@@ -15,25 +15,25 @@ receivers:
 inhibit_rules:
   - source_matchers: ['alertname =~ "Holdfast(NoQuorum)"']
     target_matchers: ['alertname =~ "Holdfast(NoSpareVoter|NoLeader|MemberDown|MemberLags|ReadsFail|Overloaded|.*BudgetBurns.*|Archive.*)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(NoLeader|NoSpace|Overloaded)"']
     target_matchers: ['alertname =~ "Holdfast(.*BudgetBurnsFast)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(DiskFull)"']
     target_matchers: ['alertname =~ "Holdfast(NoSpareVoter)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(DiskFull|DiskStalled|WalCorrupt|StateCorrupt)"']
     target_matchers: ['alertname =~ "Holdfast(DiskShort|SlowFsync|MemberLags|ReadsFail)"']
     equal: [job, instance]
   - source_matchers: ['alertname =~ "Holdfast(ErrorBudgetBurnsFast)"']
     target_matchers: ['alertname =~ "Holdfast(ErrorBudgetBurns|LatencyBudgetBurnsFast)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(LatencyBudgetBurnsFast)"']
     target_matchers: ['alertname =~ "Holdfast(LatencyBudgetBurns)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(ArchiveStopped)"']
     target_matchers: ['alertname =~ "Holdfast(ArchiveLags|ArchiveNotRestorable)"']
-    equal: [job]
+    equal: [job, cluster_id]
   - source_matchers: ['alertname =~ "Holdfast(CertificateExpired)"']
     target_matchers: ['alertname =~ "Holdfast(CertificateExpires)"']
     equal: [job, instance, file]

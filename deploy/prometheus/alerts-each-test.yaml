@@ -7,6 +7,9 @@ tests:
   - name: healthy
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n3", cluster_id="a"}', values: "1x99" }
       - { series: 'up{job="holdfast", instance="n1"}', values: "1x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'holdfast_voters{job="holdfast", instance="n1"}', values: "3x99" }
@@ -27,6 +30,7 @@ tests:
   - name: HoldfastNoQuorum
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'up{job="holdfast", instance="n1"}', values: "1x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'holdfast_voters{job="holdfast", instance="n1"}', values: "3x99" }
@@ -39,6 +43,8 @@ tests:
   - name: HoldfastNoSpareVoter
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
       - { series: 'up{job="holdfast", instance="n1"}', values: "1x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'holdfast_voters{job="holdfast", instance="n1"}', values: "3x99" }
@@ -53,6 +59,7 @@ tests:
   - name: HoldfastMemberDown
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
       - { series: 'up{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'up{job="holdfast", instance="n2"}', values: "1x99" }
     promql_expr_test:
@@ -62,6 +69,7 @@ tests:
   - name: HoldfastNoLeader
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_has_leader{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -70,6 +78,7 @@ tests:
   - name: HoldfastErrorBudgetBurnsFast
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", grpc_code="OK"}', values: "0+9800x99" }
       - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", grpc_code="Unavailable"}', values: "0+200x99" }
     promql_expr_test:
@@ -79,6 +88,7 @@ tests:
   - name: HoldfastErrorBudgetBurns
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", grpc_code="OK"}', values: "0+9980x99" }
       - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", grpc_code="Unavailable"}', values: "0+20x99" }
     promql_expr_test:
@@ -88,6 +98,7 @@ tests:
   - name: HoldfastLatencyBudgetBurnsFast
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'grpc_server_handling_seconds_bucket{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", le="0.2048"}', values: "0+8000x99" }
       - { series: 'grpc_server_handling_seconds_count{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put"}', values: "0+10000x99" }
     promql_expr_test:
@@ -97,6 +108,7 @@ tests:
   - name: HoldfastLatencyBudgetBurns
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'grpc_server_handling_seconds_bucket{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put", le="0.2048"}', values: "0+9800x99" }
       - { series: 'grpc_server_handling_seconds_count{job="holdfast", instance="n1", grpc_service="etcdserverpb.KV", grpc_type="unary", grpc_method="Put"}', values: "0+10000x99" }
     promql_expr_test:
@@ -106,6 +118,7 @@ tests:
   - name: HoldfastLeaderFlapping
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_leader_changes_seen_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -114,6 +127,7 @@ tests:
   - name: HoldfastSlowFsync
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="holdfast", instance="n1", le="0.1"}', values: "0x99" }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="holdfast", instance="n1", le="1"}', values: "0+9x99" }
       - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="holdfast", instance="n1", le="+Inf"}', values: "0+9x99" }
@@ -124,6 +138,7 @@ tests:
   - name: HoldfastDiskStalled
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="disk-stalled"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -132,6 +147,7 @@ tests:
   - name: HoldfastReadStalled
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="read-stalled"}', values: "1 0 1 1 0 1 1 0" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -140,6 +156,8 @@ tests:
   - name: HoldfastCallMemoryShort
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_call_memory_bytes{job="holdfast", instance="n1", port="client"}', values: "90x5" }
       - { series: 'holdfast_call_memory_max_bytes{job="holdfast", instance="n1", port="client"}', values: "100x5" }
       - { series: 'holdfast_connections_closed_total{job="holdfast", instance="n2", port="client", reason="call_memory"}', values: "0 1x4" }
@@ -150,6 +168,7 @@ tests:
   - name: HoldfastQuotaNearlyFull
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_mvcc_db_total_size_in_bytes{job="holdfast", instance="n1"}', values: "90x99" }
       - { series: 'etcd_server_quota_backend_bytes{job="holdfast", instance="n1"}', values: "100x99" }
     promql_expr_test:
@@ -159,6 +178,7 @@ tests:
   - name: HoldfastNoSpace
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="no-space"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -167,6 +187,7 @@ tests:
   - name: HoldfastDiskShort
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_disk_missing_bytes{job="holdfast", instance="n1"}', values: "9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -175,6 +196,7 @@ tests:
   - name: HoldfastDiskFull
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="disk-full"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -183,6 +205,7 @@ tests:
   - name: HoldfastWalCorrupt
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_wal_corrupt_entries{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -191,6 +214,7 @@ tests:
   - name: HoldfastStateCorrupt
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="state-corrupt"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -199,6 +223,7 @@ tests:
   - name: HoldfastDamageRepaired
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_repaired_states_total{job="holdfast", instance="n1"}', values: "0+9x99" }
       - { series: 'holdfast_repaired_entries_total{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
@@ -208,6 +233,7 @@ tests:
   - name: HoldfastStateNotVerified
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_state_verified_timestamp_seconds{job="holdfast", instance="n1"}', values: "-200000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -216,6 +242,7 @@ tests:
   - name: HoldfastMembersDiffer
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_audit_unequal_members{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -224,6 +251,7 @@ tests:
   - name: HoldfastNotCompared
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_audit_completed_timestamp_seconds{job="holdfast", instance="n1"}', values: "-300000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -232,6 +260,9 @@ tests:
   - name: HoldfastQuorumCriticalZone
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n3", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n2"}', values: "0x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n3"}', values: "0x99" }
@@ -244,6 +275,7 @@ tests:
   - name: HoldfastReadsFail
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_read_indexes_failed_total{job="holdfast", instance="n1"}', values: "0+9x99" }
       - { series: 'etcd_server_has_leader{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
@@ -253,6 +285,8 @@ tests:
   - name: HoldfastMemberLags
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="n1"}', values: "0x99" }
       - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="n2"}', values: "9000x99" }
     promql_expr_test:
@@ -262,6 +296,7 @@ tests:
   - name: HoldfastCertificateExpires
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="holdfast", instance="n1"}', values: "90000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -270,6 +305,7 @@ tests:
   - name: HoldfastCertificateExpired
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="holdfast", instance="n1"}', values: "60x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -278,6 +314,7 @@ tests:
   - name: HoldfastCertificateBroken
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_tls_reload_failures_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -286,6 +323,7 @@ tests:
   - name: HoldfastLogLinesLost
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_log_lines_lost_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -294,6 +332,7 @@ tests:
   - name: HoldfastClientsRejected
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_connections_closed_total{job="holdfast", instance="n1", reason="rejected"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -302,6 +341,7 @@ tests:
   - name: HoldfastAcceptFails
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_accept_failures_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -310,6 +350,7 @@ tests:
   - name: HoldfastRestarts
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'process_start_time_seconds{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -318,6 +359,7 @@ tests:
   - name: HoldfastArchiveLags
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_lag_seconds{job="holdfast", instance="n1"}', values: "60x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -326,6 +368,7 @@ tests:
   - name: HoldfastArchiveStopped
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_lag_seconds{job="holdfast", instance="n1"}', values: "900x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -334,6 +377,7 @@ tests:
   - name: HoldfastArchiveGap
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_gap_timestamp_seconds{job="holdfast", instance="n1"}', values: "5000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -342,6 +386,7 @@ tests:
   - name: HoldfastArchiveNotRestorable
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_restorable{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -350,6 +395,7 @@ tests:
   - name: HoldfastArchiveMaintenanceFails
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x400" }
       - { series: 'holdfast_archive_maintenance_failures_total{job="holdfast", instance="n1"}', values: "0+1x400" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -358,6 +404,7 @@ tests:
   - name: HoldfastDrillFailed
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_drill_failed{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -366,6 +413,7 @@ tests:
   - name: HoldfastDrillOverdue
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_drill_success_timestamp_seconds{job="holdfast", instance="n1"}', values: "-700000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -374,6 +422,7 @@ tests:
   - name: HoldfastOverloaded
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p1", reason="overload"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -382,6 +431,7 @@ tests:
   - name: HoldfastSwitchOff
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x400" }
       - { series: 'holdfast_switches_off{job="holdfast", instance="n1"}', values: "1x400" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -390,6 +440,7 @@ tests:
   - name: HoldfastTenantNearlyFull
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_storage_limit_usage_ratio{job="holdfast", instance="n1"}', values: "0.95x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -398,6 +449,7 @@ tests:
   - name: HoldfastIdempotencyRecordsFull
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_idempotency_record_bytes{job="holdfast", instance="n1", kind="session"}', values: "90x99" }
       - { series: 'holdfast_idempotency_record_max_bytes{job="holdfast", instance="n1"}', values: "100x99" }
     promql_expr_test:

@@ -6,6 +6,7 @@ tests:
   - name: a store that is away is reported within a minute, and again after ten
     interval: 15s
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_lag_seconds{job="holdfast", instance="n1"}', values: "0.5 0.5 1+15x60" }
     promql_expr_test:
       - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 30s, exp_samples: [] }
@@ -21,6 +22,7 @@ tests:
   - name: a gap is reported for an hour, and a missing base until there is one
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_gap_timestamp_seconds{job="holdfast", instance="n1"}', values: "60x90" }
       - { series: 'holdfast_archive_restorable{job="holdfast", instance="n1"}', values: "0x30 1x60" }
     promql_expr_test:
@@ -34,8 +36,9 @@ tests:
   - name: a failed drill is reported at once, and none that passed after eight days
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_archive_drill_failed{job="holdfast", instance="n1"}', values: "1x5 0x5" }
-      - { series: 'holdfast_archive_drill_success_timestamp_seconds{job="holdfast"}', values: "-690600x90" }
+      - { series: 'holdfast_archive_drill_success_timestamp_seconds{job="holdfast", instance="n1"}', values: "-690600x90" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 1m
@@ -47,6 +50,8 @@ tests:
   - name: damage is reported although it was repaired in seconds
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_repaired_states_total{job="holdfast", instance="n1"}', values: "0x9 1x30" }
       - { series: 'holdfast_repaired_entries_total{job="holdfast", instance="n1"}', values: "0x40" }
       - { series: 'holdfast_repaired_states_total{job="holdfast", instance="n2"}', values: "0x40" }
@@ -61,6 +66,7 @@ tests:
   - name: overload and full records are reported after five minutes, a switch after six hours, a rate limit never
     interval: 1m
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x400" }
       - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p1", reason="overload"}', values: "0+9x10 90x400" }
       - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p2", reason="rate_limit"}', values: "0+9x400" }
       - { series: 'holdfast_storage_limit_usage_ratio{job="holdfast", instance="n1"}', values: "0.95x10 0.5x400" }
@@ -81,9 +87,87 @@ tests:
   - name: a cluster without any usable voter has no quorum
     interval: 15s
     input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n4", cluster_id="a"}', values: "1x99" }
       - { series: 'etcd_server_is_learner{job="holdfast", instance="n4"}', values: "1x10" }
       - { series: 'holdfast_voters{job="holdfast", instance="n4"}', values: "3x10" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 1m
         exp_samples: [{ labels: '{alertname="HoldfastNoQuorum"}', value: 1 }]
+
+  - name: two clusters in one job, a third in another, and an etcd; the first loses two members, then the last
+    interval: 1m
+    input_series:
+      - { series: 'up{job="holdfast", instance="a1"}', values: "1x39 0x49" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="a1", cluster_id="a"}', values: "1x39 stale" }
+      - { series: 'holdfast_voters{job="holdfast", instance="a1"}', values: "3x39 stale" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="a1"}', values: "0x39 stale" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="a1"}', values: "7x39 stale" }
+      - { series: 'up{job="holdfast", instance="a2"}', values: "1x19 0x49" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="a2", cluster_id="a"}', values: "1x19 stale" }
+      - { series: 'holdfast_voters{job="holdfast", instance="a2"}', values: "3x19 stale" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="a2"}', values: "0x19 stale" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="a2"}', values: "7x19 stale" }
+      - { series: 'up{job="holdfast", instance="a3"}', values: "1x19 0x49" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="a3", cluster_id="a"}', values: "1x19 stale" }
+      - { series: 'holdfast_voters{job="holdfast", instance="a3"}', values: "3x19 stale" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="a3"}', values: "0x19 stale" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="a3"}', values: "7x19 stale" }
+      - { series: 'up{job="holdfast", instance="b1"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="b1", cluster_id="b"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="holdfast", instance="b1"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="b1"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="b1"}', values: "90000x59" }
+      - { series: 'up{job="holdfast", instance="b2"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="b2", cluster_id="b"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="holdfast", instance="b2"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="b2"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="b2"}', values: "90000x59" }
+      - { series: 'up{job="holdfast", instance="b3"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="b3", cluster_id="b"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="holdfast", instance="b3"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="b3"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="b3"}', values: "90000x59" }
+      - { series: 'up{job="staging", instance="c1"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="staging", instance="c1", cluster_id="a"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="staging", instance="c1"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="staging", instance="c1"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="staging", instance="c1"}', values: "50000x59" }
+      - { series: 'up{job="staging", instance="c2"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="staging", instance="c2", cluster_id="a"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="staging", instance="c2"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="staging", instance="c2"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="staging", instance="c2"}', values: "50000x59" }
+      - { series: 'up{job="staging", instance="c3"}', values: "1x59" }
+      - { series: 'holdfast_cluster{job="staging", instance="c3", cluster_id="a"}', values: "1x59" }
+      - { series: 'holdfast_voters{job="staging", instance="c3"}', values: "3x59" }
+      - { series: 'etcd_server_is_learner{job="staging", instance="c3"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="staging", instance="c3"}', values: "50000x59" }
+      - { series: 'up{job="holdfast", instance="etcd"}', values: "1x59" }
+      - { series: 'etcd_server_is_learner{job="holdfast", instance="etcd"}', values: "0x59" }
+      - { series: 'etcd_server_has_leader{job="holdfast", instance="etcd"}', values: "0x59" }
+      - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="etcd"}', values: "999999x59" }
+      - { series: 'up{job="etcd", instance="e"}', values: "0x59" }
+    promql_expr_test:
+      - { expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 18m, exp_samples: [] }
+      - expr: 'count by (alertname, job, cluster_id) (ALERTS{alertstate="firing"})'
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="HoldfastNoQuorum", job="holdfast", cluster_id="a"}', value: 1 }
+          - { labels: '{alertname="HoldfastMemberDown", job="holdfast", cluster_id="a"}', value: 2 }
+      - expr: 'count by (alertname, job, cluster_id) (ALERTS{alertstate="firing"})'
+        eval_time: 58m
+        exp_samples:
+          - { labels: '{alertname="HoldfastNoQuorum", job="holdfast", cluster_id="a"}', value: 1 }
+          - { labels: '{alertname="HoldfastMemberDown", job="holdfast", cluster_id="a"}', value: 3 }
+
+  - name: a cluster that has never answered has no quorum
+    interval: 1m
+    input_series:
+      - { series: 'up{job="holdfast", instance="n1"}', values: "0x9" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="HoldfastNoQuorum"}', value: 1 }
+          - { labels: '{alertname="HoldfastMemberDown"}', value: 1 }

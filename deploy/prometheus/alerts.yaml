@@ -1,59 +1,74 @@
 # Alerts for operators. Each has a severity (page or ticket), the first command to type, and its section of the
 # documentation. alertmanager.yaml lets one fault page once. Metric names are etcd's, so etcd's own rules work too.
+#
+# A cluster is a job and a `cluster_id`. Rules join `holdfast:member` to get that label, and to leave out an etcd.
 groups:
   - name: holdfast
     rules:
+      # 1 for each member. One that is down keeps its cluster from the previous evaluation.
+      - record: holdfast:member
+        expr: >-
+          topk by (job, instance) (1, group by (job, instance, cluster_id) (
+          holdfast_cluster or on (job, instance) (holdfast:member and on (job, instance) up == 0)))
+      - record: holdfast:voters
+        expr: max by (job, cluster_id) (holdfast_voters * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:voters_up
         expr: >-
-          count by (job) (etcd_server_is_learner{job="holdfast"} == 0 unless on (job, instance)
-          holdfast_node_state{state=~"space-paused|disk-full|disk-stalled|removed"} == 1
+          count by (job, cluster_id) (holdfast:member and on (job, instance) etcd_server_is_learner == 0
+          unless on (job, instance) holdfast_node_state{state=~"space-paused|disk-full|disk-stalled|removed"} == 1
           unless on (job, instance) holdfast_raft_missing_entries > 0)
-          or 0 * max by (job) (holdfast_voters)
+          or 0 * holdfast:voters
       - record: holdfast:quorum
-        expr: floor(max by (job) (holdfast_voters) / 2) + 1
+        expr: floor(holdfast:voters / 2) + 1
+      # Targets that have never answered can be recognized only by the name of their job.
+      - record: holdfast:up
+        expr: up * on (job, instance) group_left (cluster_id) holdfast:member or on (job, instance) up{job=~"holdfast.*"} == 0
       # Service levels: docs/OPERATIONS.md#service-levels.
       - record: holdfast:errors:ratio_rate5m
         expr: >-
-          sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[5m]))
-          / sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV"}[5m]))
+          sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[5m]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV"}[5m]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:slow_writes:ratio_rate5m
         expr: >-
-          1 - sum by (job) (rate(grpc_server_handling_seconds_bucket{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[5m]))
-          / sum by (job) (rate(grpc_server_handling_seconds_count{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[5m]))
+          1 - sum by (job, cluster_id) (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[5m]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[5m]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:errors:ratio_rate30m
         expr: >-
-          sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[30m]))
-          / sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV"}[30m]))
+          sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[30m]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV"}[30m]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:slow_writes:ratio_rate30m
         expr: >-
-          1 - sum by (job) (rate(grpc_server_handling_seconds_bucket{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[30m]))
-          / sum by (job) (rate(grpc_server_handling_seconds_count{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[30m]))
+          1 - sum by (job, cluster_id) (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[30m]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[30m]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:errors:ratio_rate1h
         expr: >-
-          sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[1h]))
-          / sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV"}[1h]))
+          sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[1h]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV"}[1h]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:slow_writes:ratio_rate1h
         expr: >-
-          1 - sum by (job) (rate(grpc_server_handling_seconds_bucket{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[1h]))
-          / sum by (job) (rate(grpc_server_handling_seconds_count{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[1h]))
+          1 - sum by (job, cluster_id) (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[1h]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[1h]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:errors:ratio_rate6h
         expr: >-
-          sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[6h]))
-          / sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV"}[6h]))
+          sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[6h]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV"}[6h]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:slow_writes:ratio_rate6h
         expr: >-
-          1 - sum by (job) (rate(grpc_server_handling_seconds_bucket{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[6h]))
-          / sum by (job) (rate(grpc_server_handling_seconds_count{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[6h]))
+          1 - sum by (job, cluster_id) (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[6h]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[6h]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:errors:ratio_rate3d
         expr: >-
-          sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[3d]))
-          / sum by (job) (rate(grpc_server_handled_total{job="holdfast", grpc_service="etcdserverpb.KV"}[3d]))
+          sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[3d]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV"}[3d]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - record: holdfast:slow_writes:ratio_rate3d
         expr: >-
-          1 - sum by (job) (rate(grpc_server_handling_seconds_bucket{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[3d]))
-          / sum by (job) (rate(grpc_server_handling_seconds_count{job="holdfast", grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[3d]))
+          1 - sum by (job, cluster_id) (rate(grpc_server_handling_seconds_bucket{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn", le="0.2048"}[3d]) * on (job, instance) group_left (cluster_id) holdfast:member)
+          / sum by (job, cluster_id) (rate(grpc_server_handling_seconds_count{grpc_service="etcdserverpb.KV", grpc_method=~"Put|Txn"}[3d]) * on (job, instance) group_left (cluster_id) holdfast:member)
       - alert: HoldfastNoQuorum
-        expr: holdfast:voters_up < holdfast:quorum or sum by (job) (up{job="holdfast"}) == 0
+        expr: >-
+          holdfast:voters_up < holdfast:quorum
+          or sum by (job, cluster_id) (holdfast:up{cluster_id!=""}) == 0
+          or on (job) sum by (job) (holdfast:up) == 0
         for: 10s
         labels: { severity: page }
         annotations:
@@ -61,7 +76,7 @@ groups:
           command: "holdfastctl status"
           runbook: docs/OPERATIONS.md#quorum-loss
       - alert: HoldfastNoSpareVoter
-        expr: holdfast:voters_up == holdfast:quorum and holdfast:quorum < max by (job) (holdfast_voters)
+        expr: holdfast:voters_up == holdfast:quorum and holdfast:quorum < holdfast:voters
         for: 5m
         labels: { severity: page }
         annotations:
@@ -69,7 +84,7 @@ groups:
           command: "holdfastctl status"
           runbook: docs/OPERATIONS.md#member-down
       - alert: HoldfastMemberDown
-        expr: up{job="holdfast"} == 0
+        expr: holdfast:up == 0
         for: 1m
         labels: { severity: ticket }
         annotations:
@@ -77,7 +92,7 @@ groups:
           command: "holdfastctl status"
           runbook: docs/OPERATIONS.md#member-down
       - alert: HoldfastNoLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader * on (job, instance) group_left (cluster_id) holdfast:member == 0
         for: 10s
         labels: { severity: page }
         annotations:
@@ -125,14 +140,14 @@ groups:
           command: "holdfastctl status"
           runbook: docs/OPERATIONS.md#service-levels
       - alert: HoldfastLeaderFlapping
-        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) * on (job, instance) group_left (cluster_id) holdfast:member > 4
         labels: { severity: ticket }
         annotations:
           summary: "more than four leader changes in 15 minutes: check the network and fsync times"
           command: "journalctl -u holdfast | grep leader"
           runbook: docs/OPERATIONS.md#disk-stall
       - alert: HoldfastSlowFsync
-        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) * on (job, instance) group_left (cluster_id) holdfast:member > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -168,7 +183,7 @@ groups:
           command: "holdfastctl events --kind overload"
           runbook: docs/OVERLOAD.md#open-calls-and-watchers
       - alert: HoldfastQuotaNearlyFull
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.8
+        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes * on (job, instance) group_left (cluster_id) holdfast:member > 0.8
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -176,7 +191,7 @@ groups:
           command: "holdfastctl endpoint status --cluster"
           runbook: docs/OPERATIONS.md#nospace-alarm
       - alert: HoldfastNoSpace
-        expr: holdfast_node_state{state="no-space"} == 1
+        expr: holdfast_node_state{state="no-space"} * on (job, instance) group_left (cluster_id) holdfast:member == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} rejects growing writes until there is space"
@@ -190,7 +205,7 @@ groups:
           command: "df -h <data directory>"
           runbook: docs/OPERATIONS.md#disk-full
       - alert: HoldfastDiskFull
-        expr: holdfast_node_state{state=~"space-paused|disk-full"} == 1
+        expr: holdfast_node_state{state=~"space-paused|disk-full"} * on (job, instance) group_left (cluster_id) holdfast:member == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} accepts no entries until there is disk space, or free files"
@@ -232,7 +247,7 @@ groups:
           command: "journalctl -u holdfast -n 50"
           runbook: docs/OPERATIONS.md#state-corrupt
       - alert: HoldfastMembersDiffer
-        expr: max(holdfast_audit_unequal_members) > 0
+        expr: max by (job, cluster_id) (holdfast_audit_unequal_members * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 1h
         labels: { severity: page }
         annotations:
@@ -240,7 +255,7 @@ groups:
           command: "holdfastctl audit"
           runbook: docs/OPERATIONS.md#members-differ
       - alert: HoldfastNotCompared
-        expr: time() - max(holdfast_audit_completed_timestamp_seconds) > 3 * 86400
+        expr: time() - max by (job, cluster_id) (holdfast_audit_completed_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 3 * 86400
         for: 1h
         labels: { severity: ticket }
         annotations:
@@ -256,7 +271,7 @@ groups:
           command: "holdfastctl topology"
           runbook: docs/OPERATIONS.md#adding-a-member
       - alert: HoldfastReadsFail
-        expr: rate(etcd_server_read_indexes_failed_total[5m]) > 0 and etcd_server_has_leader == 1
+        expr: (rate(etcd_server_read_indexes_failed_total[5m]) > 0 and etcd_server_has_leader == 1) * on (job, instance) group_left (cluster_id) holdfast:member
         for: 5m
         labels: { severity: page }
         annotations:
@@ -264,7 +279,9 @@ groups:
           command: "holdfastctl status"
           runbook: docs/OPERATIONS.md#not-ready
       - alert: HoldfastMemberLags
-        expr: scalar(max(etcd_server_proposals_applied_total)) - etcd_server_proposals_applied_total > 5000
+        expr: >-
+          max by (job, cluster_id) (etcd_server_proposals_applied_total * on (job, instance) group_left (cluster_id) holdfast:member)
+          - on (job, cluster_id) group_right () (etcd_server_proposals_applied_total * on (job, instance) group_left (cluster_id) holdfast:member) > 5000
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -317,14 +334,14 @@ groups:
           command: "cat /proc/sys/fs/file-nr"
           runbook: docs/OPERATIONS.md#file-descriptor-limit
       - alert: HoldfastRestarts
-        expr: changes(process_start_time_seconds{job="holdfast"}[30m]) > 1
+        expr: changes(process_start_time_seconds[30m]) * on (job, instance) group_left (cluster_id) holdfast:member > 1
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} started more than once in 30 minutes"
           command: "journalctl -u holdfast -n 50"
           runbook: docs/OPERATIONS.md#exit-code-70
       - alert: HoldfastArchiveLags
-        expr: max by (job) (holdfast_archive_lag_seconds) > 10
+        expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 10
         for: 15s
         labels: { severity: ticket }
         annotations:
@@ -332,21 +349,21 @@ groups:
           command: "holdfastctl backup status"
           runbook: docs/OPERATIONS.md#archive-lag
       - alert: HoldfastArchiveStopped
-        expr: max by (job) (holdfast_archive_lag_seconds) > 600
+        expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 600
         labels: { severity: page }
         annotations:
           summary: "nothing was archived for {{ $value | humanizeDuration }}"
           command: "holdfastctl backup status"
           runbook: docs/OPERATIONS.md#archive-lag
       - alert: HoldfastArchiveGap
-        expr: time() - max by (job) (holdfast_archive_gap_timestamp_seconds) < 3600
+        expr: time() - max by (job, cluster_id) (holdfast_archive_gap_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) < 3600
         labels: { severity: ticket }
         annotations:
           summary: "the archive has a new gap, or is damaged"
           command: "holdfastctl backup verify"
           runbook: docs/OPERATIONS.md#archive-gap
       - alert: HoldfastArchiveNotRestorable
-        expr: max by (job) (holdfast_archive_restorable) == 0
+        expr: max by (job, cluster_id) (holdfast_archive_restorable * on (job, instance) group_left (cluster_id) holdfast:member) == 0
         for: 15m
         labels: { severity: page }
         annotations:
@@ -354,7 +371,7 @@ groups:
           command: "holdfastctl backup status"
           runbook: docs/OPERATIONS.md#archive-maintenance
       - alert: HoldfastArchiveMaintenanceFails
-        expr: sum by (job) (increase(holdfast_archive_maintenance_failures_total[90m])) > 0
+        expr: sum by (job, cluster_id) (increase(holdfast_archive_maintenance_failures_total[90m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 3h
         labels: { severity: ticket }
         annotations:
@@ -362,14 +379,14 @@ groups:
           command: "holdfastctl backup status"
           runbook: docs/OPERATIONS.md#archive-maintenance
       - alert: HoldfastDrillFailed
-        expr: max by (job) (holdfast_archive_drill_failed) == 1
+        expr: max by (job, cluster_id) (holdfast_archive_drill_failed * on (job, instance) group_left (cluster_id) holdfast:member) == 1
         labels: { severity: ticket }
         annotations:
           summary: "the last restore drill failed"
           command: "holdfastctl backup drill"
           runbook: docs/OPERATIONS.md#drill-failed
       - alert: HoldfastDrillOverdue
-        expr: time() - max by (job) (holdfast_archive_drill_success_timestamp_seconds) > 8 * 86400
+        expr: time() - max by (job, cluster_id) (holdfast_archive_drill_success_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 8 * 86400
         for: 1h
         labels: { severity: ticket }
         annotations:
@@ -377,7 +394,7 @@ groups:
           command: "holdfastctl backup drill"
           runbook: docs/OPERATIONS.md#drill-failed
       - alert: HoldfastOverloaded
-        expr: sum by (job, priority) (rate(holdfast_requests_rejected_total{reason="overload"}[2m])) > 0
+        expr: sum by (job, cluster_id, priority) (rate(holdfast_requests_rejected_total{reason="overload"}[2m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 5m
         labels: { severity: page }
         annotations:
@@ -385,7 +402,7 @@ groups:
           command: "journalctl -u holdfast | grep 'member overloaded'"
           runbook: docs/OVERLOAD.md#requests-are-rejected
       - alert: HoldfastSwitchOff
-        expr: max by (job, feature) (holdfast_switches_off) > 0
+        expr: max by (job, cluster_id, feature) (holdfast_switches_off * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 6h
         labels: { severity: ticket }
         annotations:
@@ -393,7 +410,7 @@ groups:
           command: "holdfastctl switch list"
           runbook: docs/OVERLOAD.md#switches
       - alert: HoldfastTenantNearlyFull
-        expr: max by (job) (holdfast_storage_limit_usage_ratio) > 0.9
+        expr: max by (job, cluster_id) (holdfast_storage_limit_usage_ratio * on (job, instance) group_left (cluster_id) holdfast:member) > 0.9
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -401,7 +418,7 @@ groups:
           command: "holdfastctl limits list"
           runbook: docs/OVERLOAD.md#limits
       - alert: HoldfastIdempotencyRecordsFull
-        expr: max by (job, kind) (holdfast_idempotency_record_bytes / ignoring (kind) group_left holdfast_idempotency_record_max_bytes) > 0.8
+        expr: max by (job, cluster_id, kind) (holdfast_idempotency_record_bytes / ignoring (kind) group_left holdfast_idempotency_record_max_bytes * on (job, instance) group_left (cluster_id) holdfast:member) > 0.8
         for: 5m
         labels: { severity: ticket }
         annotations:

@@ -155,6 +155,7 @@ impl NodeGauges {
             "cluster_version",
             &cluster_version.join("."),
         );
+        labelled("holdfast_cluster", "This member's cluster.", "cluster_id", &identity.cluster_id);
         labelled("holdfast_version", "This member's version.", "version", identity.holdfast_version);
         labelled("holdfast_zone", "This member's availability zone.", "zone", &identity.zone);
         let help = "1 for the current state of this member.";

@@ -56,6 +56,7 @@ use gauges::NodeGauges;
 pub struct NodeLabels {
     /// In hexadecimal, like etcd's `server_id`.
     pub member_id: String,
+    pub cluster_id: String,
     pub zone: String,
     /// The etcd version whose API is implemented.
     pub etcd_version: &'static str,
@@ -142,6 +143,7 @@ mod tests {
     fn metrics() -> Metrics {
         Metrics::new(&NodeLabels {
             member_id: "b71f75320dc06a6c".to_owned(),
+            cluster_id: "cdf818194e3a8c32".to_owned(),
             zone: "a".to_owned(),
             etcd_version: "3.7.4",
             holdfast_version: "0.1.0",

@@ -96,6 +96,7 @@ const ROW_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetrics) -> Metrics {
     let mut metrics = Metrics::new(&metrics::NodeLabels {
         member_id: identity.member.to_string(),
+        cluster_id: identity.cluster.to_string(),
         zone: settings.zone.clone(),
         etcd_version: api::ETCD_VERSION,
         holdfast_version: api::HOLDFAST_VERSION,
@@ -421,10 +422,11 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
     let urls = settings.advertise_client_urls.join(",");
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {
-        if let Some(address) = url.strip_prefix("http://") {
-            tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
-        } else if let Some(address) = url.strip_prefix("https://") {
+        let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
+        if crate::types::has_tls(url) {
             tracing::info!(address, "serving client traffic securely");
+        } else {
+            tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
         }
     }
     // There may be no receiver.
