@@ -32,15 +32,21 @@ impl From<Unsupported> for Error {
     }
 }
 
-/// Names the algorithm if `error` is about one. rustls prints the bytes of all that it supports.
-pub fn unsupported_algorithm(certificate: &X509Certificate<'_>, error: &Error) -> Option<Unsupported> {
-    let Error::InvalidCertificate(
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
-    ) = error
-    else {
+/// Names the certificate's signature algorithm if `algorithms` lack it, or lack it for the issuer's key. rustls
+/// prints the bytes of all that it supports.
+pub fn unsupported_algorithm(
+    certificate: &X509Certificate<'_>,
+    error: &Error,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Option<Unsupported> {
+    let is_known = algorithms.all.iter().any(|it| is_same(&it.signature_alg_id(), &certificate.signature_algorithm));
+    let is_for_other_key = matches!(
+        error,
+        Error::InvalidCertificate(CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. })
+    );
+    if is_known && !is_for_other_key {
         return None;
-    };
+    }
     let oid = &certificate.signature_algorithm.algorithm;
     Some(Unsupported::Algorithm(oid2sn(oid, oid_registry()).map_or_else(|_| oid.to_string(), str::to_owned)))
 }

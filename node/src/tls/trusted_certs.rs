@@ -49,7 +49,7 @@ impl TrustedCerts {
     ) -> Result<(), Error> {
         let Ok(([], parsed)) = X509Certificate::from_der(certificate) else { return Err(error) };
         if !self.certificates.iter().any(|trusted| trusted == certificate) {
-            if let Some(unsupported) = signatures::unsupported_algorithm(&parsed, &error) {
+            if let Some(unsupported) = signatures::unsupported_algorithm(&parsed, &error, &self.algorithms) {
                 return Err(unsupported.into());
             }
             let Some(form) = unusual_form(&parsed, by) else { return Err(error) };

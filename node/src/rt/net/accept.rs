@@ -153,8 +153,12 @@ fn describe(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::Other(own))) => own.0.to_string(),
-        Some(rustls::Error::NoCertificatesPresented) => {
-            format!("{error}; a client also sends none if its key is not RSA, P-256, P-384 or Ed25519")
+        // Clients that cannot sign with an offered algorithm send no certificate, or give up.
+        Some(
+            rustls::Error::NoCertificatesPresented
+            | rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure),
+        ) => {
+            format!("{error}; a client's key must be RSA, P-256, P-384 or Ed25519, not P-521")
         }
         _ => error.to_string(),
     }
