@@ -80,7 +80,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         ADDRESSES,
         "cors",
         "ORIGINS",
-        "Origins of web pages that may read answers, like https://a.example; * is all [default: *]",
+        "Origins of web pages that may use the API, like https://a.example; * is all [default: *]",
     ),
     value(ADDRESSES, "host-whitelist", "HOSTS", "Accepted host names over HTTP without TLS; * is all [default: *]"),
     value(

@@ -2,6 +2,9 @@
 //!
 //! `--host-whitelist` prevents DNS rebinding (CVE-2018-5702): web pages can make a browser resolve their host name to
 //! 127.0.0.1 and send requests to a local node.
+//!
+//! CORS headers only hide the answer from a page: browsers send a POST of `text/plain` without a preflight. So `--cors`
+//! also rejects the requests of other origins, unless their method changes nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,6 +64,9 @@ async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Ne
         return (StatusCode::MISDIRECTED_REQUEST, unknown_host(&host)).into_response();
     }
     let origin = allowed_origin(&access.origins, request.headers());
+    if origin.is_none() && !request.method().is_safe() && is_cross_origin(&request) {
+        return (StatusCode::FORBIDDEN, "origin not allowed; add it to --cors of this member\n").into_response();
+    }
     // CORS preflight.
     let mut response =
         if request.method() == Method::OPTIONS { StatusCode::OK.into_response() } else { next.run(request).await };
@@ -85,11 +91,24 @@ fn allowed_origin(origins: &AllowList, headers: &HeaderMap) -> Option<HeaderValu
     }
 }
 
+/// Whether a page sent the request that this member has not served. Other clients send no origin.
+fn is_cross_origin(request: &Request) -> bool {
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
+    // Also right behind a proxy that replaces the host. Browsers send it only over TLS and to localhost.
+    if let Some(site) = request.headers().get("sec-fetch-site") {
+        return site != "same-origin";
+    }
+    origin.to_str().ok().and_then(|origin| origin.split_once("://")).is_none_or(|(_, it)| it != authority(request))
+}
+
+fn authority(request: &Request) -> &str {
+    let named = request.uri().authority().map(http::uri::Authority::as_str);
+    named.or_else(|| request.headers().get(header::HOST)?.to_str().ok()).unwrap_or_default()
+}
+
 /// Without the port.
 fn host(request: &Request) -> String {
-    let named = request.uri().authority().map(http::uri::Authority::as_str);
-    let named = named.or_else(|| request.headers().get(header::HOST).and_then(|value| value.to_str().ok()));
-    let named = named.unwrap_or_default();
+    let named = authority(request);
     let host = match named.rsplit_once(':') {
         // A bare IPv6 address has colons; with a port it is in brackets.
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !is_bare_ipv6(named) => host,

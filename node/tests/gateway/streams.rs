@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest, Sha256};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use crate::server::{self, Server};
 
@@ -171,13 +169,39 @@ async fn pages_and_hosts_are_let_in_by_the_lists() {
         let good = server.web.request(method, path, &[("origin", "https://a.example")], r#"{"key":"YQ=="}"#).await;
         assert_eq!((good.status, origin(&good).as_deref()), (200, Some("https://a.example")), "{path}");
         let other = server.web.request(method, path, &[("origin", "https://b.example")], r#"{"key":"YQ=="}"#).await;
-        assert_eq!((other.status, origin(&other)), (200, None), "{path}");
+        assert_eq!((other.status, origin(&other)), (if method == "GET" { 200 } else { 403 }, None), "{path}");
     }
+    // Browsers send this without a preflight.
+    for origin in ["https://b.example", "null"] {
+        let headers = [("origin", origin), ("content-type", "text/plain")];
+        assert_eq!(server.web.request("POST", "/v3/kv/put", &headers, r#"{"key":"YQ=="}"#).await.status, 403);
+    }
+    let console = format!("http://{}", server.web.address);
+    let own = server.web.request("POST", "/v3/kv/range", &[("origin", &console)], r#"{"key":"YQ=="}"#).await;
+    assert!(own.status == 200 && !own.body.contains("kvs"), "{own:?}");
     server.node.stop().await;
 
     let server = server::start_unready(&[("host-whitelist", "db.example")]).await;
     let rebound = server.web.post("/v3/kv/range", r#"{"key":"YQ=="}"#).await;
     assert_eq!(rebound.status, 421, "{}", rebound.body);
+    server.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_reach_neither_grpc_nor_the_peer_port() {
+    let server = server::start().await;
+    let ops = server.node.ops();
+    let peer_url = ops.members().members[0].member.peer_urls[0].clone();
+    let peer_port = crate::web::Web { address: peer_url.trim_start_matches("http://").parse().unwrap() };
+    for (port, path, content_type) in [
+        (&server.web, "/etcdserverpb.Maintenance/Status", "application/grpc"),
+        (&peer_port, "/holdfast.peer.v1.Peer/Hello", "application/grpc"),
+        (&peer_port, "/holdfast.peer.v1.Peer/Hello", "text/plain"),
+    ] {
+        let answer = port.request("POST", path, &[("content-type", content_type)], "\0\0\0\0\0").await;
+        assert_eq!(answer.status, 505, "{path} as {content_type}");
+    }
+    assert_eq!(peer_port.request("GET", "/version", &[], "").await.status, 200);
     server.node.stop().await;
 }
 
@@ -220,11 +244,10 @@ async fn large_values_are_written_and_read_as_json() {
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_call_needs_the_method_post() {
     let server = server::start().await;
-    // A put of the key `a`.
-    let (grpc, put) = ([("content-type", "application/grpc")], "\0\0\0\0\x03\n\x01a");
-    assert_eq!(server.web.request("GET", "/etcdserverpb.KV/Put", &grpc, put).await.status, 404);
+    let put_of_a = || http_body_util::Full::new(bytes::Bytes::from_static(b"\0\0\0\0\x03\n\x01a"));
+    assert_eq!(server.web.grpc_put("GET", "20S", put_of_a()).await.status(), 404);
     assert_eq!(server.node.ops().revision().unwrap().0, 1);
-    let _not_text = server.web.try_request("POST", "/etcdserverpb.KV/Put", &grpc, put).await;
+    server.web.grpc_put("POST", "20S", put_of_a()).await;
     assert_eq!(server.node.ops().revision().unwrap().0, 2);
     server.node.stop().await;
 }
@@ -232,12 +255,8 @@ async fn grpc_call_needs_the_method_post() {
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_call_without_its_message_ends_with_deadline_exceeded() {
     let server = server::start().await;
-    let mut stream = TcpStream::connect(server.web.address).await.unwrap();
-    let head = "POST /etcdserverpb.KV/Put HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 8\r\n\
-                content-type: application/grpc\r\ngrpc-timeout: 50m\r\n\r\n";
-    stream.write_all(head.as_bytes()).await.unwrap();
-    let mut response = String::new();
-    tokio::time::timeout(LIMIT, stream.read_to_string(&mut response)).await.unwrap().unwrap();
-    assert!(response.contains("grpc-status: 4\r\n"), "{response}");
+    let response =
+        server.web.grpc_put("POST", "50m", http_body_util::StreamBody::new(futures::stream::pending())).await;
+    assert_eq!(response.headers()["grpc-status"], "4");
     server.node.stop().await;
 }

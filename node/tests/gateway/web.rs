@@ -1,4 +1,4 @@
-//! A plain HTTP/1.1 client with one connection per request.
+//! A plain HTTP client with one connection per request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -56,6 +56,20 @@ impl Web {
             })
         };
         tokio::time::timeout(LIMIT, work).await.ok()?
+    }
+
+    /// Calls `KV/Put` over HTTP/2, with any HTTP method.
+    pub async fn grpc_put<B>(&self, method: &str, timeout: &str, body: B) -> http::Response<Incoming>
+    where
+        B: hyper::body::Body<Data = Bytes, Error = std::convert::Infallible> + Send + Unpin + 'static,
+    {
+        let stream = TokioIo::new(TcpStream::connect(self.address).await.unwrap());
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        tokio::spawn(connection);
+        let request =
+            http::Request::builder().method(method).uri(format!("http://{}/etcdserverpb.KV/Put", self.address));
+        let request = request.header("content-type", "application/grpc").header("grpc-timeout", timeout);
+        tokio::time::timeout(LIMIT, sender.send_request(request.body(body).unwrap())).await.unwrap().unwrap()
     }
 
     /// Sends a POST request and returns a stream of lines.

@@ -30,6 +30,21 @@ pub struct ConnectionService {
     pub partial: PartialMessages,
     pub queue: RunQueue,
     pub unsent_bytes_max: Option<usize>,
+    pub is_peer_port: bool,
+}
+
+impl ConnectionService {
+    /// Web pages can send any bytes over HTTP/1 to any port without TLS, but not over HTTP/2. The rules for them
+    /// (`gateway/access.rs`) cover neither gRPC nor the peer port.
+    fn needs_http2(&self, head: &http::request::Parts) -> bool {
+        is_grpc(&head.headers) || (self.is_peer_port && !head.method.is_safe())
+    }
+}
+
+fn version_not_supported() -> handler::ResponseFuture {
+    let mut response = http::Response::new(Body::new(String::from("gRPC requires HTTP/2\n")));
+    *response.status_mut() = http::StatusCode::HTTP_VERSION_NOT_SUPPORTED;
+    Box::pin(std::future::ready(Ok(response)))
 }
 
 impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
@@ -57,7 +72,11 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
             Body::new(RequestBody { body, call: Arc::clone(&call), arriving, decompressed: None })
         };
         let timeout = timeout_of(&head.headers).map(rt::sleep);
-        let response = self.handler.handle(http::Request::from_parts(head, body));
+        let response = if head.version != http::Version::HTTP_2 && self.needs_http2(&head) {
+            version_not_supported()
+        } else {
+            self.handler.handle(http::Request::from_parts(head, body))
+        };
         ResponseFuture { response, timeout, call, unsent_bytes_max: self.unsent_bytes_max }
     }
 }

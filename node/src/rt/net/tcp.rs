@@ -54,6 +54,7 @@ pub async fn serve(
             partial: partial.clone(),
             queue: queue.clone(),
             unsent_bytes_max: options.unsent_bytes_max,
+            is_peer_port: options.is_peer_port,
         };
         let head_timer = HeadTimer(Arc::clone(&service.info.connection));
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);

@@ -357,9 +357,8 @@ async fn first_call_of_an_old_connection_is_not_cut_off_at_once() {
 async fn partial_messages_share_a_limit() {
     let server = LimitedServer::start_with(ServerOptions { partial_bytes_max: Some(1000), ..options(10) }).await;
     let post = |length: usize| {
-        let head = "POST /post HTTP/1.1\r\nHost: x\r\nContent-Type: application/grpc\r\nContent-Length: 905\r\n\r\n";
-        // The first `length` bytes of a message of 900 bytes.
-        [head.as_bytes(), &[0, 0, 0, 3, 132], &vec![b'x'; length]].concat()
+        let head = "POST /post HTTP/1.1\r\nHost: x\r\nContent-Length: 900\r\n\r\n";
+        [head.as_bytes(), &vec![b'x'; length]].concat()
     };
     let mut first = server.connect().await;
     first.write_all(&post(800)).await.unwrap();
