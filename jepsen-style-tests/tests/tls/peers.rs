@@ -6,7 +6,7 @@ use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec
 use crate::fixture::{TlsFixture, add_flag, connect, hosts, http_get, start};
 
 /// Configures peer certificates on every node.
-fn prove_peers(fixture: &TlsFixture, cluster: &mut ProcessCluster) {
+pub fn prove_peers(fixture: &TlsFixture, cluster: &mut ProcessCluster) {
     for node in 0..cluster.len() {
         let own = fixture.authority.issue(&format!("n{}", node + 1), &hosts(cluster, node));
         add_flag(cluster, node, "peer-cert-file", &own.certificate);

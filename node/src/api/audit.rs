@@ -7,9 +7,11 @@
 //!   gate, handlers ---> queue ---> writer, on a blocking thread ---> file, or standard error
 //! ```
 //!
-//! Denied requests may fill only half of the bounded queue, so that a flood of them cannot displace administrative
-//! actions. The next line counts those lost.
+//! Any client can cause lines, so none of these may displace an administrative action. They fill at most half of the
+//! bounded queue, and the next line counts those lost. Texts are shortened. A second file, which rotates by itself, has
+//! a copy of the administrative actions.
 
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,11 +24,15 @@ use tonic::Code;
 use crate::env::{Disk, DiskFile, Halt, OpenMode, Output, Priority};
 use crate::metrics::GrpcMetrics;
 use crate::rt;
-use crate::types::Rfc3339;
+use crate::types::{MemberId, Rfc3339};
 
 const QUEUED_RECORDS_MAX: usize = 8192;
 /// Lines per write.
 const BATCH_LINES_MAX: usize = 256;
+/// Of a name that a client has chosen.
+const NAME_BYTES_MAX: usize = 256;
+/// Of any text in a line.
+const TEXT_BYTES_MAX: usize = 1024;
 /// The default of `--audit-log-max-bytes`.
 pub const FILE_BYTES_MAX_DEFAULT: u64 = 64 * 1024 * 1024;
 
@@ -36,20 +42,20 @@ pub enum AuditSettings {
     #[default]
     Off,
     Stderr,
-    /// At `bytes_max` the file is renamed to `<path>.1`, replacing the previous one.
+    /// At `bytes_max` the file is renamed to `<path>.1`, replacing the previous one. So is `<path>.admin`.
     File {
         path: PathBuf,
         bytes_max: u64,
     },
 }
 
-/// Decides how much of the queue a record may use.
+/// Decides whether a record is protected from floods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditKind {
-    /// An administrative action, successful or not.
+    /// A call that needs the role root, by a caller that has it. Successful or not.
     AdminAction,
-    /// A request denied by authentication or authorization.
-    AccessDenied,
+    /// What any client can cause: a login, a denied request, a user's query about itself.
+    Access,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +63,8 @@ pub struct AuditRecord {
     pub kind: AuditKind,
     pub request: u64,
     pub remote: Option<SocketAddr>,
+    /// The member that has passed the call on, and has reported `remote`.
+    pub via: Option<MemberId>,
     /// Empty if anonymous.
     pub user: String,
     pub service: &'static str,
@@ -82,6 +90,7 @@ struct AuditQueue {
 }
 
 struct QueuedLine {
+    kind: AuditKind,
     text: String,
     /// The number that it reports, which counts again if this line is lost too.
     lost_before: u64,
@@ -130,27 +139,48 @@ impl AuditLog {
             return queue.lost.add(1, 0);
         }
         let lost_before = queue.lost.unreported.swap(0, Ordering::AcqRel);
-        let text = format_record(record, &queue.member, lost_before);
-        if queue.lines.try_send(QueuedLine { text, lost_before }).is_err() {
+        let (kind, text) = (record.kind, format_record(record, &queue.member, lost_before));
+        if queue.lines.try_send(QueuedLine { kind, text, lost_before }).is_err() {
             queue.lost.add(1, lost_before);
         }
     }
 }
 
+/// Shortens a name for a description, so that it cannot displace the rest.
+pub fn shorten(name: &str) -> Cow<'_, str> {
+    shorten_to(name, NAME_BYTES_MAX)
+}
+
+fn shorten_to(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return text.into();
+    }
+    let start = (0..=bytes_max).rev().find_map(|end| text.get(..end)).unwrap_or_default();
+    format!("{start}... ({} bytes)", text.len()).into()
+}
+
 fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
-    let outcome = if record.code == Code::Ok { "ok" } else { "rejected" };
+    let outcome = match record.code {
+        Code::Ok => "ok",
+        // A change may have been proposed before.
+        Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable => "unknown",
+        _ => "rejected",
+    };
     let mut line = Map::new();
     let mut add = |name: &str, value: Value| line.insert(name.to_owned(), value);
     add("ts", Rfc3339 { unix_ms: rt::wall_unix_ms() }.to_string().into());
     add("member", member.into());
     add("request_id", record.request.into());
     add("remote", record.remote.map_or(Value::Null, |remote| remote.to_string().into()));
-    add("user", record.user.into());
+    if let Some(via) = record.via {
+        add("via_member", via.to_string().into());
+    }
+    add("user", shorten(&record.user).into());
     add("method", format!("{}/{}", record.service, record.method).into());
-    add("about", record.resource.into());
+    add("about", shorten_to(&record.resource, TEXT_BYTES_MAX).into());
     add("outcome", outcome.into());
     add("code", format!("{:?}", record.code).into());
-    add("reason", record.reason.into());
+    add("reason", shorten_to(&record.reason, TEXT_BYTES_MAX).into());
     add("revision", record.revision.into());
     add("auth_revision", record.auth_revision.into());
     if lost > 0 {
@@ -161,7 +191,7 @@ fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
 
 enum AuditSink {
     Stderr(Output),
-    File(RotatingFile),
+    Files { all: RotatingFile, admin: RotatingFile },
 }
 
 impl AuditSink {
@@ -169,8 +199,8 @@ impl AuditSink {
         match settings {
             AuditSettings::Off | AuditSettings::Stderr => AuditSink::Stderr(Output::stderr()),
             AuditSettings::File { path, bytes_max } => {
-                let (disk, path) = (Arc::clone(disk), path.clone());
-                AuditSink::File(RotatingFile { disk, path, bytes_max: *bytes_max, open: None })
+                let file = |path| RotatingFile { disk: Arc::clone(disk), path, bytes_max: *bytes_max, open: None };
+                AuditSink::Files { all: file(path.clone()), admin: file(with_suffix(path, ".admin")) }
             }
         }
     }
@@ -181,9 +211,22 @@ impl AuditSink {
                 text.split_inclusive('\n').for_each(|line| output.push(line.as_bytes(), Priority::High));
                 Ok(())
             }
-            AuditSink::File(file) => file.append(text.as_bytes()),
+            AuditSink::Files { all, .. } => all.append(text.as_bytes()),
         }
     }
+
+    fn copy_admin_actions(&mut self, text: &str) -> std::io::Result<()> {
+        match self {
+            AuditSink::Files { admin, .. } if !text.is_empty() => admin.append(text.as_bytes()),
+            AuditSink::Files { .. } | AuditSink::Stderr(_) => Ok(()),
+        }
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
 }
 
 /// Writes until all senders are dropped.
@@ -199,22 +242,24 @@ async fn run_writer(
     while waiting.recv_many(&mut lines, BATCH_LINES_MAX).await > 0 {
         let count = lines.len() as u64;
         let lost_before: u64 = lines.iter().map(|line| line.lost_before).sum();
+        let actions = lines.iter().filter(|line| line.kind == AuditKind::AdminAction);
+        let actions: String = actions.map(|line| line.text.as_str()).collect();
         let text: String = lines.drain(..).map(|line| line.text).collect();
-        let written = rt::spawn_blocking(move || {
-            let written = sink.append(&text);
-            (sink, written)
+        let result = rt::spawn_blocking(move || {
+            let (written, copied) = (sink.append(&text), sink.copy_admin_actions(&actions));
+            (sink, written, copied)
         })
         .await;
-        let error;
-        (sink, error) = match written {
-            Ok((sink, written)) => (sink, written.err()),
-            Err(panicked) => (AuditSink::new(&settings, &disk), Some(panicked)),
-        };
-        let Some(error) = error else {
+        let (written, copied);
+        (sink, written, copied) =
+            result.unwrap_or_else(|panicked| (AuditSink::new(&settings, &disk), Err(panicked), Ok(())));
+        if written.is_err() {
+            lost.add(count, lost_before);
+        }
+        let Err(error) = written.and(copied) else {
             reported = None;
             continue;
         };
-        lost.add(count, lost_before);
         // Log each error once: a full disk stays full for a while.
         let reason = Some(error.to_string());
         if reported != reason {
@@ -239,9 +284,7 @@ impl RotatingFile {
         };
         if length > 0 && length + bytes.len() as u64 > self.bytes_max {
             drop(file);
-            let mut old = self.path.clone().into_os_string();
-            old.push(".1");
-            self.disk.rename(&self.path, Path::new(&old))?;
+            self.disk.rename(&self.path, &with_suffix(&self.path, ".1"))?;
             (file, length) = open(self.disk.as_ref(), &self.path)?;
         }
         if let Err(error) = file.write_all_at(bytes, length) {
@@ -281,6 +324,7 @@ mod tests {
             kind,
             request: 7,
             remote: None,
+            via: None,
             user: "ann\"\n".to_owned(),
             service: "etcdserverpb.Auth",
             method: "UserAdd",
@@ -342,7 +386,7 @@ mod tests {
         let queue = AuditQueue { lines, member: "n1".to_owned(), lost: lost_lines() };
         let audit = AuditLog { queue: Some(Arc::new(queue)) };
         for _ in 0..QUEUED_RECORDS_MAX {
-            audit.record(record(AuditKind::AccessDenied));
+            audit.record(record(AuditKind::Access));
         }
         audit.record(record(AuditKind::AdminAction));
         let mut last = String::new();

@@ -13,14 +13,16 @@ use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::outcome::Result as Outcome;
 use tonic::{Request, Response, Status};
 
+use super::audit::shorten;
 use super::authenticator::{Authenticator, authorize_in};
-use super::grpc_status;
 use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
+use super::{ApiOptions, grpc_status, proxy};
 use crate::auth::{self, AuthState, Caller, RequiredAccess};
 use crate::metrics::RpcKind::Unary;
 use crate::ops::Deadline;
 use crate::state::command;
 use crate::storage::{CountedView, View};
+use crate::tls::PeerPortAccess;
 
 const SERVICE: &str = "etcdserverpb.Auth";
 
@@ -29,6 +31,7 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct AuthService {
     context: RpcContext,
+    peer_port: PeerPortAccess,
     enable: RpcMethod,
     disable: RpcMethod,
     status: RpcMethod,
@@ -51,10 +54,11 @@ pub struct AuthService {
 type Header = Option<ResponseHeader>;
 
 impl AuthService {
-    pub fn new(context: &RpcContext) -> Self {
+    pub fn new(context: &RpcContext, options: &ApiOptions) -> Self {
         let rpc = |method| context.rpc(Unary, SERVICE, method);
         Self {
             context: context.clone(),
+            peer_port: options.peer_port.clone(),
             enable: rpc("AuthEnable"),
             disable: rpc("AuthDisable"),
             status: rpc("AuthStatus").require_role(RequiredRole::Nothing),
@@ -247,11 +251,11 @@ fn lossy_text(name: &[u8]) -> String {
 }
 
 fn describe_user(name: &str) -> String {
-    format!("user {name:?}")
+    format!("user {:?}", shorten(name))
 }
 
 fn describe_role(name: &str) -> String {
-    format!("role {name:?}")
+    format!("role {:?}", shorten(name))
 }
 
 #[tonic::async_trait]
@@ -262,7 +266,9 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
         let enable = |pb::AuthEnableRequest {}, call: CallContext| async move {
             let change = Change::Enable(AuthEnable { token_secret: Authenticator::generate_secret().into() });
-            Ok(pb::AuthEnableResponse { header: self.propose_change(change, &call).await? })
+            let header = self.propose_change(change, &call).await?;
+            self.peer_port.warn_if_open();
+            Ok(pb::AuthEnableResponse { header })
         };
         self.enable.unary(request, enable).await
     }

@@ -107,6 +107,7 @@ use crate::metrics::Metrics;
 use crate::ops::{Archiver, Monitor, Ops};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, RaftService};
 use crate::rt;
+use crate::tls::PeerPortAccess;
 use crate::types::Limits;
 use audit::AuditLog;
 use authenticator::Authenticator;
@@ -127,6 +128,7 @@ pub struct ApiOptions {
     pub metrics: Metrics,
     pub tokens: TokenProvider,
     pub hash_cost: u32,
+    pub peer_port: PeerPortAccess,
     pub audit: AuditSettings,
     /// `None` if the member does not archive.
     pub archiver: Option<Archiver>,
@@ -177,7 +179,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let election = ElectionServer::new(recipes::election::ElectionService::new(&context, recipes, options));
     let cluster = ClusterServer::new(cluster::ClusterService::new(&context));
     let maintenance = MaintenanceServer::new(maintenance::MaintenanceService::new(&context, options));
-    let auth = AuthServer::new(auth::AuthService::new(&context));
+    let auth = AuthServer::new(auth::AuthService::new(&context, options));
     let topology = TopologyServer::new(topology::TopologyService::new(&context, options));
     let upgrade = UpgradeServer::new(upgrade::UpgradeService::new(&context));
     let policy = PolicyServer::new(policy::PolicyService::new(&context));

@@ -13,7 +13,6 @@ mod request_head;
 mod stream_caller;
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,7 +30,7 @@ use super::deferred_ranges::LargeTxns;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::response_memory::BudgetUsedUp;
-use super::{ApiOptions, ClientKind, grpc_status, proxy};
+use super::{ApiOptions, ClientKind, grpc_status, proxy, transport};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use crate::ops::{Deadline, Ops};
@@ -39,6 +38,7 @@ use crate::rt;
 use crate::types::RequestClass;
 
 pub use call_context::CallContext;
+use call_record::CallSource;
 pub use call_record::{CallRecord, Subject};
 use idempotency::KeyedCall;
 pub use options::staleness_max;
@@ -300,9 +300,14 @@ impl RpcMethod {
         request: &impl Message,
     ) -> Result<(CallRecord, CallContext), Status> {
         let RequestHead { metadata, extensions, received_at } = head;
-        let mut call_record = self.start(subject, proxy::client_address(extensions));
+        let mut call_record = self.start(subject, CallSource::of(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
         call.required_role = self.required_role;
+        // Before any wait. The connection has counted only the bytes on the wire.
+        if metadata.contains_key(transport::REQUEST_ENCODING) {
+            call_record.decompressed = rt::call_memory(extensions);
+            call_record.decompressed.set(call.request_bytes);
+        }
         let proxied = extensions.get::<proxy::Proxied>();
         call.served_revision = proxied.map(|proxied| proxied.served_revision);
         if let Some(deadline_ms) = proxied.and_then(|proxied| proxied.deadline_ms) {
@@ -325,7 +330,10 @@ impl RpcMethod {
             Err(status) => Err(status),
         };
         match admitted {
-            Ok(call) => Ok((call_record, call)),
+            Ok(call) => {
+                call_record.is_admin_action = self.required_role == RequiredRole::Root;
+                Ok((call_record, call))
+            }
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)
@@ -352,8 +360,8 @@ impl RpcMethod {
     /// the stream.
     pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
         let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());
-        let remote = proxy::client_address(extensions);
-        let mut call_record = self.start(Subject::None, remote);
+        let source = CallSource::of(extensions);
+        let mut call_record = self.start(Subject::None, source);
         let credentials = Credentials::from_request(metadata, extensions);
         let admitted = self.check_stream_policy(metadata).await;
         let identified = match admitted {
@@ -361,7 +369,7 @@ impl RpcMethod {
             Err(status) => Err(status),
         };
         match identified {
-            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, remote })),
+            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, source })),
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)
@@ -429,7 +437,7 @@ impl RpcMethod {
         self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
     }
 
-    fn start(&self, subject: Subject, remote: Option<SocketAddr>) -> CallRecord {
+    fn start(&self, subject: Subject, source: CallSource) -> CallRecord {
         self.metrics.start();
         let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
         let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
@@ -438,8 +446,10 @@ impl RpcMethod {
             rpc,
             id,
             subject,
-            remote,
+            source,
             caller,
+            is_admin_action: false,
+            decompressed: rt::CallMemory::default(),
             span,
             trace: None,
             started: rt::now(),

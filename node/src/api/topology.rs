@@ -18,6 +18,7 @@ use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::RpcKind::Unary;
 use crate::metrics::TlsMetrics;
 use crate::ops::{Archiver, Deadline, MemberHealth, Remedy};
+use crate::tls::PeerPortAccess;
 use crate::{ops, rt};
 
 /// As for the alert `HoldfastCertificateExpires`.
@@ -28,6 +29,7 @@ pub struct TopologyService {
     topology: RpcMethod,
     describe: RpcMethod,
     tls: TlsMetrics,
+    peer_port: PeerPortAccess,
     archiver: Option<Archiver>,
 }
 
@@ -38,7 +40,8 @@ impl TopologyService {
             context.rpc(Unary, "holdfast.v1.Topology", name).require_role(RequiredRole::Nothing).served_by_learners()
         };
         let (tls, archiver) = (options.metrics.tls.clone(), options.archiver.clone());
-        Self { context: context.clone(), topology: method("Topology"), describe: method("Describe"), tls, archiver }
+        let (topology, describe, peer_port) = (method("Topology"), method("Describe"), options.peer_port.clone());
+        Self { context: context.clone(), topology, describe, tls, peer_port, archiver }
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
@@ -62,6 +65,14 @@ impl TopologyService {
         expiring.map(problem).collect()
     }
 
+    fn peer_port_problem(&self) -> Option<ops::Problem> {
+        let ops = self.context.ops();
+        let reason = self.peer_port.open_reason().filter(|_| ops.auth_cache().is_enabled())?;
+        let name = ops.peers().name_or_id(ops.member_id().0);
+        let text = format!("peer port open to clients, who are root there: member {name}, {reason}");
+        Some(ops::Problem { member: Some(ops.member_id()), ..ops::Problem::new(text, Remedy::OPEN_PEER_PORT) })
+    }
+
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
@@ -76,6 +87,7 @@ impl TopologyService {
         let found = ops.topology(deadline).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.as_ref().and_then(Archiver::problem));
+        local.extend(self.peer_port_problem());
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.
         let to_wire = |it: ops::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);

@@ -71,7 +71,7 @@ use crate::rt;
 use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 use crate::state;
 use crate::storage::{RowCache, Store};
-use crate::tls::NodeTls;
+use crate::tls::{NodeTls, PeerPortAccess};
 use crate::types::{FeatureLevel, LogId, MemberId, MemberRole};
 use crate::watch::WatchHub;
 use crate::{admin, api, gateway, journal};
@@ -154,7 +154,7 @@ impl Node {
         let locks = directories::lock_directories(&settings, &io).await?;
         let settings = open::apply_markers(settings, &io).await?;
         open_journal(&settings, &io).await;
-        let dial = tls.dial();
+        let (dial, access) = (tls.dial(), tls.peer_port_access(&settings.listen_peer_urls, &settings.tls));
         let (stopping, stopping_seen) = rt::watch::channel(false);
         if rt::KEEPS_CONNECTIONS {
             peer_addresses::run_saving(&settings.data_dir, &io, dial.resolver(), stopping_seen.clone()).await;
@@ -190,7 +190,7 @@ impl Node {
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
         let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
-        let options = api_options(&settings, &io, (&ops, archiver.clone()), &metrics, tokens, stopping_seen);
+        let options = api_options(&settings, &io, (&ops, archiver.clone()), &metrics, (tokens, access), stopping_seen);
         let services = api::client_services(&ops, &options);
         let admin = admin::routes(&ops, &metrics);
         let json = gateway::routes(&services.grpc, ops.limits(), &metrics);
@@ -207,7 +207,8 @@ impl Node {
         }
         startup.open(api::with_http(services.grpc, http), admin);
         let (ready_sender, ready) = rt::watch::channel(false);
-        io.halt.supervise_job("publish", publish(ops.clone(), settings, ready_sender, resolved.bootstraps_cluster));
+        let publish = publish(ops.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
+        io.halt.supervise_job("publish", publish);
         let (clients, inbound_calls, peers) = (clients.finish(), services.inbound_calls, peer_port.finish());
         Ok(Self { ops, archiver, store, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
     }
@@ -256,13 +257,14 @@ fn api_options(
     io: &Io,
     (ops, archiver): (&Ops, Option<Archiver>),
     metrics: &Metrics,
-    tokens: TokenProvider,
+    (tokens, peer_port): (TokenProvider, PeerPortAccess),
     stopping: rt::watch::Receiver<bool>,
 ) -> api::ApiOptions {
     api::ApiOptions {
         metrics: metrics.clone(),
         tokens,
         hash_cost: settings.auth.hash_cost,
+        peer_port,
         audit: settings.audit.clone(),
         archiver,
         monitor: ops::Monitor::start(ops, io.journal.clone(), metrics::TrafficMeter::new(&metrics.grpc)),
@@ -395,7 +397,12 @@ fn start_file_tasks(settings: &Settings, io: &Io, identity: &NodeIdentity, ops: 
 
 /// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new
 /// cluster.
-async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<bool>, is_new_cluster: bool) {
+async fn publish(
+    ops: Ops,
+    (settings, peer_port): (Settings, PeerPortAccess),
+    ready_sender: rt::watch::Sender<bool>,
+    is_new_cluster: bool,
+) {
     let member = Member {
         name: settings.name.clone(),
         peer_urls: settings.advertise_peer_urls.clone(),
@@ -419,6 +426,9 @@ async fn publish(ops: Ops, settings: Settings, ready_sender: rt::watch::Sender<b
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
     ops.wait_for_replay().await;
     ops.jump_revision().await;
+    if ops.auth_cache().is_enabled() {
+        peer_port.warn_if_open();
+    }
     let urls = settings.advertise_client_urls.join(",");
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {

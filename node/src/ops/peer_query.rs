@@ -1,12 +1,13 @@
-//! Queries all other members for an operator, over the peer connections.
+//! Queries other members over the peer connections.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use tonic::Status;
 
-use super::Ops;
+use super::{Deadline, Ops};
 use crate::rt;
+use crate::types::MemberId;
 
 /// So that operators get an answer in a second, also if a member is frozen.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(600);
@@ -18,6 +19,17 @@ pub(super) struct PeerAnswers<T> {
 }
 
 impl Ops {
+    /// Whether the member has this secret. Queries it before a denial, because it may have restarted.
+    pub async fn has_secret(&self, member: MemberId, secret: &[u8]) -> bool {
+        let secrets = self.peers().secrets();
+        if !secrets.is_secret_of(member, secret)
+            && let Some(answer) = self.query_status(member, Deadline::after(ANSWER_TIMEOUT)).await
+        {
+            secrets.record_digest(member, &answer.secret_digest);
+        }
+        secrets.is_secret_of(member, secret)
+    }
+
     /// Runs `query` for the IDs of all other members at once.
     pub(super) async fn query_peers<T, F>(&self, query: impl Fn(u64) -> F) -> PeerAnswers<T>
     where

@@ -35,6 +35,7 @@ remedies! {
     MEMBERSHIP "holdfastctl member list" "docs/OPERATIONS.md#adding-a-member"
     NO_LEADER "journalctl -u holdfast | grep 'peer unreachable'" "docs/OPERATIONS.md#peer-unreachable"
     NO_QUORUM "holdfastctl topology" "docs/OPERATIONS.md#quorum-loss"
+    OPEN_PEER_PORT "journalctl -u holdfast | grep 'peer port open'" "docs/OPERATIONS.md#open-peer-port"
     OVERLOAD "holdfastctl events --kind overload" "docs/OVERLOAD.md#requests-are-rejected"
     PEER_PORT "holdfastctl member list" "docs/OPERATIONS.md#peer-unreachable"
     READ_STALL "iostat -x 1" "docs/OPERATIONS.md#read-stall"

@@ -139,6 +139,7 @@ impl Ops {
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
             is_apply_stalled: self.inner.apply_lag.is_stalled(),
             is_replaying: self.is_replaying(),
+            secret_digest: self.peers().secrets().own_digest(),
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
             snapshot_rejection: self.replica().admission().snapshot_rejection().map(|it| it.reason).unwrap_or_default(),

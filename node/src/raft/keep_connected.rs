@@ -15,6 +15,7 @@ use holdfast_proto::peer::HelloRequest;
 use super::peers::{PeerPool, Purpose, REMOVED, WeakPeers, peer_client};
 use super::reachability::STARTING_STATE;
 use crate::rt;
+use crate::types::MemberId;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(1000);
 /// How long a peer may take to answer a probe.
@@ -94,6 +95,7 @@ async fn run(shared: WeakPeers, probe: Probe, on_answer: &impl Fn(&PeerPool, u64
     let result = match answer {
         Some(Ok(Ok(answer))) if answer.get_ref().member_id == probe.member => {
             peers.record_answer(probe.member, &probe.url);
+            peers.secrets().record_digest(MemberId(probe.member), &answer.get_ref().secret_digest);
             if probe.is_in_use && answer.get_ref().state != STARTING_STATE {
                 on_answer(&peers, probe.member);
             }

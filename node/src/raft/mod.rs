@@ -41,6 +41,7 @@ mod keep_connected;
 mod leadership;
 mod log_store;
 mod member_replacement;
+mod member_secrets;
 mod membership;
 mod membership_reconciler;
 mod network;

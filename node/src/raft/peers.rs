@@ -17,6 +17,7 @@ use tonic::Status;
 use super::acknowledged::Acknowledged;
 use super::commit_piggyback::ServingFollowers;
 use super::follower_backlog::FollowerBacklog;
+use super::member_secrets::MemberSecrets;
 use super::peer_urls::PeerUrls;
 use crate::rt;
 use crate::types::{ClusterId, MemberId, MemberRole};
@@ -72,6 +73,7 @@ struct Inner {
     acknowledged: Arc<Acknowledged>,
     follower_backlog: FollowerBacklog,
     serving_followers: ServingFollowers,
+    secrets: MemberSecrets,
 }
 
 impl PeerPool {
@@ -94,6 +96,7 @@ impl PeerPool {
             acknowledged,
             follower_backlog: FollowerBacklog::default(),
             serving_followers: ServingFollowers::default(),
+            secrets: MemberSecrets::generate(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -135,6 +138,10 @@ impl PeerPool {
 
     pub fn serving_followers(&self) -> &ServingFollowers {
         &self.inner.serving_followers
+    }
+
+    pub fn secrets(&self) -> &MemberSecrets {
+        &self.inner.secrets
     }
 
     pub(super) fn follower_backlog(&self) -> &FollowerBacklog {
@@ -196,6 +203,7 @@ impl PeerPool {
         if !addresses.is_empty() {
             self.inner.last_leader_messages.lock().retain(|member, _| addresses.contains_key(member));
             self.inner.acknowledged.retain(|member| addresses.contains_key(&member));
+            self.inner.secrets.retain(|member| addresses.contains_key(&member.0));
         }
         self.inner.urls.lock().set_all(&addresses);
         self.close_unused();

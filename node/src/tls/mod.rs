@@ -24,6 +24,7 @@ mod certificate;
 mod cipher_suites;
 mod error;
 mod files;
+mod peer_port;
 mod port;
 mod reload;
 mod self_signed;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 
 pub use cipher_suites::{Suite, classify, install_default_provider, suite_names};
 pub use error::TlsError;
+pub use peer_port::PeerPortAccess;
 
 use crate::env::{Disk, Halt};
 use crate::metrics::TlsMetrics;
@@ -124,6 +126,13 @@ impl NodeTls {
     /// For connections to members with `https` URLs.
     pub fn dial(&self) -> rt::PeerTls {
         self.peer.as_ref().map(|peer| peer.dial.clone()).unwrap_or_default()
+    }
+
+    /// For a peer port that listens at `urls`.
+    pub fn peer_port_access(&self, urls: &[String], settings: &TlsSettings) -> PeerPortAccess {
+        let authorities = |port: &Option<ReloadingPort>| port.as_ref().map(|it| Arc::clone(&it.authorities));
+        let [peer, client] = [&self.peer, &self.client].map(|port| authorities(port).unwrap_or_default());
+        PeerPortAccess::new(urls, &settings.peer, peer, client)
     }
 
     /// Reloads changed files and monitors expiry.

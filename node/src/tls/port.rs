@@ -42,6 +42,7 @@ pub struct PortTlsConfigs {
     pub server: Option<rt::ServerTlsConfig>,
     pub dial: Option<Arc<ClientConfig>>,
     pub expiries: Vec<Expiry>,
+    pub authorities: Vec<CertificateDer<'static>>,
 }
 
 impl PortTlsBuilder {
@@ -85,8 +86,9 @@ impl PortTlsBuilder {
             PortUse::Serving => None,
             PortUse::ServingAndDialling => Some(self.dial(roots.clone(), revoked.clone(), as_client)?),
         };
+        let authorities = roots.as_ref().map(|roots| roots.certificates.clone()).unwrap_or_default();
         let server = own.map(|own| self.server(own, roots, revoked)).transpose()?;
-        Ok(PortTlsConfigs { server, dial, expiries })
+        Ok(PortTlsConfigs { server, dial, expiries, authorities })
     }
 
     fn server(

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::certificate::{Expiry, utc};
 use super::files::{Files, Fingerprint};
+use super::peer_port::Authorities;
 use super::port::PortTlsBuilder;
 use super::{TlsError, now_unix_s, read};
 use crate::env::Disk;
@@ -28,6 +29,7 @@ pub struct ReloadingPort {
     builder: Arc<PortTlsBuilder>,
     pub server: Option<rt::ServerTls>,
     pub dial: rt::PeerTls,
+    pub authorities: Authorities,
     expiries: Vec<Expiry>,
     debounce: ChangeDebounce,
 }
@@ -42,6 +44,7 @@ impl ReloadingPort {
             builder: Arc::new(rules),
             server: built.server.map(rt::ServerTls::new),
             dial: built.dial.map(rt::PeerTls::new).unwrap_or_default(),
+            authorities: Arc::new(built.authorities.into()),
             expiries: built.expiries,
             debounce: ChangeDebounce { applied: files.fingerprint(), seen: None },
         })
@@ -60,6 +63,7 @@ impl ReloadingPort {
                     metrics.forget_expiry(self.name, &gone.file);
                 }
                 self.expiries = built.expiries;
+                *self.authorities.lock() = built.authorities;
                 metrics.reloads(self.name).inc();
                 tracing::info!(event = "configuration", port = self.name, "certificates reloaded");
             }

@@ -22,6 +22,8 @@ impl FeatureLevel {
     pub const REVISION_JUMP: Self = Self(5);
     /// Adds the remaining times of leases.
     pub const LEASE_CHECKPOINTS: Self = Self(5);
+    /// Adds the keys with which members sign tokens, and the secrets with which they pass calls on.
+    pub const MEMBER_KEYS: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
     pub const SUPPORTED: Self = Self(5);
 }

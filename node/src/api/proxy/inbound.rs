@@ -1,21 +1,23 @@
 //! The upstream's side: accepts calls that other members pass on.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::{FutureExt as _, TryFutureExt as _};
 use holdfast_proto::peer::ProxiedCall;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, request};
 use prost::Message as _;
 use tokio::sync::RwLock;
-use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use super::{ACCEPTED, PROXIED_CALL, Proxied};
+use super::{ACCEPTED, PROXIED_CALL, Proxied, client_address};
 use crate::api::authenticator::Credentials;
 use crate::api::rpc::RpcContext;
+use crate::ops::Ops;
 use crate::rt;
-use crate::types::Revision;
+use crate::types::{FeatureLevel, MemberId, Revision};
+
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The proxied calls that this member is answering. Cheap to clone.
 #[derive(Clone, Default)]
@@ -35,19 +37,23 @@ pub fn accept_proxied(
     services: rt::Handler,
     peer_services: rt::Handler,
 ) -> rt::Handler {
-    rt::Handler::new(move |mut request| {
+    let log_limit = Arc::new(rt::LogLimit::new(REJECTION_LOG_INTERVAL));
+    rt::Handler::new(move |request| {
         if !request.headers().contains_key(PROXIED_CALL) {
             return peer_services.handle(request);
         }
-        if let Err(rejection) = admit(&context, &mut request) {
-            return std::future::ready(Ok(rejection.into_http())).boxed();
-        }
-        let (in_progress, ops) = (Arc::clone(&calls.0).try_read_owned(), context.ops().clone());
-        Box::pin(services.handle(request).map_ok(move |mut response| {
+        let (context, services, log_limit) = (context.clone(), services.clone(), Arc::clone(&log_limit));
+        let in_progress = Arc::clone(&calls.0).try_read_owned();
+        Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            if let Err(rejection) = admit(&context, &mut head, &log_limit).await {
+                return Ok(rejection.into_http());
+            }
+            let Ok(mut response) = services.handle(http::Request::from_parts(head, body)).await;
             drop(in_progress);
-            response.headers_mut().insert(ACCEPTED, HeaderValue::from(ops.revision().unwrap_or_default().0));
-            response
-        }))
+            response.headers_mut().insert(ACCEPTED, HeaderValue::from(context.ops().revision().unwrap_or_default().0));
+            Ok(response)
+        })
     })
 }
 
@@ -58,17 +64,25 @@ pub(super) fn is_rejection(status: &Status) -> bool {
 }
 
 /// Replaces the identity of the sending member by that of its client.
-fn admit(context: &RpcContext, request: &mut Request<Body>) -> Result<(), Status> {
-    let metadata = MetadataMap::from_headers(request.headers().clone());
+async fn admit(context: &RpcContext, head: &mut request::Parts, log_limit: &rt::LogLimit) -> Result<(), Status> {
+    let metadata = MetadataMap::from_headers(head.headers.clone());
     let call = metadata.get_bin(PROXIED_CALL).and_then(|value| ProxiedCall::decode(value.to_bytes().ok()?).ok());
     let call = call.ok_or_else(|| Status::failed_precondition("holdfast: invalid proxied call"))?;
     let ops = context.ops();
-    ops.peers().check(call.envelope.as_ref())?;
+    let (sender, extensions) = (ops.peers().check(call.envelope.as_ref())?, &mut head.extensions);
+    if !is_from_member(ops, sender, &call.sender_secret).await {
+        if let Some(suppressed) = log_limit.admit(rt::now()) {
+            let remote_addr = client_address(extensions).map(tracing::field::display);
+            let doc = "docs/OPERATIONS.md#open-peer-port";
+            tracing::warn!(peer_id = %sender, remote_addr, suppressed, doc, "proxied call rejected");
+        }
+        return Err(Status::failed_precondition("holdfast: proxied call is not from a current member"));
+    }
     if ops.is_degraded() || ops.is_removed() || ops.halt().is_stopping() {
         return Err(Status::unavailable("holdfast: member takes no proxied calls"));
     }
-    let extensions = request.extensions_mut();
     extensions.insert(Proxied {
+        sender,
         client_address: call.client_address.parse().ok(),
         deadline_ms: call.deadline_ms,
         served_revision: Revision(call.served_revision),
@@ -83,4 +97,11 @@ fn admit(context: &RpcContext, request: &mut Request<Body>) -> Result<(), Status
         context.authenticator().extend_token(&token);
     }
     Ok(())
+}
+
+/// The sender names the client's user. So it must prove its own ID while users matter, once all members can.
+async fn is_from_member(ops: &Ops, sender: MemberId, secret: &[u8]) -> bool {
+    let is_before_keys = || ops.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS);
+    ops.replica().has_member(sender)
+        && (!ops.auth_cache().is_enabled() || is_before_keys() || ops.has_secret(sender, secret).await)
 }

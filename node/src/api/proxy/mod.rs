@@ -8,7 +8,7 @@
 //! ```
 //!
 //! - A call takes one hop at most. A degraded upstream rejects it.
-//! - The upstream authenticates and authorizes the client, and writes the audit log.
+//! - The upstream accepts calls only from members. It authorizes the client, and writes the audit log.
 //! - A write is sent to a second member only if the first has certainly not executed it.
 
 mod calls;
@@ -59,6 +59,7 @@ const METADATA_BYTES_MAX: usize = 64 * 1024;
 /// Marks a request that another member passed on.
 #[derive(Clone, Copy, Debug)]
 pub struct Proxied {
+    pub sender: MemberId,
     client_address: Option<SocketAddr>,
     /// The client's deadline on this member's clock.
     pub deadline_ms: Option<u64>,
@@ -185,6 +186,7 @@ impl ProxyClient {
             client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
             deadline_ms: deadline.and_then(|deadline| context.ops().clocks().to_upstream_ms(upstream, deadline)),
             served_revision: context.ops().served_revision().0,
+            sender_secret: context.ops().peers().secrets().own(),
             ..ProxiedCall::default()
         };
         match &self.credentials {

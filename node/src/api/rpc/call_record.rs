@@ -3,15 +3,16 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use tonic::{Code, Status};
+use tonic::{Code, Extensions, Status};
 
 use super::RpcMethod;
 use super::overload_sample::Rejected;
 use crate::api::audit::{AuditKind, AuditRecord};
-use crate::api::{grpc_status, transport};
+use crate::api::{grpc_status, proxy, transport};
 use crate::auth::{AuthState, Caller};
 use crate::metrics::{SERVER_ERROR_CODES, status_name};
 use crate::rt;
+use crate::types::MemberId;
 
 /// What a call is about.
 pub enum Subject {
@@ -22,14 +23,33 @@ pub enum Subject {
     Key(Bytes),
 }
 
+/// Where a call comes from.
+#[derive(Clone, Copy)]
+pub(super) struct CallSource {
+    client: Option<SocketAddr>,
+    /// The member that has passed the call on.
+    via: Option<MemberId>,
+}
+
+impl CallSource {
+    pub fn of(extensions: &Extensions) -> Self {
+        let via = extensions.get::<proxy::Proxied>().map(|proxied| proxied.sender);
+        Self { client: proxy::client_address(extensions), via }
+    }
+}
+
 /// Records metrics, log and audit lines when a call ends. A dropped record counts as canceled, or as timed out.
 pub struct CallRecord {
     pub(super) rpc: RpcMethod,
     /// Request ID for log lines.
     pub(super) id: u64,
     pub(super) subject: Subject,
-    pub(super) remote: Option<SocketAddr>,
+    pub(super) source: CallSource,
     pub(super) caller: Caller,
+    /// The method needs the role root, and the caller has it.
+    pub(super) is_admin_action: bool,
+    /// What a compressed request takes beyond its size on the wire.
+    pub(super) decompressed: rt::CallMemory,
     pub(super) span: tracing::Span,
     pub(super) trace: Option<rt::Trace>,
     pub(super) started: rt::Instant,
@@ -77,7 +97,7 @@ impl CallRecord {
     fn sample_overload(&self) {
         self.rpc.context.ops().record_overload();
         let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
-        let client = self.remote.map(|remote| remote.ip());
+        let client = self.source.client.map(|client| client.ip());
         let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
         let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
         if let Some([method, user, client, prefix]) = sources {
@@ -97,10 +117,12 @@ impl CallRecord {
         }
         let engine = context.ops.store().engine();
         let auth = AuthState::load(engine.view().as_ref()).unwrap_or_default();
+        let is_admin_action = self.is_admin_action && !is_turned_away;
         context.audit_log.record(AuditRecord {
-            kind: if is_turned_away { AuditKind::AccessDenied } else { AuditKind::AdminAction },
+            kind: if is_admin_action { AuditKind::AdminAction } else { AuditKind::Access },
             request: self.id,
-            remote: self.remote,
+            remote: self.source.client,
+            via: self.source.via,
             user: self.caller.name().to_owned(),
             service: self.rpc.service,
             method: self.rpc.method,
@@ -119,6 +141,9 @@ impl Drop for CallRecord {
             let has_timed_out = self.timed_out_from.is_some_and(|from| from <= rt::now());
             let code = if has_timed_out { Code::DeadlineExceeded } else { Code::Cancelled };
             self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+            if self.rpc.is_audited {
+                self.audit(code, Some(&Status::new(code, "caller left before the answer")));
+            }
         }
     }
 }

@@ -1,10 +1,8 @@
 //! Authorizes the requests on a stream.
 
-use std::net::SocketAddr;
-
 use tonic::Status;
 
-use super::RpcMethod;
+use super::{CallSource, RpcMethod};
 use crate::api::authenticator::Credentials;
 use crate::auth::{Caller, RequiredAccess};
 use crate::ops::Deadline;
@@ -14,10 +12,15 @@ use crate::ops::Deadline;
 pub struct StreamCaller {
     pub(super) rpc: RpcMethod,
     pub(super) credentials: Credentials,
-    pub(super) remote: Option<SocketAddr>,
+    pub(super) source: CallSource,
 }
 
 impl StreamCaller {
+    /// The caller as of now. Counts as a use of its token.
+    pub async fn identify(&self, deadline: Deadline) -> Result<Caller, Status> {
+        self.rpc.context.inner.authenticator.identify(&self.credentials, deadline).await
+    }
+
     /// Authorizes a request on the stream. Denials go to the audit log.
     pub async fn authorize(&self, needs: &[RequiredAccess], deadline: Deadline) -> Result<Caller, Status> {
         let authenticator = &self.rpc.context.inner.authenticator;
@@ -25,7 +28,7 @@ impl StreamCaller {
             return Ok(Caller::Anonymous);
         }
         let mut caller = Caller::Anonymous;
-        let permitted = match authenticator.identify(&self.credentials, deadline).await {
+        let permitted = match self.identify(deadline).await {
             Ok(found) => {
                 caller = found;
                 authenticator.authorize(&caller, needs, deadline).await
@@ -33,7 +36,7 @@ impl StreamCaller {
             Err(status) => Err(status),
         };
         if let Err(status) = &permitted {
-            let mut call_record = self.rpc.start(super::Subject::None, self.remote);
+            let mut call_record = self.rpc.start(super::Subject::None, self.source);
             call_record.caller = caller.clone();
             call_record.finish(Some(status));
         }
@@ -44,7 +47,7 @@ impl StreamCaller {
     pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
         let permitted = self.rpc.context.inner.authenticator.reauthorize(caller, needs);
         if let Err(status) = &permitted {
-            let mut call_record = self.rpc.start(super::Subject::None, self.remote);
+            let mut call_record = self.rpc.start(super::Subject::None, self.source);
             call_record.caller = caller.clone();
             call_record.finish(Some(status));
         }
