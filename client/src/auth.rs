@@ -7,6 +7,8 @@ use bytes::Bytes;
 use holdfast_proto::authpb::{Permission, UserAddOptions};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
+use holdfast_proto::v1::tokens_client::TokensClient;
+use holdfast_proto::v1::{RotateTokensRequest, RotateTokensResponse};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use tonic::Status;
@@ -164,6 +166,15 @@ macro_rules! calls {
 
 /// Users, roles and authentication.
 impl Client {
+    /// Replaces the keys that sign simple tokens, which revokes all tokens. Holdfast only.
+    ///
+    /// # Errors
+    /// Rejected while authentication is disabled, and with JSON web tokens.
+    pub async fn auth_rotate(&self) -> Result<RotateTokensResponse, Error> {
+        let send = |channel, request| async move { TokensClient::new(channel).rotate(request).await };
+        self.unary(Route::write(), RotateTokensRequest {}, send).await
+    }
+
     calls! {
         /// Enables authentication. Requires the user root with the role root.
         auth_enable, auth_enable, write, (), pb::AuthEnableRequest {}, pb::AuthEnableResponse;

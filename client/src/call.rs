@@ -83,6 +83,7 @@ answers!(
     pb::AuthRoleGrantPermissionResponse,
     pb::AuthRoleRevokePermissionResponse,
     FinishUpgradeResponse,
+    v1::RotateTokensResponse,
     LastAuditResponse,
     BackupStatusResponse,
     FindRevisionResponse,

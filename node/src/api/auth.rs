@@ -3,6 +3,7 @@
 //! Changes are replicated like writes and validated in apply (`state/auth.rs`). Passwords are replicated only as
 //! hashes.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb as pb;
@@ -89,8 +90,8 @@ impl AuthService {
         Ok(header)
     }
 
-    /// Creates the token secret of a restored state on the first authentication. Backups do not contain it, so a stolen
-    /// backup cannot be used to forge tokens.
+    /// Creates the token secret of a restored state on the first authentication. A restore drops it, so that no
+    /// token of the old cluster is valid.
     async fn create_token_secret(&self, call: &CallContext) -> Result<(), Status> {
         let lacks_secret = {
             let engine = self.context.ops().store().engine();
@@ -222,6 +223,7 @@ impl AuthService {
     async fn answer_authenticate(
         &self,
         request: pb::AuthenticateRequest,
+        client: Option<IpAddr>,
         call: CallContext,
     ) -> Result<pb::AuthenticateResponse, Status> {
         let call = with_hash_deadline(call);
@@ -230,7 +232,8 @@ impl AuthService {
             self.context.reject_if_leaderless(call.client_kind).await?;
         }
         self.create_token_secret(&call).await?;
-        let token = self.context.authenticator().authenticate(&request.name, request.password, call.deadline).await?;
+        let token =
+            self.context.authenticator().authenticate(&request.name, request.password, client, call.deadline).await?;
         Ok(pb::AuthenticateResponse { header: Some(self.context.ops().header()?), token })
     }
 }
@@ -295,8 +298,9 @@ impl Auth for AuthService {
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let about = describe_user(&request.get_ref().name);
+        let client = proxy::client_address(request.extensions()).map(|address| address.ip());
         self.authenticate
-            .unary_for_resource(about, request, |requested, call| self.answer_authenticate(requested, call))
+            .unary_for_resource(about, request, |requested, call| self.answer_authenticate(requested, client, call))
             .await
     }
 

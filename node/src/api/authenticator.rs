@@ -1,15 +1,18 @@
 //! Authentication: maps tokens and certificates to a [`Caller`], and issues tokens for passwords.
 //!
-//! Every member can verify every token: simple tokens with a secret in the replicated state, JSON web tokens with
+//! Every member can verify every token: simple tokens with public keys in the replicated state, JSON web tokens with
 //! configured keys. A member behind the token's log index catches up first, so clients can authenticate at one member
 //! and continue at another.
 //!
-//! bcrypt is slow by design: passwords are hashed in a pool of their own, in which the user names take turns.
+//! bcrypt is slow by design: passwords are hashed in a pool of their own, in which addresses and user names take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use bytes::Bytes;
+use holdfast_proto::log::auth_change::Change;
 use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
@@ -17,12 +20,14 @@ use tonic::{Extensions, Status};
 use super::grpc_status;
 use super::login_queues::LoginQueues;
 use crate::auth::{
-    self, AuthState, Caller, JwtIdentity, RequiredAccess, SIMPLE_SECRET_BYTES, SimpleToken, TokenProvider, UserIdentity,
+    self, AuthState, Caller, JwtIdentity, RequiredAccess, SIMPLE_SECRET_BYTES, SimpleToken, TokenId, TokenKey,
+    TokenKeys, TokenProvider, UserIdentity,
 };
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::rt;
-use crate::storage::View;
-use crate::types::Priority;
+use crate::state::command;
+use crate::storage::{self, View};
+use crate::types::{FeatureLevel, Priority};
 
 /// Metadata keys that carry a token: gRPC's, then HTTP's.
 pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
@@ -30,6 +35,10 @@ pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
 const USED_TOKENS_MAX: usize = 65_536;
 /// Expired tokens that one request removes.
 const EXPIRED_REMOVED_MAX: usize = 4;
+/// How long a login waits for the commit of this member's public key.
+const PUBLISH_KEY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Logins wait in a queue before any check, so they must be small. No token could carry a longer name.
+const LOGIN_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
@@ -73,37 +82,47 @@ struct Inner {
     hash_cost: u32,
     used_tokens: Mutex<UsedTokens>,
     login_queues: LoginQueues,
+    /// For this member's [`TokenKey`]. Never stored or sent.
+    key_seed: LazyLock<Vec<u8>>,
+    /// Held while the public key is proposed, so that concurrent logins propose it once.
+    publishing_key: tokio::sync::Mutex<()>,
 }
 
-/// Last use of simple tokens on this member, by nonce: each use extends the lifetime, as in etcd.
+/// Last use of verified simple tokens on this member: each use extends the lifetime, as in etcd.
 #[derive(Default)]
 struct UsedTokens {
-    by_nonce: BTreeMap<u64, rt::Instant>,
+    by_id: BTreeMap<TokenId, rt::Instant>,
     /// The same entries, the least recently used first.
-    by_last_use: BTreeSet<(rt::Instant, u64)>,
+    by_last_use: BTreeSet<(rt::Instant, TokenId)>,
 }
 
 impl UsedTokens {
     /// Valid for `ttl` after issue, and on this member after the last use. This call counts as a use.
-    fn validate_use(&mut self, token: &SimpleToken, ttl: Duration, now: rt::Instant, now_unix_ms: u64) -> bool {
+    fn validate_use(
+        &mut self,
+        (id, issued_unix_ms): (TokenId, u64),
+        ttl: Duration,
+        now: rt::Instant,
+        now_unix_ms: u64,
+    ) -> bool {
         self.remove_expired(ttl, now);
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let last_use = self.by_nonce.get(&token.nonce).copied();
+        let last_use = self.by_id.get(&id).copied();
         let is_in_use = last_use.is_some_and(|last| now - last < ttl);
-        let is_valid = is_in_use || now_unix_ms < token.issued_unix_ms.saturating_add(ttl_ms);
+        let is_valid = is_in_use || now_unix_ms < issued_unix_ms.saturating_add(ttl_ms);
         if is_valid {
-            self.record_use(token.nonce, now);
+            self.record_use(id, now);
         }
         is_valid
     }
 
-    fn record_use(&mut self, nonce: u64, now: rt::Instant) {
-        if let Some(last) = self.by_nonce.get(&nonce).copied() {
-            self.remove(last, nonce);
+    fn record_use(&mut self, id: TokenId, now: rt::Instant) {
+        if let Some(last) = self.by_id.get(&id).copied() {
+            self.remove(last, id);
         }
-        if self.by_nonce.len() < USED_TOKENS_MAX {
-            self.by_nonce.insert(nonce, now);
-            self.by_last_use.insert((now, nonce));
+        if self.by_id.len() < USED_TOKENS_MAX {
+            self.by_id.insert(id, now);
+            self.by_last_use.insert((now, id));
         }
     }
 
@@ -111,15 +130,15 @@ impl UsedTokens {
     fn remove_expired(&mut self, ttl: Duration, now: rt::Instant) {
         for _ in 0..EXPIRED_REMOVED_MAX {
             match self.by_last_use.first().copied() {
-                Some((last, nonce)) if now - last >= ttl => self.remove(last, nonce),
+                Some((last, id)) if now - last >= ttl => self.remove(last, id),
                 _ => return,
             }
         }
     }
 
-    fn remove(&mut self, last_use: rt::Instant, nonce: u64) {
-        self.by_nonce.remove(&nonce);
-        self.by_last_use.remove(&(last_use, nonce));
+    fn remove(&mut self, last_use: rt::Instant, id: TokenId) {
+        self.by_id.remove(&id);
+        self.by_last_use.remove(&(last_use, id));
     }
 }
 
@@ -132,8 +151,15 @@ enum TokenCheck {
 
 impl Authenticator {
     pub fn new(ops: Ops, tokens: TokenProvider, hash_cost: u32) -> Self {
-        let inner =
-            Inner { ops, tokens, hash_cost, used_tokens: Mutex::default(), login_queues: LoginQueues::default() };
+        let inner = Inner {
+            ops,
+            tokens,
+            hash_cost,
+            used_tokens: Mutex::default(),
+            login_queues: LoginQueues::default(),
+            key_seed: LazyLock::new(Self::generate_secret),
+            publishing_key: tokio::sync::Mutex::default(),
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -200,14 +226,32 @@ impl Authenticator {
 
     /// Extends the lifetime of a simple token that is valid on another member. All other checks still apply.
     pub fn extend_token(&self, text: &str) {
-        if let Some(token) = self.state().ok().and_then(|state| SimpleToken::verify(text, &state.token_secret)) {
-            self.inner.used_tokens.lock().record_use(token.nonce, rt::now());
+        let engine = self.inner.ops.store().engine();
+        let view = engine.view();
+        if let Ok(state) = AuthState::load(view.as_ref())
+            && let Ok(Some((id, _))) = self.verify_simple(view.as_ref(), &state, text)
+        {
+            self.inner.used_tokens.lock().record_use(id, rt::now());
         }
     }
 
-    fn state(&self) -> Result<AuthState, Status> {
-        let engine = self.inner.ops.store().engine();
-        Ok(AuthState::load(engine.view().as_ref())?)
+    /// The claims of a simple token, if a member has issued it.
+    fn verify_simple(
+        &self,
+        view: &dyn View,
+        state: &AuthState,
+        text: &str,
+    ) -> Result<Option<(TokenId, SimpleToken)>, Status> {
+        let Some(token) = SimpleToken::verify(text, &state.token_secret) else { return Ok(None) };
+        let id = TokenId::of(text);
+        // The signature is checked at the first use only, because it costs more than a read.
+        let is_in_use = self.inner.used_tokens.lock().by_id.contains_key(&id);
+        if is_in_use || storage::feature_level(view)? < FeatureLevel::MEMBER_KEYS {
+            return Ok(Some((id, token)));
+        }
+        let Some(signer) = TokenKey::signer_of(text) else { return Ok(None) };
+        let is_of_member = TokenKeys::load(view)?.contains(&signer) || self.own_key(state).public_key() == signer;
+        Ok(is_of_member.then_some((id, token)))
     }
 
     fn is_newer_than_state(&self, credentials: &Credentials) -> bool {
@@ -241,13 +285,14 @@ impl Authenticator {
                 if !state.is_enabled {
                     return Ok(bad);
                 }
-                let Some(token) = SimpleToken::verify(text, &state.token_secret) else { return Ok(bad) };
+                let Some((id, token)) = self.verify_simple(view.as_ref(), &state, text)? else { return Ok(bad) };
                 let user = auth::user(view.as_ref(), &token.user)?;
                 let is_current = user.is_some_and(|user| user.credential_revision == token.credential_revision);
                 if !is_current {
                     return Ok(bad);
                 }
-                if !self.inner.used_tokens.lock().validate_use(&token, *ttl, rt::now(), now_unix_ms) {
+                if !self.inner.used_tokens.lock().validate_use((id, token.issued_unix_ms), *ttl, rt::now(), now_unix_ms)
+                {
                     return Ok(TokenCheck::Invalid);
                 }
                 Ok(TokenCheck::Valid(UserIdentity { user: token.user.into(), auth_revision: state.revision }))
@@ -256,10 +301,21 @@ impl Authenticator {
     }
 
     /// Issues a token for a password. Takes equally long for unknown users, to hide which users exist.
-    pub async fn authenticate(&self, name: &str, password: String, deadline: Deadline) -> Result<String, Status> {
+    pub async fn authenticate(
+        &self,
+        name: &str,
+        password: String,
+        client: Option<IpAddr>,
+        deadline: Deadline,
+    ) -> Result<String, Status> {
+        if name.len() + password.len() > LOGIN_BYTES_MAX {
+            return Err(grpc_status::auth_failed());
+        }
         // Sees password changes made through other members.
         let barrier_deadline = Deadline::after(deadline.remaining() / 2);
-        if self.inner.ops.read_barrier(barrier_deadline).await.is_err() && !self.is_root_without_leader(name)? {
+        let is_current = self.inner.ops.read_barrier(barrier_deadline).await.is_ok();
+        let is_without_leader = !is_current && self.is_root_without_leader(name)?;
+        if !is_current && !is_without_leader {
             self.inner.ops.read_barrier(deadline).await?;
         }
         let engine = self.inner.ops.store().engine();
@@ -275,9 +331,10 @@ impl Authenticator {
             Some(user) => user.fields.password.clone(),
             None => auth::dummy_hash(self.inner.hash_cost).into(),
         };
-        let turn = self.inner.login_queues.wait_for_turn(name, deadline.remaining()).await;
-        let _turn = turn.ok_or_else(|| self.inner.ops.reject_by_overload(Priority::P1))?;
+        let turn = self.inner.login_queues.wait_for_turn(client, name, deadline.remaining()).await;
+        let turn = turn.ok_or_else(|| self.inner.ops.reject_by_overload(Priority::P1))?;
         let fits = run_hash(deadline, move || auth::verify_password(&password, &hash)).await?;
+        drop(turn);
         let Some(user) = with_password.filter(|_| fits) else { return Err(grpc_status::auth_failed()) };
         let now_unix_ms = rt::wall_unix_ms();
         match &self.inner.tokens {
@@ -289,6 +346,11 @@ impl Authenticator {
                 jwt.issue(&identity, now_unix_ms).ok_or_else(grpc_status::verify_only)
             }
             TokenProvider::Simple { .. } => {
+                let has_keys = self.inner.ops.feature_level()? >= FeatureLevel::MEMBER_KEYS;
+                let key = has_keys.then(|| self.own_key(&state));
+                if let Some(key) = key.as_ref().filter(|_| !is_without_leader) {
+                    self.publish_key(key, deadline).await;
+                }
                 let token = SimpleToken {
                     user: name.to_owned(),
                     credential_revision: user.credential_revision,
@@ -296,13 +358,44 @@ impl Authenticator {
                     index: self.inner.ops.status().applied_index,
                     nonce: rt::random_u64(),
                 };
-                Ok(token.to_text(&state.token_secret))
+                let text = token.to_text(&state.token_secret);
+                Ok(key.map(|key| key.sign(&text)).unwrap_or(text))
             }
         }
     }
 
+    fn own_key(&self, state: &AuthState) -> TokenKey {
+        TokenKey::derive(&self.inner.key_seed, &state.token_secret)
+    }
+
+    /// Replicates the public key, unless the state has it. If that fails, only this member accepts its tokens until a
+    /// later login succeeds in it: operators must be able to log in to a cluster that takes no writes.
+    async fn publish_key(&self, key: &TokenKey, deadline: Deadline) {
+        let ops = &self.inner.ops;
+        let deadline = Deadline::after(PUBLISH_KEY_TIMEOUT.min(deadline.remaining() / 2));
+        let publish = async {
+            let _one_at_a_time = self.inner.publishing_key.lock().await;
+            let keys = TokenKeys::load(ops.store().engine().view().as_ref())?;
+            if !keys.contains(key.public_key()) {
+                let add = command::auth_change(Change::AddTokenKey(Bytes::copy_from_slice(key.public_key())));
+                ops.propose(command::as_internal(add), deadline).await?;
+                // The token's log index must include the key.
+                ops.read_barrier(deadline).await?;
+            }
+            Ok::<_, OpsError>(())
+        };
+        if !matches!(rt::timeout(deadline.remaining(), Box::pin(publish)).await, Ok(Ok(()))) {
+            tracing::warn!(doc = "docs/OPERATIONS.md#users-and-roles", "token key not replicated");
+        }
+    }
+
+    /// Whether the tokens are simple ones, whose keys the cluster makes.
+    pub fn has_simple_tokens(&self) -> bool {
+        matches!(self.inner.tokens, TokenProvider::Simple { .. })
+    }
+
     /// Whether the password may be checked against local state: only for root, and only without a leader, so that a
-    /// survivor's snapshot can be saved after a quorum loss. Only members with the same password accept the token.
+    /// survivor's snapshot can be saved after a quorum loss. The token may be valid on this member only.
     /// A new leader counts from its first commit, which may wait for a whole snapshot transfer.
     fn is_root_without_leader(&self, name: &str) -> Result<bool, Status> {
         let replica = self.inner.ops.replica();
@@ -357,8 +450,8 @@ pub fn authorize_in(view: &dyn View, caller: &Caller, needs: &[RequiredAccess]) 
 mod tests {
     use super::*;
 
-    fn token(nonce: u64) -> SimpleToken {
-        SimpleToken { user: "ann".to_owned(), credential_revision: 2, issued_unix_ms: 1000, index: 1, nonce }
+    fn token(nonce: u64) -> (TokenId, u64) {
+        (TokenId::of(&nonce.to_string()), 1000)
     }
 
     #[test]
@@ -366,7 +459,7 @@ mod tests {
         let (ttl, started) = (Duration::from_secs(300), rt::now());
         let mut used = UsedTokens::default();
         let mut at = |nonce: u64, seconds: u64| {
-            used.validate_use(&token(nonce), ttl, started + Duration::from_secs(seconds), 1000 + seconds * 1000)
+            used.validate_use(token(nonce), ttl, started + Duration::from_secs(seconds), 1000 + seconds * 1000)
         };
         assert!(at(1, 0) && at(1, 299) && at(1, 598), "each use is within 300 s of the one before");
         assert!(!at(1, 898) && !at(1, 899), "300 s without a use");
@@ -378,17 +471,17 @@ mod tests {
         let (ttl, now) = (Duration::from_secs(300), rt::now());
         let mut used = UsedTokens::default();
         for nonce in 0..USED_TOKENS_MAX as u64 + 10 {
-            assert!(used.validate_use(&token(nonce), ttl, now, 1000));
+            assert!(used.validate_use(token(nonce), ttl, now, 1000));
         }
-        assert_eq!(used.by_nonce.len(), USED_TOKENS_MAX);
-        assert!(used.validate_use(&token(3), ttl, now + ttl / 2, 1000), "those in the table stay in it");
+        assert_eq!(used.by_id.len(), USED_TOKENS_MAX);
+        assert!(used.validate_use(token(3), ttl, now + ttl / 2, 1000), "those in the table stay in it");
         for nonce in 0..10 {
-            assert!(used.validate_use(&token(u64::MAX - nonce), ttl, now + ttl, 1000));
+            assert!(used.validate_use(token(u64::MAX - nonce), ttl, now + ttl, 1000));
         }
         let left = USED_TOKENS_MAX - 10 * EXPIRED_REMOVED_MAX + 10;
-        assert_eq!(used.by_nonce.len(), left, "each use removes a few that expired, and never scans the others");
+        assert_eq!(used.by_id.len(), left, "each use removes a few that expired, and never scans the others");
         assert_eq!(used.by_last_use.len(), left);
-        assert!(used.by_nonce.contains_key(&3) && used.by_nonce.contains_key(&u64::MAX));
+        assert!(used.by_id.contains_key(&token(3).0) && used.by_id.contains_key(&token(u64::MAX).0));
     }
 
     #[test]

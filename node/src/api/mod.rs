@@ -3,7 +3,7 @@
 //! ```text
 //!   client port                                             peer port
 //!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
-//!   upgrade, policy, state_audit, backup, operations; lock, election and guarded_kv: over kv and lease
+//!   upgrade, tokens, policy, state_audit, backup, operations; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
@@ -58,6 +58,7 @@ mod shutdown;
 mod snapshot_resume;
 mod snapshot_stream;
 mod state_audit;
+mod tokens;
 mod topology;
 mod transport;
 mod txn_shape;
@@ -85,6 +86,7 @@ use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
+use holdfast_proto::v1::tokens_server::TokensServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
 use holdfast_proto::v1::upgrade_server::UpgradeServer;
 use holdfast_proto::v3electionpb::election_server::ElectionServer;
@@ -205,6 +207,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(cluster))
         .add_service(configured!(maintenance))
         .add_service(configured!(auth))
+        .add_service(configured!(TokensServer::new(tokens::TokensService::new(&context))))
         .add_service(configured!(topology))
         .add_service(configured!(upgrade))
         .add_service(configured!(policy))

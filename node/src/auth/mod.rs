@@ -32,6 +32,8 @@ pub use jwt::{Jwt, JwtError, JwtIdentity};
 pub use password::{HASH_COST_DEFAULT, PASSWORD_BYTES_MAX, dummy_hash, hash_password, verify_password};
 pub use permissions::KeyPermissions;
 pub use required_access::{KeyRequest, RequiredAccess, keys_of_guard, required_access, required_access_of_command};
-pub use rows::{AuthState, ROOT, User, role, role_key, role_row, roles, state_row, user, user_key, user_row, users};
+pub use rows::{
+    AuthState, ROOT, TokenKeys, User, role, role_key, role_row, roles, state_row, user, user_key, user_row, users,
+};
 pub use settings::{AuthSettings, TokenProvider, TokenSettings};
-pub use token::{SIMPLE_SECRET_BYTES, SimpleToken};
+pub use token::{SIMPLE_SECRET_BYTES, SimpleToken, TokenId, TokenKey};

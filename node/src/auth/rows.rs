@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_proto::authpb;
 use prost::Message;
 
+use super::token::PUBLIC_KEY_BYTES;
 use crate::storage::{Column, EngineError, Scan, View, try_scan};
 
 /// Name of the superuser and of its role.
@@ -18,12 +19,15 @@ const USERS_END: &[u8] = b"user0";
 const ROLES: &[u8] = b"role/";
 const ROLES_END: &[u8] = b"role0";
 
+/// Each start of a member may add one. The users of a key that is dropped log in again.
+const TOKEN_KEYS_MAX: usize = 128;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthState {
     pub is_enabled: bool,
     /// Counts changes of users and roles, from 1.
     pub revision: u64,
-    /// Signs simple tokens. Renewed whenever authentication is enabled; empty while disabled.
+    /// All simple tokens are bound to it. Renewed whenever authentication is enabled; empty while disabled.
     pub token_secret: Bytes,
 }
 
@@ -50,6 +54,32 @@ pub fn state_row(state: &AuthState) -> (&'static [u8], Bytes) {
     row.put_u64_le(state.revision);
     row.put_slice(&state.token_secret);
     (STATE, row.freeze())
+}
+
+/// The public keys of the members that have issued simple tokens, oldest first.
+pub struct TokenKeys(Bytes);
+
+impl TokenKeys {
+    pub const ROW_KEY: &[u8] = b"token-keys";
+
+    pub fn load(view: &dyn View) -> Result<Self, EngineError> {
+        Ok(Self(view.get(Column::Auth, Self::ROW_KEY)?.unwrap_or_default()))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, public_key: &[u8]) -> bool {
+        self.0.chunks(PUBLIC_KEY_BYTES).any(|key| key == public_key)
+    }
+
+    /// The row with this key as the newest one.
+    pub fn row_with(&self, public_key: &[u8]) -> Bytes {
+        let others = self.0.chunks(PUBLIC_KEY_BYTES).filter(|key| *key != public_key);
+        let keys: Vec<&[u8]> = others.chain([public_key]).collect();
+        keys[keys.len().saturating_sub(TOKEN_KEYS_MAX)..].concat().into()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

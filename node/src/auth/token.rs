@@ -1,27 +1,75 @@
 //! Simple tokens: signed texts that identify a user on every member.
 //!
-//! etcd keeps a table of tokens on each member. Here tokens contain their claims, signed with a secret in the
-//! replicated state, so no table can fill up, be lost in a restart or differ between members.
+//! etcd keeps a table of tokens on each member. Here tokens contain their claims, so no table can fill up, be lost in a
+//! restart or differ between members.
 //!
 //! ```text
 //! base64url( credential revision u64 | issued at, Unix ms u64 | log index u64 | nonce u64 | user )
-//!   "." base64url( HMAC-SHA256 of the bytes before )
+//!   "." base64url( HMAC-SHA256 of the claims, with the replicated secret )
+//!   "." base64url( the member's public key | its Ed25519 signature of the text before )      from feature level 5 on
 //! ```
 //!
+//! The archive has everything that is replicated, so the HMAC proves nothing against its readers. The signature does:
+//! only the public key is replicated, and the private one never leaves the memory of its member.
+//!
 //! A token becomes invalid when the user's password changes or the user is deleted (other credential revision), when
-//! authentication is disabled (other secret), and when it expires, which the caller checks.
+//! authentication is disabled or the keys are rotated (other secret), and when it expires, which the caller checks.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, Mac};
-use sha2::Sha256;
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use sha2::{Digest as _, Sha256};
 
 /// Length of the secret in bytes.
 pub const SIMPLE_SECRET_BYTES: usize = 32;
 
+/// Length of a member's public key in bytes.
+pub(super) const PUBLIC_KEY_BYTES: usize = 32;
+
 const HEAD_BYTES: usize = 32;
 /// Longer texts are rejected.
 const TEXT_BYTES_MAX: usize = 4096;
+
+/// The key with which one member signs tokens.
+pub struct TokenKey(Ed25519KeyPair);
+
+impl TokenKey {
+    /// Only the member has `seed`. The key changes with the replicated `secret`.
+    pub fn derive(seed: &[u8], secret: &[u8]) -> Self {
+        let private_key = mac(seed, secret).finalize().into_bytes();
+        Self(Ed25519KeyPair::from_seed_unchecked(&private_key).expect("any 32 bytes are a private key"))
+    }
+
+    pub fn public_key(&self) -> &[u8] {
+        self.0.public_key().as_ref()
+    }
+
+    /// Appends the signature to a text of [`SimpleToken::to_text`].
+    pub fn sign(&self, text: &str) -> String {
+        let signature = self.0.sign(text.as_bytes());
+        format!("{text}.{}", URL_SAFE_NO_PAD.encode([self.public_key(), signature.as_ref()].concat()))
+    }
+
+    /// The public key that has signed a token. `None` without a valid signature. Takes about 50 µs.
+    pub fn signer_of(text: &str) -> Option<Vec<u8>> {
+        let (signed, last) = text.rsplit_once('.')?;
+        let last = URL_SAFE_NO_PAD.decode(last).ok()?;
+        let (public_key, signature) = last.split_at_checked(PUBLIC_KEY_BYTES)?;
+        UnparsedPublicKey::new(&ED25519, public_key).verify(signed.as_bytes(), signature).ok()?;
+        Some(public_key.to_vec())
+    }
+}
+
+/// The digest of a token's whole text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TokenId([u8; 32]);
+
+impl TokenId {
+    pub fn of(text: &str) -> Self {
+        Self(Sha256::digest(text).into())
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimpleToken {
@@ -42,7 +90,7 @@ impl SimpleToken {
         format!("{}.{}", URL_SAFE_NO_PAD.encode(bytes), URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// The claims, if the signature is valid.
+    /// The claims, if the HMAC is valid. The caller checks the member's signature.
     pub fn verify(text: &str, secret: &[u8]) -> Option<Self> {
         let (claims, signature) = parts(text)?;
         // Anyone could sign with the empty secret, used while authentication is disabled.
@@ -86,8 +134,8 @@ fn parts(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     if text.len() > TEXT_BYTES_MAX {
         return None;
     }
-    let (claims, signature) = text.split_once('.')?;
-    Some((URL_SAFE_NO_PAD.decode(claims).ok()?, URL_SAFE_NO_PAD.decode(signature).ok()?))
+    let mut parts = text.split('.').map(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    Some((parts.next()??, parts.next()??))
 }
 
 fn mac(secret: &[u8], bytes: &[u8]) -> Hmac<Sha256> {
@@ -109,6 +157,19 @@ mod tests {
         let text = token().to_text(b"secret");
         assert_eq!(SimpleToken::verify(&text, b"secret"), Some(token()));
         assert_eq!(SimpleToken::claimed_index(&text), Some(7));
+    }
+
+    #[test]
+    fn signature_covers_the_claims_and_names_its_key() {
+        let key = TokenKey::derive(b"seed", b"secret");
+        let (unsigned, forged) = (token(), SimpleToken { user: "root".to_owned(), ..token() });
+        let [unsigned, forged] = [unsigned, forged].map(|token| token.to_text(b"secret"));
+        let text = key.sign(&unsigned);
+        assert_eq!(SimpleToken::verify(&text, b"secret"), Some(token()));
+        assert_eq!(TokenKey::signer_of(&text).as_deref(), Some(key.public_key()));
+        assert_eq!(TokenKey::signer_of(&unsigned), None);
+        assert_eq!(TokenKey::signer_of(&text.replace(&unsigned, &forged)), None);
+        assert_ne!(TokenKey::derive(b"seed", b"rotated").public_key(), key.public_key());
     }
 
     #[test]

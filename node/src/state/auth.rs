@@ -1,5 +1,6 @@
 //! Applies changes of users and roles, with etcd's rules in etcd's order.
 
+use bytes::Bytes;
 use holdfast_proto::authpb;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::etcdserverpb::ResponseHeader;
@@ -8,7 +9,7 @@ use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{AuthChange, AuthChanged};
 
 use super::command_error::CommandError;
-use crate::auth::{self, AccessError, AuthState, Caller, ROOT, RequiredAccess, User};
+use crate::auth::{self, AccessError, AuthState, Caller, ROOT, RequiredAccess, TokenKeys, User};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, View};
 
@@ -43,15 +44,21 @@ pub(super) fn change(
             // A restored state has no token secret.
             if !state.is_enabled || state.token_secret.is_empty() {
                 state.is_enabled = true;
-                state.token_secret = enable.token_secret.clone();
+                auth_update.set_token_secret(state, enable.token_secret.clone())?;
             }
             // As in etcd, as permissions are unchanged.
             Effect::SameRevision
         }
         Change::Disable(pb::AuthDisableRequest {}) => {
             let was_enabled = std::mem::take(&mut state.is_enabled);
-            state.token_secret.clear();
+            auth_update.set_token_secret(state, Bytes::new())?;
             if was_enabled { Effect::NextRevision } else { Effect::SameRevision }
+        }
+        Change::AddTokenKey(_) | Change::RotateTokenSecret(_) if !state.is_enabled => Effect::SameRevision,
+        Change::AddTokenKey(public_key) => auth_update.add_token_key(public_key)?,
+        Change::RotateTokenSecret(secret) => {
+            auth_update.set_token_secret(state, secret.clone())?;
+            Effect::SameRevision
         }
         Change::UserAdd(request) => auth_update.add_user(request)?,
         Change::UserDelete(request) => auth_update.delete_user(request)?,
@@ -96,6 +103,21 @@ impl AuthUpdate<'_, '_> {
             Some(user) if !user.is_root() => reject(Reason::AuthRootRoleNotGranted, "user root lacks role root"),
             Some(_) => Ok(()),
         }
+    }
+
+    /// Also removes the members' keys, which belong to the old secret.
+    fn set_token_secret(&mut self, state: &mut AuthState, secret: Bytes) -> Result<(), CommandError> {
+        if !TokenKeys::load(self.overlay)?.is_empty() {
+            self.overlay.delete(Column::Auth, TokenKeys::ROW_KEY);
+        }
+        state.token_secret = secret;
+        Ok(())
+    }
+
+    fn add_token_key(&mut self, public_key: &[u8]) -> Result<Effect, CommandError> {
+        let row = TokenKeys::load(self.overlay)?.row_with(public_key);
+        self.overlay.put(Column::Auth, TokenKeys::ROW_KEY, row);
+        Ok(Effect::SameRevision)
     }
 
     fn user(&self, name: &str) -> Result<User, CommandError> {

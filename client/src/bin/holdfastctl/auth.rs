@@ -19,6 +19,10 @@ pub(crate) async fn auth(session: &Session, command: AuthCommand) -> Result<(), 
             let answer = session.client.auth_disable().await?;
             print_answer(session, "Authentication Disabled", &answer)
         }
+        AuthCommand::Rotate => {
+            let answer = session.client.auth_rotate().await?;
+            print_answer(session, "Token keys rotated", &answer)
+        }
         AuthCommand::Status => {
             let status = session.client.auth_status().await?;
             let (enabled, revision) = (status.enabled, status.auth_revision);

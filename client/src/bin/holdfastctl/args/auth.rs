@@ -12,6 +12,8 @@ pub(crate) enum AuthCommand {
     Disable,
     /// Shows whether authentication is enabled, and the auth revision
     Status,
+    /// Replaces the keys that sign simple tokens, so that all clients log in again
+    Rotate,
 }
 
 #[derive(Debug, Subcommand)]

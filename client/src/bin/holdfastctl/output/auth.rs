@@ -7,6 +7,7 @@ use holdfast_client::proto::etcdserverpb::{
     AuthUserAddResponse, AuthUserChangePasswordResponse, AuthUserDeleteResponse, AuthUserGetResponse,
     AuthUserGrantRoleResponse, AuthUserListResponse, AuthUserRevokeRoleResponse,
 };
+use holdfast_client::proto::v1::RotateTokensResponse;
 
 use super::json::{Json, Object};
 use super::{ByteStyle, Simple, Tabular, ToJson};
@@ -45,6 +46,7 @@ macro_rules! with_a_header {
 with_a_header! {
     AuthEnableResponse: answer;
     AuthDisableResponse: answer;
+    RotateTokensResponse: answer;
     AuthStatusResponse: answer.unless_zero("enabled", answer.enabled).unless_zero("authRevision", answer.auth_revision);
     AuthUserAddResponse: answer;
     AuthUserGetResponse: answer.unless_zero("roles", &answer.roles);
