@@ -233,10 +233,7 @@ async fn renew(
             *session = Some(current);
             Ok(answer)
         }
-        Err(status) => {
-            core.record_failure(&current.slot, &current.connection, &status);
-            Err(status)
-        }
+        Err(status) => Err(on_failure(core, &current.slot, &current.connection, status)),
     }
 }
 
@@ -256,15 +253,17 @@ async fn open(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<
     };
     match opened {
         Ok(response) => Ok(Session { slot, connection, requests, answers: response.into_inner() }),
-        Err(status) if core.is_token_error(status.message()) => {
-            // The renewal itself was not answered, so it may be repeated.
-            Err(Status::unavailable(format!("token rejected: {}: {}", slot.address, status.message())))
-        }
-        Err(status) => {
-            core.record_failure(&slot, &connection, &status);
-            Err(status)
-        }
+        Err(status) => Err(on_failure(core, &slot, &connection, status)),
     }
+}
+
+/// Servers check the token for each renewal. One that has ended is replaced, and the renewal is repeated.
+fn on_failure(core: &Arc<ClientCore>, slot: &Endpoint, connection: &Connection, status: Status) -> Status {
+    if core.is_token_error(status.message()) {
+        return Status::unavailable(format!("token rejected: {}: {}", slot.address, status.message()));
+    }
+    core.record_failure(slot, connection, &status);
+    status
 }
 
 fn no_response_error(slot: &Endpoint) -> Status {

@@ -1,4 +1,7 @@
 //! Lease: grant, revoke, keep alive and query, on any member.
+//!
+//! A lease has no owner. As in etcd, a caller that renews or revokes it needs write access to all its keys, and the
+//! list of leases needs read access to the keys of all.
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -18,13 +21,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authenticator::authorize_in;
 use super::large_response::Reply;
 use super::response_stream::streamed;
-use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod};
+use super::rpc::{CallContext, RequiredRole, RpcContext, RpcMethod, StreamCaller};
 use super::shutdown::TerminationSignal;
 use super::{ApiOptions, ClientKind, transport};
 use crate::auth::RequiredAccess;
 use crate::lease;
 use crate::metrics::RpcKind::{BidiStream, Unary};
-use crate::ops::read_kind;
+use crate::ops::{Deadline, read_kind};
 use crate::raft::Timing;
 use crate::rt;
 use crate::state::{command, validate};
@@ -145,7 +148,10 @@ impl LeaseService {
         self.context.read_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
-            let leases = lease::leases(view)?.into_iter().map(|(id, _ttl_s)| LeaseStatus { id: id.0 }).collect();
+            let leases: Vec<_> =
+                lease::leases(view)?.into_iter().map(|(id, _ttl_s)| LeaseStatus { id: id.0 }).collect();
+            let needs: Vec<_> = leases.iter().map(|lease| RequiredAccess::ReadKeysOf(LeaseId(lease.id))).collect();
+            authorize_in(view, &call.caller, &needs)?;
             let header = Some(context.ops().header()?);
             tenants
                 .count_response_if_ok(LeaseLeasesResponse { header, leases }, |response| Reply::of_read(response, view))
@@ -227,19 +233,45 @@ impl KeepAliveRequests {
     }
 }
 
+/// Returns the answers, and the reason if some renewals were denied.
 async fn renew(
     context: &RpcContext,
     rpc: &RpcMethod,
+    caller: &StreamCaller,
     requests: &[LeaseKeepAliveRequest],
-) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
+) -> Result<(Vec<LeaseKeepAliveResponse>, Option<Status>), Status> {
     let bytes = requests.iter().map(Message::encoded_len).sum();
     let call = rpc.stream_call(bytes);
+    let mut ids: Vec<LeaseId> = requests.iter().map(|request| LeaseId(request.id)).collect();
+    let denial = remove_denied(context, caller, &mut ids, call.deadline).await?;
+    if ids.is_empty() {
+        return Ok((Vec::new(), denial));
+    }
     // Read this before renewing: the keys of an expired lease are deleted at a later revision.
     let header = context.ops().header()?;
-    let ids: Vec<LeaseId> = requests.iter().map(|request| LeaseId(request.id)).collect();
     let ttls = context.ops().renew_leases(&ids, call.deadline).await?;
     let answers = ids.iter().zip(ttls).map(|(id, ttl)| LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl });
-    Ok(answers.collect())
+    Ok((answers.collect(), denial))
+}
+
+/// Keeps the leases that the caller may renew. Clients renew all their leases on one stream, so one that is denied
+/// must not end the others.
+async fn remove_denied(
+    context: &RpcContext,
+    caller: &StreamCaller,
+    ids: &mut Vec<LeaseId>,
+    deadline: Deadline,
+) -> Result<Option<Status>, Status> {
+    if !context.ops().auth_cache().is_enabled() {
+        return Ok(None);
+    }
+    let (authenticator, caller) = (context.authenticator(), caller.identify(deadline).await?);
+    let needs: Vec<_> = ids.iter().copied().map(RequiredAccess::WriteKeysOf).collect();
+    let denial = authenticator.authorize(&caller, &needs, deadline).await.err();
+    if denial.is_some() {
+        ids.retain(|id| authenticator.authorize_locally(&caller, &[RequiredAccess::WriteKeysOf(*id)]).is_ok());
+    }
+    Ok(denial)
 }
 
 #[tonic::async_trait]
@@ -261,14 +293,14 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (call_record, _renewing_needs_nothing_more) = self.keep_alive.open_stream(&request).await?;
+        let (call_record, caller) = self.keep_alive.open_stream(&request).await?;
         let client = ClientKind::of(request.metadata().as_ref());
         let mut renewals = KeepAliveRequests::new(request);
         let (context, rpc) = (self.context.clone(), self.keep_alive.clone());
         let mut stopping = self.stopping.clone();
         let answers = async_stream::stream! {
             let mut failed = None;
-            loop {
+            while failed.is_none() {
                 let arrived = tokio::select! {
                     biased;
                     stopped = stopping.shutdown_requested() => Some(Err(stopped)),
@@ -278,23 +310,17 @@ impl Lease for LeaseService {
                     None => break,
                     Some(Ok(arrived)) => {
                         // It may wait for a leader.
-                        let renewal = context.unless_leaderless(client, renew(&context, &rpc, &arrived));
+                        let renewal = context.unless_leaderless(client, renew(&context, &rpc, &caller, &arrived));
                         let renewal = async { renewal.await? };
                         stopping.or_stopped(renewals.receive_during(renewal)).await
                     }
                     Some(Err(status)) => Err(status),
                 };
-                match renewed {
-                    Ok(answers) => {
-                        for answer in answers {
-                            rpc.record_response(&answer);
-                            yield Ok(answer);
-                        }
-                    }
-                    Err(status) => {
-                        failed = Some(status);
-                        break;
-                    }
+                let answers;
+                (answers, failed) = renewed.unwrap_or_else(|status| (Vec::new(), Some(status)));
+                for answer in answers {
+                    rpc.record_response(&answer);
+                    yield Ok(answer);
                 }
             }
             call_record.finish(failed.as_ref());

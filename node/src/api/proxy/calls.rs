@@ -156,7 +156,7 @@ impl Proxy {
         response
     }
 
-    /// Passes a whole stream on if this member cannot authenticate its client. Otherwise renewals go to the leader
+    /// Passes a whole stream on if this member cannot authorize its client. Otherwise renewals go to the leader
     /// anyway, and `watch/relay.rs` moves watches.
     async fn open_stream(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
         let ops = self.context.ops();
@@ -165,7 +165,7 @@ impl Proxy {
         if (is_replaying || request.uri().path() == KEEP_ALIVE)
             && let Some(&upstream) = ops.upstreams().await.first()
             && let Some(client) = self.client(request.headers(), request.extensions())
-            && (is_replaying || client.has_unknown_token())
+            && (is_replaying || ops.auth_cache().is_enabled() || client.has_unknown_token())
         {
             return match client.send(upstream, without_connection(request)).await {
                 Ok(response) => self.while_upstream(upstream, response),
