@@ -154,10 +154,10 @@ async fn open_streams_free_the_memory_of_a_large_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn decompression_counts_only_for_streams() {
+async fn decompression_is_estimated_only_for_streams() {
     let member = Member::start().await;
     let compressed = [&[1, 0, 2, 0, 0][..], &vec![0; MIB / 8]].concat();
-    let _unary = member.begin_post("/etcdserverpb.KV/Put", "application/grpc", &compressed);
+    let _unary = super::begin_grpc_put(&member.0.endpoint(0), compressed.clone().into()).await;
     member.wait_for(COUNTED, |bytes| bytes > compressed.len()).await;
     assert!(member.metric(COUNTED) < MIB / 2);
 

@@ -2,6 +2,7 @@
 
 #![cfg(not(madsim))]
 
+mod access;
 mod applicable;
 mod audit;
 mod auth;

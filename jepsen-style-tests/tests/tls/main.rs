@@ -2,6 +2,7 @@
 
 #![cfg(not(madsim))]
 
+mod access_table;
 mod authority;
 mod clients;
 mod expiry;
