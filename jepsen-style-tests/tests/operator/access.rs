@@ -10,9 +10,10 @@ use holdfast_jepsen::testbed::process::{
 };
 use holdfast_node::auth::{SIMPLE_SECRET_BYTES, SimpleToken, TokenKey};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
+use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest,
+    AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, RangeRequest,
 };
 use holdfast_proto::v3electionpb::CampaignRequest;
 use holdfast_proto::v3electionpb::election_client::ElectionClient;
@@ -241,4 +242,18 @@ async fn waiting_calls_count_with_their_decompressed_size() {
         ended = join_all((0..3).map(campaign)) => panic!("{ended:?}"),
         () = counted => {}
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_compressed_request_of_an_unknown_caller_waits_for_nothing() {
+    let mut cluster = ProcessCluster::start(&spec(2)).await;
+    set_up(&cluster).await;
+    token_of_root(&cluster, 0).await.expect("the member has applied `auth enable`");
+    cluster.kill9(1);
+    // For its log index, the member would wait for a leader.
+    let claims =
+        SimpleToken { user: "root".into(), credential_revision: 1, issued_unix_ms: 1, index: 1 << 60, nonce: 1 };
+    let get = RangeRequest { key: vec![0; 1_000_000].into(), ..RangeRequest::default() };
+    let mut kv = KvClient::new(channel(&cluster, 0).await).send_compressed(Gzip);
+    assert_eq!(error_message(kv.range(with_token(get, Some(&claims.to_text(b"guess")))).await), INVALID_TOKEN);
 }

@@ -5,6 +5,7 @@
 
 mod call_context;
 mod call_record;
+mod compressed;
 mod idempotency;
 mod member_policy;
 mod options;
@@ -30,7 +31,7 @@ use super::deferred_ranges::LargeTxns;
 use super::large_response::Reply;
 use super::leader_monitor::LeaderMonitor;
 use super::response_memory::BudgetUsedUp;
-use super::{ApiOptions, ClientKind, grpc_status, proxy, transport};
+use super::{ApiOptions, ClientKind, grpc_status, proxy};
 use crate::auth::{Caller, RequiredAccess};
 use crate::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use crate::ops::{Deadline, Ops};
@@ -303,11 +304,7 @@ impl RpcMethod {
         let mut call_record = self.start(subject, CallSource::of(extensions));
         let mut call = self.call(metadata, *received_at, request.encoded_len());
         call.required_role = self.required_role;
-        // Before any wait. The connection has counted only the bytes on the wire.
-        if metadata.contains_key(transport::REQUEST_ENCODING) {
-            call_record.decompressed = rt::call_memory(extensions);
-            call_record.decompressed.set(call.request_bytes);
-        }
+        call_record.decompressed = compressed::count_memory(head, call.request_bytes);
         let proxied = extensions.get::<proxy::Proxied>();
         call.served_revision = proxied.map(|proxied| proxied.served_revision);
         if let Some(deadline_ms) = proxied.and_then(|proxied| proxied.deadline_ms) {
@@ -323,6 +320,7 @@ impl RpcMethod {
         let credentials = Credentials::from_request(metadata, extensions);
         let checked = self.check_member_policy(learner_policy, call.client_kind).await;
         let checked = checked.and_then(|()| self.require_leader_now(metadata));
+        let checked = checked.and_then(|()| self.check_compressed(head, call.request_bytes));
         let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
             Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
             // Boxed, because its future is larger than all the rest of a call.
