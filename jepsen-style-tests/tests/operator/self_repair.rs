@@ -1,14 +1,14 @@
 //! Damage that a member repairs without an operator, although it is in an awkward place.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
 use holdfast_client::AuditPace;
 use holdfast_jepsen::testbed::process::{
     JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status,
-    holdfast_bin, http_get, run, until,
+    holdfast_bin, http_get, run, server_behind, until,
 };
 use holdfast_node::mvcc::{Overlay, RevisionBounds};
 use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
@@ -203,7 +203,48 @@ async fn damaged_manifest_of_a_running_member_is_found() {
     let manifest = std::fs::read_to_string(state.join("CURRENT")).expect("RocksDB has this file");
     overwrite(&state.join(manifest.trim()), &[0x55; 16], 40);
     expect_code(&cluster, &["--now"], EQUAL).await;
-    cluster.wait_for_log(0, "state repaired").await;
+    cluster.wait_for_log(0, "manifest rewritten from memory").await;
+}
+
+/// Without an audit, and after the logs were purged, so that no member could start again.
+#[tokio::test(flavor = "multi_thread")]
+async fn manifests_that_are_cut_on_all_members_are_repaired() {
+    let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 5).flag("--snapshot-catchup-entries", 1);
+    let mut cluster = ProcessCluster::start(&spec).await;
+    write_values(&cluster).await;
+    cluster.defragment_all().await;
+    for index in 0..3 {
+        cluster.wait_for_log(index, "state verified").await;
+    }
+    for index in 0..3 {
+        let state = Store::current_dir(&holdfast_node::env::RealDisk, cluster.data_dir(index)).expect("a state");
+        let name = std::fs::read_to_string(state.join("CURRENT")).expect("RocksDB has this file");
+        let manifest = File::options().write(true).open(state.join(name.trim())).expect("a manifest");
+        manifest.set_len(manifest.metadata().expect("a length").len() / 2).expect("a write");
+    }
+    for index in 0..3 {
+        cluster.wait_for_log(index, "manifest rewritten from memory").await;
+    }
+    (0..3).for_each(|index| cluster.kill9(index));
+    (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_formed().await;
+    expect_values(&cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_file_that_became_unreadable() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    // Root reads every file, unless it lacks these capabilities.
+    let is_root = folder.path().metadata().expect("an owner").uid() == 0;
+    let command = if is_root { "exec setpriv --bounding-set -dac_override,-dac_read_search" } else { "exec" };
+    let spec = ProcessClusterSpec::holdfast(1).program(server_behind(folder.path(), command));
+    let cluster = ProcessCluster::start(&spec).await;
+    let (flags, segment) = ([format!("--endpoints={}", cluster.endpoint(0))], cluster.data_dir(0).join(FIRST_SEGMENT));
+    let set_mode = |mode| std::fs::set_permissions(&segment, Permissions::from_mode(mode)).expect("a file");
+    set_mode(0o000);
+    expect_status(&flags, 10, &["file check failed: member n1", FIRST_SEGMENT, "Permission denied"]).await;
+    set_mode(0o600);
+    expect_status(&flags, 10, &["Problems:  0"]).await;
 }
 
 /// The disk changes a bit below the file system, whose page cache still has the right one.

@@ -64,6 +64,11 @@ pub trait Disk: Debug + Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Fails, with the path, if `dir` or a file directly in it exists and cannot be opened.
+    fn check_readable(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Unix permission bits.
     fn permissions(&self, path: &Path) -> io::Result<u32>;
 

@@ -133,6 +133,21 @@ impl Disk for RealDisk {
         Ok(compare_with_medium(path, rewrite)?.is_some())
     }
 
+    fn check_readable(&self, dir: &Path) -> io::Result<()> {
+        let unless_missing = |path: &Path, error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => Ok(()),
+            kind => Err(io::Error::new(kind, format!("{}: {error}", path.display()))),
+        };
+        let entries = match fs::read_dir(dir) {
+            Ok(entries) => entries,
+            Err(error) => return unless_missing(dir, error),
+        };
+        // Closing any descriptor of its lock file would release RocksDB's lock.
+        let is_wanted = |it: &fs::DirEntry| it.file_type().is_ok_and(|kind| kind.is_file()) && it.file_name() != "LOCK";
+        let mut paths = entries.flatten().filter(is_wanted).map(|entry| entry.path());
+        paths.try_for_each(|path| File::open(&path).map(drop).or_else(|error| unless_missing(&path, error)))
+    }
+
     fn permissions(&self, path: &Path) -> io::Result<u32> {
         let metadata = fs::metadata(path).map_err(|error| with_path(path, &error))?;
         Ok(metadata.permissions().mode() & PERMISSION_BITS)

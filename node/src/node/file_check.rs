@@ -7,6 +7,9 @@
 //!   small files, log     written again from memory (wal/verify.rs); corrupt entries are fetched, or purged
 //!   state                checksums of all files; raft/state_repair.rs repairs what this finds
 //! ```
+//!
+//! Every two seconds a quick check finds files that are missing, cut short or unreadable. What cannot be repaired is
+//! reported to `status`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,7 +24,7 @@ use super::known_peers;
 use crate::env::{Disk, sometimes};
 use crate::ops::Ops;
 use crate::rt;
-use crate::storage::{EngineError, Store};
+use crate::storage::{EngineError, Store, is_no_space};
 
 /// Delay after a start, when members catch up and clients reconnect.
 const FIRST_DELAY: Duration = Duration::from_secs(2);
@@ -30,7 +33,7 @@ const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const IDLE_FACTOR: u32 = 10;
 /// Delay after a pass that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-const PRESENCE_INTERVAL: Duration = Duration::from_secs(2);
+const QUICK_INTERVAL: Duration = Duration::from_secs(2);
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Between steps through the log, which take about a tenth of this.
 const LOG_STEP_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,6 +47,8 @@ pub struct FileCheck {
     pub wal_dir: PathBuf,
     /// Both tasks write the small files, through the same temporary names.
     pub small_files_lock: Arc<Mutex<()>>,
+    /// Why the last pass failed.
+    pub pass_error: Arc<Mutex<Option<String>>>,
 }
 
 /// What a pass reads.
@@ -61,7 +66,9 @@ impl FileCheck {
         rt::sleep(FIRST_DELAY).await;
         loop {
             let started = rt::now();
-            match self.verify(scope).await {
+            let verified = self.verify(scope).await;
+            *self.pass_error.lock() = verified.as_ref().err().and_then(unreported);
+            match verified {
                 Ok(()) => {
                     tracing::info!(took_ms = rt::elapsed_since(started).as_millis(), "state verified");
                     let now_s = i64::try_from(rt::wall_unix_ms() / 1000).unwrap_or(0);
@@ -87,31 +94,41 @@ impl FileCheck {
         }
     }
 
-    /// Runs as long as the node. Writes are acknowledged into open files also after these were removed, so this
-    /// cannot wait for the next pass.
-    pub async fn run_for_removed_files(self) {
+    /// Runs as long as the node. Writes are acknowledged into open files also after these were removed or cut, and the
+    /// next start would fail, so this cannot wait for the next pass.
+    pub async fn run_quick_checks(self) {
         let error_lines = rt::LogLimit::new(RETRY_INTERVAL);
         loop {
-            rt::sleep(PRESENCE_INTERVAL).await;
+            rt::sleep(QUICK_INTERVAL).await;
+            if self.ops.halt().is_stopping() {
+                continue;
+            }
             let check = self.clone();
-            let restore = move || {
-                let log = check.ops.replica().log();
-                if log.has_files() || check.ops.halt().is_stopping() {
-                    return Ok(());
-                }
-                log.verify_files().map_err(io::Error::other).and_then(|()| check.verify_small_files())
-            };
-            if let Err(error) = rt::spawn_blocking(restore).await.and_then(|restored| restored)
+            let checked = rt::spawn_blocking(move || check.check_quickly()).await;
+            let error = checked.unwrap_or_else(|error| Err(error.into())).err();
+            if let Some(error) = error.as_ref().filter(|error| !matches!(error, EngineError::Corrupt { .. }))
                 && error_lines.admit(rt::now()).is_some()
             {
-                tracing::error!(
-                    event = "damage",
-                    %error,
-                    doc = "docs/OPERATIONS.md#raft-log-corrupt",
-                    "raft log files missing"
-                );
+                let doc = "docs/OPERATIONS.md#file-check-failed";
+                tracing::error!(event = "damage", %error, doc, "file check failed");
             }
+            self.ops.set_file_error(error.as_ref().and_then(unreported).or_else(|| self.pass_error.lock().clone()));
         }
+    }
+
+    /// Restores missing files of the log. The engine records damage of the state, which starts the repair.
+    fn check_quickly(&self) -> Result<(), EngineError> {
+        let (log, store) = (self.ops.replica().log(), self.ops.store());
+        let restored = match log.has_files() {
+            true => Ok(()),
+            false => log.verify_files().map_err(io::Error::other).and_then(|()| self.verify_small_files()),
+        };
+        let state = store.engine().check_files();
+        for dir in [&self.data_dir, &self.wal_dir, &self.data_dir.join("state"), &store.engine_dir()] {
+            self.disk.check_readable(dir)?;
+        }
+        restored?;
+        state
     }
 
     async fn wait_repaired(&self) {
@@ -209,6 +226,11 @@ impl FileCheck {
         self.ops.halt().supervise_worker("state-check", work)?;
         result.await.unwrap_or_else(|_| Err(io::Error::other("state check panicked").into()))
     }
+}
+
+/// Damage and a full disk are reported as states of the member.
+fn unreported(error: &EngineError) -> Option<String> {
+    (!matches!(error, EngineError::Corrupt { .. }) && !is_no_space(error)).then(|| error.to_string())
 }
 
 /// For all files directly in `dir`. The verification that follows reports a directory that is missing.

@@ -389,9 +389,9 @@ fn start_file_tasks(settings: &Settings, io: &Io, identity: &NodeIdentity, ops: 
     let (disk, data_dir, wal_dir) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.wal_dir.clone());
     let saved = settings.known_peer_urls.clone();
     io.halt.supervise("known-peers", known_peers::run_saving(ops.clone(), Arc::clone(&disk), data_dir.clone(), saved));
-    let small_files_lock = Arc::default();
-    let check = FileCheck { ops: ops.clone(), identity: identity.clone(), disk, data_dir, wal_dir, small_files_lock };
-    io.halt.supervise("removed-files", check.clone().run_for_removed_files());
+    let (ops, identity, (small_files_lock, pass_error)) = (ops.clone(), identity.clone(), Default::default());
+    let check = FileCheck { ops, identity, disk, data_dir, wal_dir, small_files_lock, pass_error };
+    io.halt.supervise("quick-file-check", check.clone().run_quick_checks());
     io.halt.supervise("file-check", check.run());
 }
 

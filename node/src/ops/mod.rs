@@ -203,6 +203,8 @@ struct Inner {
     apply_lag: apply_lag::ApplyLag,
     /// The state last reported to a peer, and since when.
     reported_state: Mutex<(&'static str, rt::Instant)>,
+    /// See [`Ops::set_file_error`].
+    file_error: Mutex<Option<String>>,
     upstreams: upstreams::Upstreams,
     proxied_revision: proxied_revision::ProxiedRevision,
 }
@@ -217,6 +219,7 @@ impl Ops {
         let inner = rt::SyncArc::new(Inner {
             admission: admission::Admission::new(&deps.limits, deps.policy, deps.batch_limit, &deps.state_metrics),
             clocks: peer_clocks::PeerClocks::new(),
+            file_error: Mutex::default(),
             log_replay: replaying::LogReplay::new(deps.replica.log().last()),
             replica: deps.replica,
             peers: deps.peers,

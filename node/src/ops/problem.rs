@@ -28,6 +28,7 @@ remedies! {
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"
     DISK_FULL "df -h <data directory>; df -i <data directory>" "docs/OPERATIONS.md#disk-full"
     DISK_STALL "iostat -x 1" "docs/OPERATIONS.md#disk-stall"
+    FILE_CHECK "ls -lR <data directory>; dmesg | tail" "docs/OPERATIONS.md#file-check-failed"
     GAMEDAY "holdfastctl events --kind gameday" "docs/GAMEDAY.md#ending-a-fault"
     LAGGING "iostat -x 1" "docs/OPERATIONS.md#member-lagging"
     LOG_CORRUPT "dmesg | tail" "docs/OPERATIONS.md#raft-log-corrupt"

@@ -251,6 +251,11 @@ pub trait Engine: Debug + Send + Sync + 'static {
 
     /// Verifies the checksums of all data on disk, at full speed.
     fn verify(&self) -> Result<(), EngineError>;
+
+    /// Checks that the files which the next start needs are still there, and not cut short. Reads no table.
+    fn check_files(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
 }
 
 /// Determines where the state is stored.

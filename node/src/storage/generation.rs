@@ -174,6 +174,10 @@ impl Engine for Generation {
     fn verify(&self) -> Result<(), EngineError> {
         self.damage.check(self.engine.verify())
     }
+
+    fn check_files(&self) -> Result<(), EngineError> {
+        self.damage.check(self.engine.check_files())
+    }
 }
 
 #[cfg(test)]

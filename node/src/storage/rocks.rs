@@ -23,12 +23,12 @@
 mod checkpoint;
 mod deleted_rows;
 mod garbage;
+mod live_files;
 mod options;
 #[cfg(test)]
 mod tests;
 mod view;
 
-use std::ffi::CStr;
 use std::fmt;
 use std::fs;
 use std::io;
@@ -36,16 +36,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use librocksdb_sys as ffi;
 use parking_lot::Mutex;
 use rocksdb::{
-    AsRawPtr, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
     DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions, LiveFile, Options, WriteBatch, WriteBufferManager,
     WriteOptions, properties,
 };
 
 use self::deleted_rows::{DeletedRows, Garbage};
 use self::garbage::{Headroom, HistoryRewrite, Sequences};
+use self::live_files::{KnownManifest, check_tables, verify_file_checksums};
 use self::options::unused_options;
 use self::view::RocksView;
 use super::{
@@ -139,7 +139,9 @@ impl RocksEngineFactory {
         families
             .extend(Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), self.column_options(column))));
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|error| engine_error(error, dir))?;
-        Ok(RocksEngine::new(db, dir))
+        let engine = RocksEngine::new(db, dir);
+        engine.manifest.update(dir);
+        Ok(engine)
     }
 
     /// Opens a state without changing or creating a file. Writes fail.
@@ -206,22 +208,6 @@ fn check_columns(options: &Options, dir: &Path) -> Result<Vec<String>, EngineErr
     Ok(present.into_iter().filter(|name| Column::ALL.iter().all(|column| column.name() != name)).collect())
 }
 
-#[allow(unsafe_code)]
-fn verify_file_checksums(db: &DB) -> Result<(), String> {
-    let mut error = std::ptr::null_mut();
-    // SAFETY: `db` is open for the whole block. RocksDB leaves `error` null or sets it to a C string on its heap, which
-    // is read once and freed once.
-    unsafe {
-        ffi::rocksdb_verify_file_checksums(db.as_raw_ptr(), &mut error);
-        if error.is_null() {
-            return Ok(());
-        }
-        let message = CStr::from_ptr(error).to_string_lossy().into_owned();
-        ffi::rocksdb_free(error.cast());
-        Err(message)
-    }
-}
-
 struct RocksEngine {
     history_rewrite: Mutex<HistoryRewrite>,
     deleted_rows: Mutex<DeletedRows>,
@@ -229,6 +215,7 @@ struct RocksEngine {
     garbage_bytes: AtomicU64,
     /// As of the last flush.
     has_many_rows: AtomicBool,
+    manifest: KnownManifest,
     db: DB,
     dir: PathBuf,
     /// Disables the write-ahead log.
@@ -239,8 +226,17 @@ impl RocksEngine {
     fn new(db: DB, dir: &Path) -> Self {
         let mut unlogged = WriteOptions::default();
         unlogged.disable_wal(true);
-        let (history_rewrite, deleted_rows, garbage_bytes, has_many_rows) = Default::default();
-        Self { history_rewrite, deleted_rows, garbage_bytes, has_many_rows, db, dir: dir.to_owned(), unlogged }
+        let (history_rewrite, deleted_rows, garbage_bytes, has_many_rows, manifest) = Default::default();
+        Self {
+            history_rewrite,
+            manifest,
+            deleted_rows,
+            garbage_bytes,
+            has_many_rows,
+            db,
+            dir: dir.to_owned(),
+            unlogged,
+        }
     }
 
     fn family(&self, column: Column) -> &ColumnFamily {
@@ -318,6 +314,7 @@ impl RocksEngine {
         let errors_before = self.background_errors()?;
         self.check_running()?;
         self.db.compact_range_cf_opt(self.family(column), first_key, last_key, options);
+        self.manifest.update(&self.dir);
         // Compaction returns no result.
         self.check_running()?;
         if self.background_errors()? != errors_before {
@@ -351,6 +348,7 @@ impl Engine for RocksEngine {
         let mut wait = FlushOptions::default();
         wait.set_wait(true);
         self.db.flush_cfs_opt(&families.each_ref().map(|family| *family), &wait).map_err(|error| self.error(error))?;
+        self.manifest.update(&self.dir);
         let bytes = self.number(Column::Versions, properties::LIVE_SST_FILES_SIZE)?;
         self.has_many_rows.store(bytes >= MANY_ROWS_BYTES, Ordering::Relaxed);
         Ok(())
@@ -376,7 +374,9 @@ impl Engine for RocksEngine {
 
     fn checkpoint(&self, dir: &Path) -> Result<Checkpoint, EngineError> {
         self.check_running()?;
-        checkpoint::create(&self.db, dir)
+        // It would copy a damaged manifest.
+        self.check_manifest()?;
+        checkpoint::create(&self.db, dir).inspect(|_| self.manifest.update(&self.dir))
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {
@@ -425,7 +425,13 @@ impl Engine for RocksEngine {
         verify_file_checksums(&self.db).map_err(|message| message_error(message, &self.dir))?;
         // An open database never reads `CURRENT` and its manifest again. Twice, because it may replace them meanwhile.
         let read_manifest = || DB::list_cf(&Options::default(), &self.dir).map(drop);
-        read_manifest().or_else(|_| read_manifest()).map_err(|error| self.error(error))
+        self.check_manifest()?;
+        self.repairing_manifest(|| read_manifest().or_else(|_| read_manifest()).map_err(|error| self.error(error)))
+    }
+
+    fn check_files(&self) -> Result<(), EngineError> {
+        check_tables(&self.db, &self.dir)?;
+        self.check_manifest()
     }
 }
 

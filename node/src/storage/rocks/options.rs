@@ -15,7 +15,7 @@ const RECOMPACT_MIN_AGE_S: u32 = 600;
 const HISTORY_RECOMPACT_MIN_AGE_S: u32 = 7 * 24 * 3600;
 
 /// Size at which RocksDB rewrites its manifest, unless its live part is larger.
-const MANIFEST_BYTES: usize = 1024 * 1024;
+pub(super) const MANIFEST_BYTES: usize = 1024 * 1024;
 
 /// Size of the first level of the small columns. A flush adds up to 1 MB from all over their keys, and every
 /// few flushes rewrite this level. RocksDB's default of 256 MiB suits far larger flushes.

@@ -337,6 +337,10 @@ impl Engine for BufferedEngine {
         self.buffer.active().earlier_rows.clear();
         self.buffer.below.verify()
     }
+
+    fn check_files(&self) -> Result<(), EngineError> {
+        self.buffer.below.check_files()
+    }
 }
 
 /// The thread that flushes frozen memtables.
