@@ -11,6 +11,7 @@ mod fixture;
 mod measurements;
 mod restores;
 mod runbooks;
+mod targets;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_rejects_a_second_conditional_put() {
@@ -70,6 +71,11 @@ async fn damaged_archive_is_reported_and_gets_a_new_base() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_that_was_rolled_back_does_not_write_into_its_archive() {
     faults::rolled_back().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_clock_of_the_leader_is_named_and_restores_no_later_write() {
+    targets::slow_leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

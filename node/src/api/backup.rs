@@ -101,7 +101,8 @@ impl BackupService {
     }
 
     async fn answer_find_revision(&self, unix_s: u64, call: CallContext) -> Result<FindRevisionResponse, Status> {
-        let (now, time) = (rt::wall_unix_ms(), utc_text(unix_s.saturating_mul(1000)));
+        let now = self.context.ops().peers().wall_clocks().cluster_unix_ms();
+        let time = utc_text(unix_s.saturating_mul(1000));
         if unix_s > now / 1000 + FUTURE_S_MAX {
             return Err(Status::invalid_argument(format!(
                 "holdfast: {time} is in the future: it is {}",
@@ -116,7 +117,7 @@ impl BackupService {
         };
         match ops.lookup(call.class, call.deadline, find).await?? {
             Some((revision, next_unix_s)) => {
-                ArchiveError::check_clock(revision, next_unix_s.saturating_mul(1000)).map_err(to_status)?;
+                ArchiveError::check_clock(revision, next_unix_s.saturating_mul(1000), now).map_err(to_status)?;
                 Ok(FindRevisionResponse { header: Some(ops.header_at(ops.revision()?)), revision: revision.0 })
             }
             None if ops.feature_level()? < FeatureLevel::TIME_INDEX => {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::RestoreTarget;
 
-use super::is_future;
+use super::FUTURE_MS_MAX;
 use crate::mvcc::ReadError;
 use crate::state::ApplyError;
 use crate::storage::{CheckpointError, EngineError};
@@ -29,7 +29,10 @@ pub enum ArchiveError {
     )]
     Diverged { detail: String },
     /// Later writes have that time too, so a restore to a time could lose days of them.
-    #[error("a leader's clock was ahead: the write after revision {revision} is dated {time}; restore to a revision")]
+    #[error(
+        "a leader's clock was ahead, or this machine's is behind: the write after revision {revision} is dated {time}; \
+         restore to a revision"
+    )]
     ClockAhead { revision: Revision, time: String },
     /// Whole objects gave another state than the cluster had.
     #[error("replay differs from the cluster: {detail}")]
@@ -51,8 +54,8 @@ impl ArchiveError {
     }
 
     /// Fails if the first write at or after a target's time is dated in the future.
-    pub fn check_clock(revision: Revision, next_write_unix_ms: u64) -> Result<(), Self> {
-        if !is_future(next_write_unix_ms) {
+    pub fn check_clock(revision: Revision, next_write_unix_ms: u64, now_unix_ms: u64) -> Result<(), Self> {
+        if next_write_unix_ms <= now_unix_ms + FUTURE_MS_MAX {
             return Ok(());
         }
         Err(Self::ClockAhead { revision, time: utc_text(next_write_unix_ms) })

@@ -8,11 +8,11 @@ use holdfast_proto::v1::restore_target::Point;
 use super::ArchiveError;
 use crate::apply::entry;
 use crate::env::mutant_active;
-use crate::mvcc;
 use crate::state::{CommittedEntry, CommittedPayload, Effects, StateMachine};
 use crate::storage::Engine;
 use crate::types::Revision;
 use crate::wal::RawEntry;
+use crate::{mvcc, rt};
 
 /// Entries in one engine write, unless they change many rows.
 const GROUP_ENTRIES_MAX: usize = 256;
@@ -82,7 +82,8 @@ pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> R
         match (stop, excluded.map(|entry| entry.payload)) {
             (_, None) => {}
             (Stop::UnixMs(_), Some(CommittedPayload::Commands(next))) => {
-                return ArchiveError::check_clock(mvcc::revision(&*engine.view())?, next.leader_unix_ms).map(|()| true);
+                let revision = mvcc::revision(&*engine.view())?;
+                return ArchiveError::check_clock(revision, next.leader_unix_ms, rt::wall_unix_ms()).map(|()| true);
             }
             (_, Some(_)) => return Ok(true),
         }

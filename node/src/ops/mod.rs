@@ -39,6 +39,7 @@ mod learner_promotion;
 mod lease_writes;
 mod leases;
 mod lock_wait;
+mod machine_problems;
 mod membership;
 mod monitor;
 mod node_state;

@@ -105,11 +105,6 @@ impl Ops {
         }
     }
 
-    /// Why the files of this member cannot be checked, for `status`. It serves from those that are open.
-    pub fn set_file_error(&self, error: Option<String>) {
-        *self.inner.file_error.lock() = error;
-    }
-
     /// What is damaged in the log or the state. With authentication, without the details, which may name keys.
     pub fn damage(&self) -> Option<String> {
         if let Some(first) = self.inner.corrupt_entries.first() {

@@ -25,6 +25,7 @@ remedies! {
     APPLY_STOPPED "journalctl -u holdfast | grep 'apply waiting'" "docs/OPERATIONS.md#entry-cannot-be-applied"
     ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
     CATCHING_UP "holdfastctl events --kind repair" "docs/OPERATIONS.md#member-lagging"
+    CLOCK "timedatectl" "docs/OPERATIONS.md#clock-differs"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"
     DISK_FULL "df -h <data directory>; df -i <data directory>" "docs/OPERATIONS.md#disk-full"
     DISK_STALL "iostat -x 1" "docs/OPERATIONS.md#disk-stall"

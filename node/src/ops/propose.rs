@@ -272,7 +272,7 @@ pub(super) async fn write_entry(
     };
     let header = part.header(own_count);
     let parts = vec![header];
-    let stamped = Batch { leader_unix_ms: rt::wall_unix_ms(), parts, ..Batch::default() };
+    let stamped = Batch { leader_unix_ms: ops.peers().wall_clocks().cluster_unix_ms(), parts, ..Batch::default() };
     let entry = CommandBatch::concat(&stamped, commands.iter().copied());
     let writing = async {
         let started = rt::now();

@@ -114,7 +114,6 @@ impl Ops {
 
     fn hello(&self, members: &MemberList) -> peer::HelloResponse {
         let (status, (state, state_age)) = (self.status(), self.state_with_age());
-        let file_error = self.inner.file_error.lock().clone().unwrap_or_default();
         peer::HelloResponse {
             clock_ms: self.clocks().own_ms(),
             wall_unix_ms: rt::wall_unix_ms(),
@@ -136,7 +135,7 @@ impl Ops {
             unreachable: self.peers().unreachable(),
             feature_level: self.feature_level().unwrap_or_default().0,
             damage: self.damage().unwrap_or_default(),
-            file_error,
+            file_error: self.file_error(),
             leader_priority: self.inner.leader_priority,
             injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
             is_apply_stalled: self.inner.apply_lag.is_stalled(),
@@ -159,7 +158,8 @@ impl Ops {
         let of_leader = answers.iter().flatten().find(|hello| Some(MemberId(hello.member_id)) == leader).cloned();
         let leader_last = of_leader.as_ref().map_or_else(|| self.status().last_log_index, |hello| hello.last_index);
         let (broken_links, faults) = (link_warnings(&members, &answers), fault_warnings(&members, &answers));
-        let (overload, files) = (overload_warning(&members, &answers), file_warnings(&members, &answers));
+        let overload = overload_warning(&members, &answers);
+        let of_machines = self.machine_problems(&members, &answers);
         let last_index_of = |id: MemberId| Some(self.peers().acknowledged().of(id.0)?.last?.index);
         let purged = witness_log_warnings(&members, &answers, last_index_of);
         let damage: Vec<_> =
@@ -196,12 +196,12 @@ impl Ops {
         }
         warnings.extend(zone_warnings(&members).into_iter().map(|text| Problem::new(text, Remedy::MEMBERSHIP)));
         let of_members = with_remedy_of(overload.as_ref(), member_warnings(&rows, &damage));
-        warnings.extend(faults.into_iter().chain(overload).chain(of_members).chain(files));
+        warnings.extend(faults.into_iter().chain(overload).chain(of_members));
         if assessment.quota_excess.is_none() {
             warnings.extend(quota_warnings(&rows));
         }
         warnings.extend(self.role_warnings(&members, &rows));
-        warnings.extend(purged.into_iter().chain(broken_links));
+        warnings.extend(purged.into_iter().chain(broken_links).chain(of_machines));
         warnings.extend(self.policy().as_deref().and_then(switch_warning));
         let may_have_leader =
             matches!(assessment.availability, Availability::CatchingUp | Availability::NoSpace | Availability::Stalled)
@@ -342,15 +342,6 @@ fn fault_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>])
         let fault = answer.as_ref().map(|answer| &answer.injected_fault).filter(|fault| !fault.is_empty())?;
         let text = format!("game day in progress: member {}, {fault}", view.member.name);
         Some(Problem::new(text, Remedy::GAMEDAY))
-    };
-    members.members.iter().zip(answers).filter_map(warning).collect()
-}
-
-fn file_warnings(members: &MemberList, answers: &[Option<peer::HelloResponse>]) -> Vec<Problem> {
-    let warning = |(view, answer): (&MemberEntry, &Option<peer::HelloResponse>)| {
-        let error = answer.as_ref().map(|answer| &answer.file_error).filter(|error| !error.is_empty())?;
-        let text = format!("file check failed: member {}, {error}; it may not start again", view.member.name);
-        Some(Problem { member: Some(view.id), ..Problem::new(text, Remedy::FILE_CHECK) })
     };
     members.members.iter().zip(answers).filter_map(warning).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! Probes every connection once a second. A connection without an answer is probed again after its timeout, and delays
 //! no other. If a peer reports that this member was removed, probing it pauses. A removed member may have no other way
-//! to find out. The answers also show which URL of a member works (`peer_urls.rs`).
+//! to find out. The answers also show which URL of a member works (`peer_urls.rs`), and its clock (`wall_clocks.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -96,6 +96,10 @@ async fn run(shared: WeakPeers, probe: Probe, on_answer: &impl Fn(&PeerPool, u64
         Some(Ok(Ok(answer))) if answer.get_ref().member_id == probe.member => {
             peers.record_answer(probe.member, &probe.url);
             peers.secrets().record_digest(MemberId(probe.member), &answer.get_ref().secret_digest);
+            // On the other connections, an answer may have waited behind large messages.
+            if probe.purpose == Purpose::Vote {
+                peers.wall_clocks().record(probe.member, answer.get_ref().wall_unix_ms);
+            }
             if probe.is_in_use && answer.get_ref().state != STARTING_STATE {
                 on_answer(&peers, probe.member);
             }

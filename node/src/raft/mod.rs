@@ -61,6 +61,7 @@ mod state_merge;
 mod state_repair;
 mod step_down;
 mod types;
+mod wall_clocks;
 mod witness_log;
 
 use std::collections::BTreeMap;

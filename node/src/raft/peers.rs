@@ -19,6 +19,7 @@ use super::commit_piggyback::ServingFollowers;
 use super::follower_backlog::FollowerBacklog;
 use super::member_secrets::MemberSecrets;
 use super::peer_urls::PeerUrls;
+use super::wall_clocks::WallClocks;
 use crate::rt;
 use crate::types::{ClusterId, MemberId, MemberRole};
 
@@ -74,6 +75,7 @@ struct Inner {
     follower_backlog: FollowerBacklog,
     serving_followers: ServingFollowers,
     secrets: MemberSecrets,
+    wall_clocks: WallClocks,
 }
 
 impl PeerPool {
@@ -97,6 +99,7 @@ impl PeerPool {
             follower_backlog: FollowerBacklog::default(),
             serving_followers: ServingFollowers::default(),
             secrets: MemberSecrets::generate(),
+            wall_clocks: WallClocks::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -109,6 +112,10 @@ impl PeerPool {
             rt::PeerTls::default(),
             Arc::new(Acknowledged::in_memory(1)),
         )
+    }
+
+    pub fn wall_clocks(&self) -> &WallClocks {
+        &self.inner.wall_clocks
     }
 
     pub fn member_id(&self) -> MemberId {
@@ -204,6 +211,7 @@ impl PeerPool {
             self.inner.last_leader_messages.lock().retain(|member, _| addresses.contains_key(member));
             self.inner.acknowledged.retain(|member| addresses.contains_key(&member));
             self.inner.secrets.retain(|member| addresses.contains_key(&member.0));
+            self.inner.wall_clocks.retain(|member| addresses.contains_key(&member));
         }
         self.inner.urls.lock().set_all(&addresses);
         self.close_unused();

@@ -122,7 +122,7 @@ impl Archiver {
             }
         }
         let stamped = state::leader_unix_ms(&*ops.store().engine().view()).unwrap_or(0);
-        if stamped > rt::wall_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
+        if stamped > ops.peers().wall_clocks().cluster_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
             let time = utc_text(stamped);
             warnings.push(format!("a leader's clock showed {time}; until then, restore to revisions and not to times"));
         }
