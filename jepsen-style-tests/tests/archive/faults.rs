@@ -135,3 +135,19 @@ pub async fn rolled_back() {
     .await;
     assert_eq!(objects(&store, "log"), segments);
 }
+
+pub async fn lost_small_object() {
+    let store = Store::directory();
+    let cluster = started(&store.spec(1)).await;
+    let revision = write(&cluster, 5, "first").await;
+    expect(&ctl(&cluster, "backup now"), 0, &[]);
+    archived(&cluster).await;
+    drop(cluster);
+    let away = store.folder.path().join("away");
+    for (number, file) in objects(&store, "files").iter().enumerate() {
+        std::fs::rename(file, &away).unwrap();
+        let restored = store.restore(&format!("--to latest --data-dir {}/{number}", store.folder.path().display()));
+        expect(&restored, 0, &[&format!("Restored revision {revision},")]);
+        std::fs::rename(&away, file).unwrap();
+    }
+}

@@ -79,6 +79,11 @@ async fn slow_clock_of_the_leader_is_named_and_restores_no_later_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn any_one_small_object_can_be_lost() {
+    faults::lost_small_object().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

@@ -5,8 +5,9 @@
 //! bases/<last index>-<creation time>-<digest>       the manifest
 //! ```
 //!
-//! A base reuses the chunks of the one before. New chunks have the id of their upload in the key, so a damaged chunk
-//! can be replaced without an overwrite.
+//! A base reuses the large chunks of the one before. It shares no small chunk with any other base: such files rarely
+//! change, so the loss of a few bytes would take all bases with it. New chunks have the id of their upload in the key,
+//! so a damaged chunk can be replaced without an overwrite.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,8 @@ use crate::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
 use crate::{mvcc, rt, state};
 
 const CHUNK_BYTES: u64 = 8 * 1024 * 1024;
+/// Stored size from which on bases may share a chunk.
+const SHARED_BYTES_MIN: u64 = 1024 * 1024;
 /// Concurrent chunks. Uploads leave most calls of the store to the log.
 const UPLOADS_MAX: usize = 3;
 pub(super) const DOWNLOADS_MAX: usize = 8;
@@ -51,7 +54,7 @@ pub struct BaseSource {
     pub previous: Option<ArchivedBase>,
     /// Then none of its chunks are reused.
     pub is_previous_damaged: bool,
-    /// Random. Chunks with this id that are in the store are not uploaded again.
+    /// Random. Large chunks with this id that are in the store are not uploaded again.
     pub upload_id: u64,
 }
 
@@ -72,10 +75,11 @@ impl Base {
         self.manifest.files.iter().flat_map(|file| &file.chunks)
     }
 
-    /// Its chunks that have the right size in the listing, by their digests.
+    /// Its large chunks that have the right size in the listing, by their digests.
     fn stored_chunks(&self, sizes: &BTreeMap<String, u64>) -> BTreeMap<Bytes, Chunk> {
         let stored = self.chunks().filter(|chunk| sizes.get(&chunk_key(chunk)) == Some(&chunk.stored_bytes));
-        stored.map(|chunk| (chunk.sha256.clone(), chunk.clone())).collect()
+        let large = stored.filter(|chunk| chunk.stored_bytes >= SHARED_BYTES_MIN);
+        large.map(|chunk| (chunk.sha256.clone(), chunk.clone())).collect()
     }
 }
 
@@ -129,6 +133,7 @@ impl Archive {
             disk: Arc::clone(&source.disk),
             dir: source.store.checkpoint_dir(name)?,
             id: source.upload_id,
+            small_id: rt::random_u64(),
             reusable: Arc::new(reusable.unwrap_or_default()),
             stored: Arc::new(stored),
             progress: progress.clone(),
@@ -147,7 +152,7 @@ impl Archive {
         let info = ArchivedBase {
             created_unix_ms: rt::wall_unix_ms().max(same_index.map_or(0, |same| same.created_unix_ms + 1)),
             bytes: bytes(&|_| true),
-            uploaded_bytes: bytes(&|chunk| chunk.upload_id == upload.id),
+            uploaded_bytes: bytes(&|chunk| [upload.id, upload.small_id].contains(&chunk.upload_id)),
             member_id: source.member.0,
             member_name: source.member_name.clone(),
             ..position
@@ -266,6 +271,8 @@ struct Upload {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     id: u64,
+    /// For small chunks. New in each attempt, because one that failed may have stored its manifest.
+    small_id: u64,
     /// By their digests.
     reusable: Arc<BTreeMap<Bytes, Chunk>>,
     /// The sizes of all chunks in the store, by key.
@@ -306,7 +313,8 @@ impl Upload {
             }
             let Encoded { digest, stored } = Encoded::new(&content, digest);
             let (bytes, stored_bytes) = (content.len() as u64, stored.len() as u64);
-            Ok::<_, ArchiveError>((Chunk { upload_id: upload.id, sha256: digest, bytes, stored_bytes }, Some(stored)))
+            let upload_id = if stored_bytes < SHARED_BYTES_MIN { upload.small_id } else { upload.id };
+            Ok::<_, ArchiveError>((Chunk { upload_id, sha256: digest, bytes, stored_bytes }, Some(stored)))
         });
         let (chunk, stored) = encoding.await??;
         if let Some(stored) = stored.filter(|_| self.stored.get(&chunk_key(&chunk)) != Some(&chunk.stored_bytes)) {

@@ -131,6 +131,18 @@ impl Cluster {
             let batch = Batch { leader_unix_ms: self.unix_ms, commands, parts: Vec::new() };
             self.apply(LogId { term, index: index + 1 }, Some(batch));
         }
+        self.upload_log().await;
+    }
+
+    /// As one entry in a segment of its own.
+    async fn write_commands(&mut self, commands: Vec<Command>) {
+        let LogId { term, index } = self.log.last().unwrap().log_id;
+        let batch = Batch { leader_unix_ms: self.unix_ms, commands, parts: Vec::new() };
+        self.apply(LogId { term, index: index + 1 }, Some(batch));
+        self.upload_log().await;
+    }
+
+    async fn upload_log(&mut self) {
         let entries = self.log[self.link.index as usize + 1..].to_vec();
         let segment = Segment::new(self.link.clone(), entries, Some(Revision(self.revision())));
         self.archive.put_segment(&segment).await.unwrap();
@@ -274,6 +286,10 @@ async fn replay_that_differs_from_a_base_is_found() {
 #[tokio::test]
 async fn unchanged_files_are_not_uploaded_again_unless_they_are_lost() {
     let mut cluster = Cluster::new(TIMELINE, 4, 1).await;
+    cluster.make_base().await;
+    assert!(cluster.make_base().await.uploaded_bytes > 0, "small files are not shared");
+    let value: Bytes = (0..150_000).flat_map(|_| cluster.random.next_u64().to_le_bytes()).collect();
+    cluster.write_commands(vec![command::put(PutRequest { key: "large".into(), value, ..Default::default() })]).await;
     assert!(cluster.make_base().await.uploaded_bytes > 0);
     assert_eq!(cluster.make_base().await.uploaded_bytes, 0);
     for (_, (data, _)) in cluster.objects.objects.lock().iter_mut().filter(|(key, _)| key.contains("/files/")) {
