@@ -1,9 +1,10 @@
 //! A store that is away or damaged, and a cluster that went back in time.
 
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
 use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, http_get, metric_value, run, until};
-use holdfast_node::archive::{PutMode, StoreError};
+use holdfast_node::archive::{ObjectStoreFactory as _, PutMode, RemoteStores, StoreError, StoreLocation};
 
 use crate::fixture::{Store, archived, ctl, expect, objects, started};
 
@@ -150,4 +151,24 @@ pub async fn lost_small_object() {
         expect(&restored, 0, &[&format!("Restored revision {revision},")]);
         std::fs::rename(&away, file).unwrap();
     }
+}
+
+pub async fn no_conditional_puts() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (store, address) = (Store::directory(), listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+            let conditions = head.filter(|line| line.starts_with("if-none-match")).count();
+            let status = if conditions > 0 { "501 Not Implemented" } else { "200 OK" };
+            let _closed = write!(stream, "HTTP/1.1 {status}\r\netag: 1\r\nconnection: close\r\n\r\n");
+        }
+    });
+    let file = store.folder.path().join("options");
+    let options = format!("AWS_ENDPOINT=http://{address}\nAWS_ALLOW_HTTP=true\nAWS_SKIP_SIGNATURE=true\n");
+    std::fs::write(&file, &options).unwrap();
+    let objects = RemoteStores.open(&StoreLocation { url: "s3://bucket".to_owned(), options_file: Some(file.clone()) });
+    let error = objects.put("a", "".into(), PutMode::Create).await.unwrap_err().to_string();
+    std::fs::write(&file, options + error.rsplit_once("set ").expect(&error).1).unwrap();
+    objects.put("a", "".into(), PutMode::Create).await.expect("the advice works");
 }

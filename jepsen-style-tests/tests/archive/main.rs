@@ -84,6 +84,11 @@ async fn any_one_small_object_can_be_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn store_without_conditional_puts_gets_advice_that_works() {
+    faults::no_conditional_puts().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

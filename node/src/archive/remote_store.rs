@@ -27,6 +27,8 @@ const CALLS_MAX: usize = 16;
 const OPTIONS_BYTES_MAX: u64 = 64 * 1024;
 /// Error texts contain the store's answer, which may be a whole web page.
 const ERROR_CHARS_MAX: usize = 600;
+const NO_CONDITIONS: &str =
+    "the store may lack conditional puts, which the archive does not need: set AWS_CONDITIONAL_PUT=disabled";
 
 type Backend = Arc<dyn object_store::ObjectStore>;
 
@@ -144,6 +146,11 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     }
 }
 
+/// The status, or S3's error code. The library has no type for either.
+fn is_not_implemented(error: &str) -> bool {
+    error.contains("501 Not Implemented") || error.contains("<Code>NotImplemented</Code>")
+}
+
 impl From<object_store::Error> for StoreError {
     fn from(error: object_store::Error) -> Self {
         match error {
@@ -177,6 +184,9 @@ impl ObjectStore for RemoteStore {
                 match backend.put_opts(&path, data.clone().into(), object_store::PutMode::Create.into()).await {
                     // Conditions are switched off. Keys contain digests, so an overwrite changes nothing.
                     Err(object_store::Error::NotImplemented { .. }) => {}
+                    Err(error) if is_not_implemented(&error.to_string()) => {
+                        return Err(StoreError::Failed(format!("{}; {NO_CONDITIONS}", describe(&error))));
+                    }
                     created => return Ok(created.map(drop)?),
                 }
             }
