@@ -89,6 +89,21 @@ async fn store_without_conditional_puts_gets_advice_that_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_warns_of_a_clock_that_went_back() {
+    targets::clock_that_went_back().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_cluster_is_restored_to_a_time_after_its_last_write() {
+    targets::idle_cluster().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_a_revision_has_no_later_user() {
+    targets::users_after_a_revision().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

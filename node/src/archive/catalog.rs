@@ -28,6 +28,8 @@ pub struct Catalog {
     pub segments: Vec<SegmentEntry>,
     /// The log was archived at least up to this entry.
     pub recorded_end: u64,
+    /// No later entry was committed before this time; 0 if that is unknown.
+    pub(super) recorded_unix_ms: u64,
     /// The records of that, oldest first.
     pub(super) ends: Vec<ObjectInfo>,
     /// Manifests and other records that cannot be read, and objects with unknown names.
@@ -55,6 +57,11 @@ pub(super) struct Gap {
     pub is_open: bool,
 }
 
+/// Index and time in the key of a record of the log's end.
+pub(super) fn log_end_in(key: &str) -> Option<[u64; 2]> {
+    numbers_in(key, ENDS).or_else(|| numbers_in(key, ENDS).map(|[index]| [index, 0]))
+}
+
 impl Catalog {
     fn sort(objects: Vec<ObjectInfo>) -> Self {
         let mut catalog = Self::default();
@@ -72,7 +79,7 @@ impl Catalog {
                 catalog.prune_records.push(object);
             } else if numbers_in::<2>(key, DRILLS).is_some() {
                 catalog.drills.push(object);
-            } else if numbers_in::<1>(key, ENDS).is_some() {
+            } else if log_end_in(key).is_some() {
                 catalog.ends.push(object);
             } else if numbers_in::<1>(key, PROBES).is_some() {
                 catalog.probes.push(object);
@@ -81,6 +88,7 @@ impl Catalog {
                 catalog.unreadable.push((object, problem));
             }
         }
+        catalog.ends.sort_by_cached_key(|object| log_end_in(&object.key));
         catalog
     }
 
@@ -172,8 +180,8 @@ impl Archive {
         }
         for object in catalog.ends.iter().rev().take(ENDS_READ_MAX) {
             match split_damage(self.get_message(&object.key, |end: &LogEnd| &end.timeline).await)? {
-                Ok(end) if numbers_in(&object.key, ENDS) == Some([end.index]) => {
-                    catalog.recorded_end = end.index;
+                Ok(end) if log_end_in(&object.key) == Some([end.index, end.unix_ms]) => {
+                    (catalog.recorded_end, catalog.recorded_unix_ms) = (end.index, end.unix_ms);
                     break;
                 }
                 Ok(_) => catalog.unreadable.push((object.clone(), format!("{}: name does not match", object.key))),
@@ -220,6 +228,9 @@ impl Archive {
                 range.last_unix_ms = stamped.unwrap_or(last.object.modified_unix_ms).max(unix_ms);
             }
             reached = Some(last.map_or(base.info.index, |last| last.last));
+            if reached >= Some(catalog.recorded_end) {
+                range.last_unix_ms = range.last_unix_ms.max(catalog.recorded_unix_ms);
+            }
             ranges.push(range);
         }
         let bases = catalog.bases.iter().map(|base| base.info.clone()).collect();
@@ -227,9 +238,11 @@ impl Archive {
         Ok(ArchiveListing { timeline: self.timeline().to_owned(), bases, ranges, inspection })
     }
 
-    /// Call it after the segment with this entry is stored.
-    pub async fn put_log_end(&self, index: u64) -> Result<(), ArchiveError> {
-        self.put_message(ENDS, &[index], LogEnd { timeline: self.timeline().to_owned(), index }).await.map(drop)
+    /// Call it after the segment with this entry is stored. No later entry was committed before `unix_ms`.
+    pub async fn put_log_end(&self, index: u64, unix_ms: Option<u64>) -> Result<(), ArchiveError> {
+        let numbers: Vec<u64> = std::iter::once(index).chain(unix_ms).collect();
+        let end = LogEnd { timeline: self.timeline().to_owned(), index, unix_ms: unix_ms.unwrap_or(0) };
+        self.put_message(ENDS, &numbers, end).await.map(drop)
     }
 
     /// The key shows whether the drill has passed, so that a listing finds the last success.

@@ -52,6 +52,8 @@ pub use store::{
 };
 pub use verify::Verified;
 
+/// Time between two records of the log's end.
+pub const LOG_END_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 /// Times that are further ahead of this machine's clock come from a wrong one.
 const FUTURE_MS_MAX: u64 = 60_000;
 

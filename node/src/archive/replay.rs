@@ -24,7 +24,8 @@ pub(super) enum Stop {
     End,
     /// After this entry.
     Index(u64),
-    /// Before the next revision is written, which may be inside an entry.
+    /// After the command that writes this revision, which may be inside an entry. Later commands without a revision,
+    /// such as changes of users, are left out.
     Revision(Revision),
     /// Before the first entry that the leader stamped at this time or later.
     UnixMs(u64),
@@ -49,31 +50,20 @@ impl Stop {
         }
     }
 
-    fn is_passed(self, effects: &Effects) -> bool {
-        matches!(self, Self::Revision(revision) if effects.revision > revision)
+    pub fn is_reached(self, revision: Revision) -> bool {
+        matches!(self, Self::Revision(target) if revision >= target)
     }
 }
 
-/// Returns whether it stopped before the end of the entries.
+/// Returns whether it has reached the stop, which must be ahead.
 pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> Result<bool, ArchiveError> {
-    // If the target is reached, it does not matter that a later entry cannot be applied.
-    let unless_reached = |error| match stop == Stop::Revision(mvcc::revision(&*engine.view())?) {
-        true => Ok(true),
-        false => Err(error),
-    };
     for raw in entries.chunks(GROUP_ENTRIES_MAX) {
-        let mut group = match raw.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>() {
-            Ok(group) => group,
-            Err(error) => return unless_reached(error.into()),
-        };
+        let mut group = raw.iter().cloned().map(entry::decode).collect::<Result<Vec<_>, _>>()?;
         let excluded = group.iter().position(|entry| stop.excludes(entry));
         let excluded = excluded.and_then(|position| group.drain(position..).next());
         while !group.is_empty() {
-            let effects = match effects_of(engine, &group) {
-                Ok(effects) => effects,
-                Err(error) => return unless_reached(error),
-            };
-            if stop.is_passed(&effects) {
+            let effects = effects_of(engine, &group)?;
+            if stop.is_reached(effects.revision) {
                 return replay_partly(engine, group, stop).map(|()| true);
             }
             group.drain(..effects.entry_count());
@@ -108,12 +98,12 @@ fn write(engine: &dyn Engine, effects: Effects) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-/// Applies the entries before the one that passes the stop, and as many commands of that as possible.
+/// Applies the entries before the one that reaches the stop, and as few commands of that as possible.
 fn replay_partly(engine: &dyn Engine, entries: Vec<CommittedEntry>, stop: Stop) -> Result<(), ArchiveError> {
     for entry in entries {
         let effects = effects_of(engine, std::slice::from_ref(&entry))?;
         let batch = match entry.payload {
-            CommittedPayload::Commands(batch) if stop.is_passed(&effects) => batch,
+            CommittedPayload::Commands(batch) if stop.is_reached(effects.revision) => batch,
             _ => {
                 write(engine, effects)?;
                 continue;
@@ -127,13 +117,13 @@ fn replay_partly(engine: &dyn Engine, entries: Vec<CommittedEntry>, stop: Stop) 
             let part = Batch { commands: commands[..count].to_vec(), parts: Vec::new(), ..batch };
             effects_of(engine, &[CommittedEntry { log_id: entry.log_id, payload: CommittedPayload::Commands(part) }])
         };
-        // Binary search: the first `allowed` commands do not pass the stop, and the first `passing` ones do.
-        let (mut allowed, mut passing) = (0, commands.len());
-        while allowed + 1 < passing {
-            let middle = allowed.midpoint(passing);
-            if stop.is_passed(&first(middle)?) { passing = middle } else { allowed = middle }
+        // Binary search: the first `short` commands do not reach the stop, and the first `enough` ones do.
+        let (mut short, mut enough) = (0, commands.len());
+        while short + 1 < enough {
+            let middle = short.midpoint(enough);
+            if stop.is_reached(first(middle)?.revision) { enough = middle } else { short = middle }
         }
-        return if allowed == 0 { Ok(()) } else { write(engine, first(allowed)?) };
+        return write(engine, first(enough)?);
     }
     Ok(())
 }

@@ -9,11 +9,18 @@ use holdfast_proto::v1::{ArchivedBase, RestoreTarget};
 use super::error::split_damage;
 use super::log_reader::LogReader;
 use super::replay::{Stop, replay};
-use super::{Archive, ArchiveError, Base, Catalog, Progress};
+use super::segment::unix_ms_of;
+use super::{Archive, ArchiveError, Base, Catalog, LOG_END_INTERVAL, Progress};
 use crate::env::Disk;
 use crate::storage::{Engine, EngineError, EngineFactory};
 use crate::types::{ByteSize, LogId, Revision};
 use crate::{mvcc, rt, state};
+
+/// A time up to this long after the archive's end is restored as if it were covered: a cluster that is lost or stopped
+/// has recorded its end that long ago.
+const UNRECORDED_MS_MAX: u64 = LOG_END_INTERVAL.as_millis() as u64 + 2000;
+/// Concurrent entries may enter the log in another order than they were dated.
+const REORDERED_MS_MAX: u64 = 10_000;
 
 /// The directory of a restored state.
 #[derive(Clone, Debug)]
@@ -68,7 +75,9 @@ pub struct Restored {
     pub downloaded_bytes: u64,
     /// Damage that the restore has met.
     pub problems: Vec<String>,
-    /// False if the archive has later entries that cannot be reached, for the target `latest`.
+    /// How the state may differ from the cluster's at the target.
+    pub warnings: Vec<String>,
+    /// False if writes before the target may be missing. The last warning has the reason.
     pub is_complete: bool,
 }
 
@@ -76,6 +85,27 @@ impl Restored {
     /// Revision and time, for people.
     pub fn point(&self) -> String {
         format!("revision {}, written {}", self.revision, utc_text(self.leader_unix_ms))
+    }
+}
+
+/// Finds a clock that went back, in the times of replayed entries.
+struct LogTimes {
+    newest_unix_ms: u64,
+    step_back_ms: u64,
+}
+
+impl LogTimes {
+    fn add(&mut self, unix_ms: u64) {
+        self.newest_unix_ms = self.newest_unix_ms.max(unix_ms);
+        self.step_back_ms = self.step_back_ms.max(self.newest_unix_ms - unix_ms);
+    }
+
+    fn warning(&self) -> Option<String> {
+        let seconds = Some(self.step_back_ms).filter(|ms| *ms > REORDERED_MS_MAX)? / 1000;
+        Some(format!(
+            "the leader's clock went back by {seconds} s or more, so the state may have writes from after the target; \
+             check it, or restore to a revision"
+        ))
     }
 }
 
@@ -89,8 +119,9 @@ fn is_before(base: &Base, stop: Stop) -> bool {
 }
 
 impl Archive {
-    /// For the target `latest`, goes as far as the archive can prove. Any other target is reached exactly, or the error
-    /// names the last provable point. The caller clears the workspace, also after an error.
+    /// A time after the archive's end, and `latest`, give the last state that the archive can prove. Any other target
+    /// is reached exactly, or the error names the last provable point. The caller clears the workspace, also after an
+    /// error.
     pub async fn restore(
         &self,
         catalog: &Catalog,
@@ -98,39 +129,91 @@ impl Archive {
         workspace: &Workspace,
         progress: &Progress,
     ) -> Result<Restored, ArchiveError> {
-        let stop = Stop::from(target);
-        let mut restored = self.restore_newest_base(catalog, target, workspace, progress).await?;
-        let replayed = self.replay_log(catalog, &mut restored, stop, workspace, progress).await;
-        let is_at_end = restored.applied.index >= catalog.last_index();
-        let error = match replayed {
-            Ok(_) if stop == Stop::End => return Ok(Restored { is_complete: is_at_end, ..restored }),
-            Ok(has_stopped) if has_stopped || stop == Stop::Revision(restored.revision) => return Ok(restored),
-            Ok(_) if is_at_end => {
-                let detail = format!("it ends at {}; use --to 'revision {}'", restored.point(), restored.revision);
-                ArchiveError::NotCovered { target, detail }
-            }
-            Ok(_) => {
-                let cause =
-                    restored.problems.last().map_or("the log after it is missing or has expired", String::as_str);
-                let (point, revision) = (restored.point(), restored.revision);
-                let detail =
-                    format!("the last provable point before it is {point} ({cause}); use --to 'revision {revision}'");
-                ArchiveError::NotCovered { target, detail }
-            }
-            Err(error) => error,
+        // Such a base may have changes of users from after the revision, so it is the last resort.
+        let is_at_target = |base: &&Base| Stop::from(target) == Stop::Revision(Revision(base.info.revision));
+        let at_target: Vec<&Base> = catalog.bases.iter().filter(is_at_target).collect();
+        let Some(revision) = at_target.first().map(|base| base.info.revision) else {
+            return self.restore_keys(catalog, target, workspace, progress).await;
         };
-        workspace.clear(Some(restored)).await.and(Err(error))
+        let earlier = catalog.bases_with_log().iter().rev().filter(|base| base.info.revision < revision).collect();
+        match self.restore_from(catalog, earlier, target, workspace, progress).await {
+            Err(ArchiveError::NotCovered { .. }) => {}
+            exact => return exact,
+        }
+        let mut restored = self.restore_from(catalog, at_target, target, workspace, progress).await?;
+        restored.warnings.push(format!(
+            "users, roles and leases are those of {}, which may be after revision {revision}: the archive has no log \
+             that leads to it",
+            utc_text(restored.base.created_unix_ms)
+        ));
+        Ok(restored)
     }
 
-    async fn restore_newest_base(
+    /// Like [`Archive::restore`], from the newest base that has no later keys. Users, roles and leases may be later.
+    pub async fn restore_keys(
         &self,
         catalog: &Catalog,
         target: RestoreTarget,
         workspace: &Workspace,
         progress: &Progress,
     ) -> Result<Restored, ArchiveError> {
+        let bases = catalog.bases.iter().rev().filter(|base| is_before(base, target.into())).collect();
+        self.restore_from(catalog, bases, target, workspace, progress).await
+    }
+
+    /// Replays the log on the first of the bases that is whole.
+    async fn restore_from(
+        &self,
+        catalog: &Catalog,
+        bases: Vec<&Base>,
+        target: RestoreTarget,
+        workspace: &Workspace,
+        progress: &Progress,
+    ) -> Result<Restored, ArchiveError> {
+        let stop = Stop::from(target);
+        let mut restored = self.restore_first_base(catalog, bases, target, workspace, progress).await?;
+        let replayed = self.replay_log(catalog, &mut restored, stop, workspace, progress).await;
+        let is_at_end = restored.applied.index >= catalog.last_index();
+        let (point, revision) = (restored.point(), restored.revision);
+        let not_covered = |detail| ArchiveError::NotCovered { target, detail };
+        let error = match (replayed, stop) {
+            (Err(error), _) => error,
+            (Ok(true), Stop::Revision(wanted)) if wanted != revision => {
+                not_covered(format!("the cluster has skipped it, and continued at revision {revision}"))
+            }
+            (Ok(true), _) => return Ok(restored),
+            (Ok(false), Stop::End) => {
+                let warning = "the archive has later writes, after a gap or damage";
+                restored.warnings.extend((!is_at_end).then(|| warning.to_owned()));
+                return Ok(Restored { is_complete: is_at_end, ..restored });
+            }
+            (Ok(false), Stop::UnixMs(unix_ms)) if is_at_end => {
+                let end = catalog.recorded_unix_ms.max(restored.leader_unix_ms);
+                let warning = format!("the archive ends at {}; later writes, if any, are missing", utc_text(end));
+                restored.warnings.extend((unix_ms > end).then_some(warning));
+                return Ok(Restored { is_complete: unix_ms <= end + UNRECORDED_MS_MAX, ..restored });
+            }
+            (Ok(false), _) if is_at_end => not_covered(format!("it ends at {point}; use --to 'revision {revision}'")),
+            (Ok(false), _) => {
+                let cause =
+                    restored.problems.last().map_or("the log after it is missing or has expired", String::as_str);
+                not_covered(format!(
+                    "the last provable point before it is {point} ({cause}); use --to 'revision {revision}'"
+                ))
+            }
+        };
+        workspace.clear(Some(restored)).await.and(Err(error))
+    }
+
+    async fn restore_first_base(
+        &self,
+        catalog: &Catalog,
+        candidates: Vec<&Base>,
+        target: RestoreTarget,
+        workspace: &Workspace,
+        progress: &Progress,
+    ) -> Result<Restored, ArchiveError> {
         let mut problems: Vec<String> = catalog.unreadable.iter().map(|(_, problem)| problem.clone()).collect();
-        let candidates: Vec<&Base> = catalog.bases.iter().rev().filter(|base| is_before(base, target.into())).collect();
         for base in candidates {
             match split_damage(self.restore_base(base, workspace, progress).await)? {
                 Ok(restored) => return Ok(Restored { problems, ..restored }),
@@ -167,11 +250,12 @@ impl Archive {
             leader_unix_ms: base.leader_unix_ms(),
             downloaded_bytes: base.chunks().map(|chunk| chunk.stored_bytes).sum(),
             problems: Vec::new(),
+            warnings: Vec::new(),
             is_complete: true,
         })
     }
 
-    /// Returns whether it found an entry beyond the stop.
+    /// Returns whether it has reached the stop.
     pub(super) async fn replay_log(
         &self,
         catalog: &Catalog,
@@ -186,10 +270,15 @@ impl Archive {
         let total_bytes = cover.iter().filter(|entry| entry.first <= bound).map(|entry| entry.object.bytes).sum();
         progress.begin("replaying the log", total_bytes);
         let mut reader = LogReader::new(self, catalog, restored.applied);
-        let mut has_stopped = false;
+        let mut has_stopped = stop.is_reached(restored.revision);
+        let mut times = LogTimes { newest_unix_ms: state::leader_unix_ms(&*restored.engine.view())?, step_back_ms: 0 };
         while !has_stopped && let Some((entry, segment)) = reader.next().await? {
             let (engine, after, expected) = (Arc::clone(&restored.engine), restored.applied.index, segment.revision);
             let base_unix_ms = restored.leader_unix_ms;
+            if let Stop::UnixMs(target) = stop {
+                let dates = segment.entries_after(after).iter().filter_map(unix_ms_of);
+                dates.take_while(|unix_ms| *unix_ms < target).for_each(|unix_ms| times.add(unix_ms));
+            }
             let applying = workspace.run(move |workspace| {
                 workspace.check_space(0)?;
                 let has_stopped = replay(&*engine, segment.entries_after(after), stop)?;
@@ -212,6 +301,7 @@ impl Archive {
             progress.advance(entry.object.bytes)?;
         }
         restored.problems.append(&mut reader.problems);
+        restored.warnings.extend(times.warning());
         Ok(has_stopped)
     }
 }

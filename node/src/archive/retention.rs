@@ -12,9 +12,10 @@ use holdfast_proto::archive::Pruned;
 use holdfast_proto::v1::PruneReport;
 
 use super::base::chunk_key;
+use super::catalog::log_end_in;
 use super::error::split_damage;
 use super::log_reader::fetch;
-use super::objects::{ENDS, LOG, PRUNED, numbers_in};
+use super::objects::{LOG, PRUNED};
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, Verified};
 use crate::rt;
@@ -115,8 +116,8 @@ impl<'a> Plan<'a> {
         let last_passed = catalog.last_passed_drill().map(|(_, object)| object);
         unused.extend(catalog.drills.iter().rev().skip(DRILLS_KEPT).filter(|drill| Some(*drill) != last_passed));
         unused.extend(&catalog.probes);
-        let is_superseded = |end: &&ObjectInfo| numbers_in(&end.key, ENDS) < Some([catalog.recorded_end]);
-        unused.extend(catalog.ends.iter().filter(is_superseded));
+        let newest_end = Some([catalog.recorded_end, catalog.recorded_unix_ms]);
+        unused.extend(catalog.ends.iter().filter(|end| log_end_in(&end.key) < newest_end));
         unused.retain(|object| self.is_old(object));
         unused
     }

@@ -45,6 +45,12 @@ pub(super) fn is_fork(one: &Link, other: &Link) -> bool {
     one.term != other.term || (one.chain_start == other.chain_start && one.chain != other.chain)
 }
 
+/// The leader's time in an entry with commands.
+pub(super) fn unix_ms_of(entry: &RawEntry) -> Option<u64> {
+    let payload = (entry.kind == KIND_BATCH).then(|| entry.payload.clone())?;
+    BatchTime::decode(payload).ok().map(|batch| batch.leader_unix_ms)
+}
+
 impl Segment {
     /// `entries` must follow `previous`. Hashes them, so it may take milliseconds.
     pub fn new(previous: Link, entries: Vec<RawEntry>, revision: Option<Revision>) -> Self {
@@ -88,8 +94,7 @@ impl Segment {
 
     /// The leader's time at the last commands.
     pub fn leader_unix_ms(&self) -> Option<u64> {
-        let last = self.entries.iter().rfind(|entry| entry.kind == KIND_BATCH)?;
-        BatchTime::decode(last.payload.clone()).ok().map(|batch| batch.leader_unix_ms)
+        self.entries.iter().rev().find_map(unix_ms_of)
     }
 
     fn from_wire(key: &str, segment: wire::Segment) -> Result<Self, ArchiveError> {

@@ -147,7 +147,7 @@ impl Cluster {
         let segment = Segment::new(self.link.clone(), entries, Some(Revision(self.revision())));
         self.archive.put_segment(&segment).await.unwrap();
         self.link = segment.last();
-        self.archive.put_log_end(self.link.index).await.unwrap();
+        self.archive.put_log_end(self.link.index, None).await.unwrap();
     }
 
     async fn make_base(&mut self) -> ArchivedBase {
@@ -212,11 +212,8 @@ async fn thousand_random_targets_give_the_recorded_state() {
             let expected = *cluster.times.range(..unix_s * 1000).next_back().unwrap().1;
             assert_eq!(cluster.restore(RestoreTarget::time(unix_s)).await.unwrap().revision.0, expected, "{unix_s}");
         }
-        for beyond in [RestoreTarget::revision(cluster.revision() + 1), RestoreTarget::time(cluster.unix_ms / 1000 + 1)]
-        {
-            let error = cluster.restore(beyond).await.unwrap_err().to_string();
-            assert!(error.contains(&format!("it ends at revision {},", cluster.revision())), "{error}");
-        }
+        let error = cluster.restore(RestoreTarget::revision(cluster.revision() + 1)).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("it ends at revision {},", cluster.revision())), "{error}");
     }
 }
 
@@ -379,7 +376,8 @@ async fn weekly_point_is_restored_after_its_log_has_expired() {
     let (mut verified, progress) = (Verified::default(), Progress::default());
     cluster.archive.prune(&catalog, &retention, false, &mut verified, &progress).await.unwrap();
     let point = catalog.bases[0].info.revision;
-    assert_eq!(cluster.restore(RestoreTarget::revision(point)).await.unwrap().revision.0, point);
+    let restored = cluster.restore(RestoreTarget::revision(point)).await.unwrap();
+    assert!(restored.revision.0 == point && restored.warnings[0].starts_with("users, roles and leases"));
     assert!(cluster.restore(RestoreTarget::revision(point + 1)).await.is_err());
     assert_eq!(cluster.verify().await.problems, [""; 0]);
 }
@@ -449,4 +447,33 @@ async fn time_before_a_write_from_the_future_is_rejected() {
     cluster.write_segment().await;
     cluster.write_segment().await;
     assert!(matches!(cluster.restore(target).await, Err(ArchiveError::ClockAhead { .. })));
+}
+
+#[tokio::test]
+async fn time_after_the_last_write_is_complete_as_far_as_the_end_is_recorded() {
+    let cluster = Cluster::new(TIMELINE, 13, 2).await;
+    let later_s = cluster.unix_ms / 1000 + 3600;
+    let restore = async || {
+        let restored = cluster.restore(RestoreTarget::time(later_s)).await.unwrap();
+        assert_eq!(restored.revision.0, cluster.revision());
+        (restored.is_complete, restored.warnings.len())
+    };
+    assert_eq!(restore().await, (false, 1));
+    for (recorded_s, expected) in [(later_s - 60, (false, 1)), (later_s - 3, (true, 1)), (later_s, (true, 0))] {
+        cluster.archive.put_log_end(cluster.link.index, Some(recorded_s * 1000)).await.unwrap();
+        assert_eq!(restore().await, expected);
+    }
+    cluster.prune(Duration::from_millis(7 * DAY_MS)).await;
+    assert_eq!((cluster.keys("/ends/").len(), restore().await), (1, (true, 0)));
+}
+
+#[tokio::test]
+async fn revision_has_no_later_command_of_its_entry() {
+    let mut cluster = Cluster::new(TIMELINE, 14, 1).await;
+    let grant = |id| command::lease_grant(LeaseGrantRequest { id, ttl: 60 }, Duration::ZERO);
+    let put = command::put(PutRequest { key: "k".into(), ..Default::default() });
+    cluster.write_commands(vec![grant(8), put, grant(9)]).await;
+    let restored = cluster.restore(RestoreTarget::revision(cluster.revision())).await.unwrap();
+    let has_lease = |id| crate::lease::granted(&*restored.engine.view(), LeaseId(id)).unwrap().is_some();
+    assert_eq!([8, 9].map(has_lease), [true, false]);
 }

@@ -20,7 +20,7 @@ use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevis
 use holdfast_node::rt;
 use holdfast_node::types::ByteSize;
 
-/// Restored, but the archive has later writes that cannot be reached.
+/// Restored, but writes before the target may be missing.
 const EXIT_INCOMPLETE: u8 = 10;
 const PROBLEMS_SHOWN: usize = 10;
 
@@ -29,7 +29,7 @@ pub fn command() -> Command {
         .about("Create the data directories of a new cluster from an archive, at any revision or second")
         .after_help(
             "To bring back keys in a cluster that still runs, use `holdfastctl restore`.\n\nExit codes: 0 restored; 10 \
-             restored to an earlier point than the latest, because the archive is damaged; 1 nothing restored.",
+             restored to an earlier point, because the archive is damaged or ends there; 1 nothing restored.",
         )
         .args_override_self(true)
         .arg(value("from", "URL", "The --archive-url of the old cluster").required_unless_present("config-file"))
@@ -199,23 +199,19 @@ fn report(
     for problem in done.problems.iter().take(PROBLEMS_SHOWN) {
         print::error(&format!("holdfast: warning: archive damaged: {problem}"));
     }
+    done.warnings.iter().for_each(|warning| print::error(&format!("holdfast: warning: {warning}")));
     let (size, seconds) = (ByteSize(done.downloaded_bytes), took.as_secs_f64());
     let mut lines = vec![format!("Restored {} ({size} in {seconds:.1} s).", done.point)];
     if !done.is_complete {
-        lines.push("THIS IS THE LAST PROVABLE POINT: the archive has later writes, after a gap or damage.".to_owned());
+        lines.push("THIS IS THE LAST PROVABLE POINT: later writes may be missing; see the warning.".to_owned());
     }
     lines.push(new_cluster::describe(plan.revisions).to_owned());
     lines.extend(
         plan.data_dirs.iter().map(|(name, dir)| format!("{name} of cluster {}: {}", done.cluster, dir.display())),
     );
     if plan.data_dirs.len() < plan.initial_cluster.len() {
-        // A time can end at another entry than its revision does.
-        let same = if plan.target == RestoreTarget::LATEST {
-            RestoreTarget::revision(done.restored_revision.0)
-        } else {
-            plan.target
-        };
-        lines.push(format!("Restore the other members with --to '{same}'."));
+        // Not the restored revision, which would leave out later changes of users.
+        lines.push(format!("Restore the other members with --to '{}'.", plan.target));
     }
     lines.extend(from.map(|from| start_commands(plan, from)).unwrap_or_default());
     match print::output(&lines.join("\n")) {

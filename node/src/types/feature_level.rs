@@ -24,6 +24,8 @@ impl FeatureLevel {
     pub const LEASE_CHECKPOINTS: Self = Self(5);
     /// Adds the keys with which members sign tokens, and the secrets with which they pass calls on.
     pub const MEMBER_KEYS: Self = Self(5);
+    /// Adds the time to the archive's records of the log's end.
+    pub const LOG_END_TIME: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/FORMATS.md.
     pub const SUPPORTED: Self = Self(5);
 }

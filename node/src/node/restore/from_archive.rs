@@ -43,7 +43,9 @@ pub struct ArchiveRestoreSummary {
     pub downloaded_bytes: u64,
     /// Damage that the restore has met.
     pub problems: Vec<String>,
-    /// False if the archive has later writes that cannot be reached.
+    /// How the state may differ from the old cluster's at the target.
+    pub warnings: Vec<String>,
+    /// False if writes before the target may be missing.
     pub is_complete: bool,
 }
 
@@ -81,7 +83,7 @@ fn begin_cluster(
     progress: &Progress,
 ) -> Result<ArchiveRestoreSummary, RestoreError> {
     progress.begin("writing the state", 0);
-    let (point, Restored { engine, applied, revision, downloaded_bytes, problems, is_complete, .. }) =
+    let (point, Restored { engine, applied, revision, downloaded_bytes, problems, warnings, is_complete, .. }) =
         (restored.point(), restored);
     // Members that were restored to different states get different ids, and reject each other.
     let token = format!("{}@{timeline}/{}/{revision}{}", plan.token, applied.index, plan.revisions.token_suffix());
@@ -107,7 +109,15 @@ fn begin_cluster(
         write_marker(&*io.disk, dir, &marker(name))?;
     }
     let cluster = derive_cluster_id(&membership.members.iter().map(|member| MemberId(member.id)).collect::<Vec<_>>());
-    Ok(ArchiveRestoreSummary { point, restored_revision: revision, cluster, downloaded_bytes, problems, is_complete })
+    Ok(ArchiveRestoreSummary {
+        point,
+        restored_revision: revision,
+        cluster,
+        downloaded_bytes,
+        problems,
+        warnings,
+        is_complete,
+    })
 }
 
 fn copy_dir(disk: &dyn Disk, from: &Path, to: &Path, progress: &Progress) -> Result<(), RestoreError> {

@@ -98,7 +98,8 @@ impl Archiver {
         let (started, catalog) = (rt::now(), &inspected.catalog);
         let workspace = self.new_workspace();
         let restoring = finish(&workspace, async {
-            let restored = archive.restore(catalog, RestoreTarget::revision(revision), &workspace, progress).await?;
+            let restored =
+                archive.restore_keys(catalog, RestoreTarget::revision(revision), &workspace, progress).await?;
             let recovery_time_ms = rt::elapsed_since(started).as_millis() as u64;
             progress.begin("hashing the restored keys", 0);
             let (hashing, downloaded_bytes) = (progress.clone(), restored.downloaded_bytes);

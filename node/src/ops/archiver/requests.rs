@@ -77,7 +77,7 @@ impl Archiver {
         let (target, ReadArchivedKeysRequest { key, range_end, .. }) = (request.target.unwrap_or_default(), request);
         let workspace = self.new_workspace();
         finish(&workspace, async {
-            let restored = match archive.restore(&catalog, target, &workspace, progress).await {
+            let restored = match archive.restore_keys(&catalog, target, &workspace, progress).await {
                 Err(ArchiveError::NotCovered { target, detail }) => {
                     let has_others = Archive::timelines(&self.inner.deps.store).await.is_ok_and(|all| all.len() > 1);
                     let others =
