@@ -3,7 +3,9 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::time::Duration;
 
-use holdfast_jepsen::testbed::process::{ProcessCluster, WAIT_TIMEOUT, http_get, metric_value, run, until};
+use holdfast_jepsen::testbed::process::{
+    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, expect_status, http_get, metric_value, run, server_behind, until,
+};
 use holdfast_node::archive::{ObjectStoreFactory as _, PutMode, RemoteStores, StoreError, StoreLocation};
 
 use crate::fixture::{Store, archived, ctl, expect, objects, started};
@@ -171,4 +173,30 @@ pub async fn no_conditional_puts() {
     let error = objects.put("a", "".into(), PutMode::Create).await.unwrap_err().to_string();
     std::fs::write(&file, options + error.rsplit_once("set ").expect(&error).1).unwrap();
     objects.put("a", "".into(), PutMode::Create).await.expect("the advice works");
+}
+
+/// The same path leads each member to a directory of its own.
+pub async fn separate_directories() {
+    let stores = [(); 3].map(|()| Store::directory());
+    let folder = tempfile::tempdir().unwrap();
+    let cases = stores
+        .iter()
+        .zip(1..)
+        .map(|(store, number)| format!("*name[=\\ ]n{number}*) cd {};;", store.folder.path().display()));
+    let program = server_behind(folder.path(), &format!("case \"$*\" in {} esac; exec", cases.collect::<String>()));
+    let spec = ProcessClusterSpec::holdfast(3).program(program).flag("--archive-url", "/proc/self/cwd/archive");
+    let cluster = ProcessCluster::start(&spec).await;
+    expect_status(&[format!("--endpoints={}", cluster.endpoint(0))], 10, &["archive not shared"]).await;
+    expect(&ctl(&cluster, "backup doctor"), 11, &["FAILED   shared", "does not find what"]);
+    write(&cluster, 5, "first").await;
+    // A store with some early segments shows what it lacks only after the next record of the log's end.
+    for store in &stores {
+        until(WAIT_TIMEOUT, "restore that does not take the empty store for complete", || async {
+            let dir = store.folder.path().join(rand::random::<u64>().to_string());
+            let restored = store.restore(&format!("--to latest --data-dir {}", dir.display()));
+            let is_silent = restored.code == Some(0) && restored.out().contains("Restored revision 1,");
+            if is_silent { Err(restored.out()) } else { Ok(()) }
+        })
+        .await;
+    }
 }

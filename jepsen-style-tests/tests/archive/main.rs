@@ -104,6 +104,11 @@ async fn restore_to_a_revision_has_no_later_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn directory_that_the_members_do_not_share_is_reported() {
+    faults::separate_directories().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

@@ -71,7 +71,7 @@ pub async fn prefix() {
     expect(&ctl(&cluster, "backup verify --level replay"), 0, &["0 problems"]);
     expect(&ctl(&cluster, "backup list"), 0, &["Restorable from", "0 gaps"]);
     expect(&ctl(&cluster, "backup prune"), 0, &["Deleted 0 objects"]);
-    expect(&ctl(&cluster, "backup doctor"), 0, &["ok       put-if-absent", "ok       clock"]);
+    expect(&ctl(&cluster, "backup doctor"), 0, &["ok       put-if-absent", "ok       clock", "ok       shared"]);
     archived(&cluster).await;
     expect(&ctl(&cluster, "backup status"), 0, &["Restorable:  yes"]);
     for node in 0..3 {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::Stream;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
-use holdfast_proto::archive::{ExchangeRequest, MemberState};
+use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::backup_server::Backup;
 use holdfast_proto::v1::backup_update::Update;
@@ -288,5 +288,14 @@ impl ArchiverApi for ArchiverService {
         let Some(archiver) = &self.archiver else { return Ok(Response::new(MemberState::default())) };
         archiver.receive(sender, state.unwrap_or_default());
         Ok(Response::new(archiver.own_state()))
+    }
+
+    async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
+        let FindRequest { envelope, key } = request.into_inner();
+        self.ops.peers().check(envelope.as_ref())?;
+        let archiver = self.archiver.as_ref().ok_or_else(|| Status::failed_precondition("no --archive-url"))?;
+        let is_found =
+            archiver.has_object(&key).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(FindResponse { is_found }))
     }
 }

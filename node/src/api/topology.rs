@@ -86,7 +86,7 @@ impl TopologyService {
         };
         let found = ops.topology(deadline).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
-        local.extend(self.archiver.as_ref().and_then(Archiver::problem));
+        local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.peer_port_problem());
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.

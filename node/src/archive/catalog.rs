@@ -118,6 +118,13 @@ impl Catalog {
         manifests.map(|[index, _created]| index).chain(segments).fold(self.recorded_end, u64::max)
     }
 
+    /// A cluster uploads a segment before its first base, so this is a part of an archive, unless retention has run.
+    pub fn missing_log(&self) -> Option<&'static str> {
+        let is_missing = self.segments.is_empty() && self.pruned.log_index == 0 && !self.bases.is_empty();
+        is_missing
+            .then_some("the archive has no log: the members did not share this directory, or it is a partial copy")
+    }
+
     /// When each base was made, by the clock of its member and by that of the store.
     pub(super) fn base_times(&self) -> Vec<(u64, u64)> {
         let stored =

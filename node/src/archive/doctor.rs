@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_proto::v1::DoctorCheck;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 
-use super::objects::{PROBES, key_of, sha256, within};
-use super::{Archive, PutMode, StoreError};
+use super::objects::{PROBES, key_of, sha256, store_error, within};
+use super::{Archive, ArchiveError, PutMode, StoreError};
 use crate::rt;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,10 +23,23 @@ fn check(name: &str, result: CheckResult, detail: impl Into<String>) -> DoctorCh
 }
 
 impl Archive {
-    /// Touches no object of the archive.
-    pub async fn doctor(&self) -> Vec<DoctorCheck> {
+    /// Whether the store has the object, whole or not. Makes one attempt.
+    pub async fn has(&self, key: &str) -> Result<bool, ArchiveError> {
+        match within(TIMEOUT, self.store().get(&self.path(key))).await {
+            Ok(_) => Ok(true),
+            Err(StoreError::NotFound) => Ok(false),
+            Err(error) => Err(store_error("get", key, &error)),
+        }
+    }
+
+    /// Touches no object of the archive. `check_shared` gets the key of a new object while that exists.
+    pub async fn doctor<F>(&self, check_shared: impl FnOnce(String) -> F) -> Vec<DoctorCheck>
+    where
+        F: Future<Output = DoctorCheck>,
+    {
         use CheckResult::{Failed, Passed, Warning};
-        let (store, path) = (self.store(), self.path(&key_of(PROBES, &[rt::random_u64()], &sha256(&PROBE))));
+        let key = key_of(PROBES, &[rt::random_u64()], &sha256(&PROBE));
+        let (store, path) = (self.store(), self.path(&key));
         let before = rt::wall_unix_ms();
         if let Err(error) = within(TIMEOUT, store.put(&path, PROBE, PutMode::Create)).await {
             return vec![check("write", Failed, error.to_string())];
@@ -38,6 +51,7 @@ impl Archive {
             Ok(_) => check("read", Failed, "the store returned other bytes"),
             Err(error) => check("read", Failed, error.to_string()),
         });
+        checks.push(check_shared(key).await);
         let listed = within(TIMEOUT, store.list(&self.path(PROBES))).await;
         match listed.map(|objects| objects.into_iter().find(|object| object.key == path)) {
             Ok(Some(object)) => {

@@ -246,6 +246,6 @@ pub(super) async fn within<T>(timeout: Duration, call: StoreCall<'_, T>) -> Resu
     rt::timeout(timeout, call).await.unwrap_or_else(|_| Err(StoreError::Failed(format!("no answer in {timeout:?}"))))
 }
 
-fn store_error(action: &'static str, key: &str, error: &StoreError) -> ArchiveError {
+pub(super) fn store_error(action: &'static str, key: &str, error: &StoreError) -> ArchiveError {
     ArchiveError::Store { action, key: key.to_owned(), detail: error.to_string() }
 }

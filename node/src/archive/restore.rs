@@ -173,7 +173,7 @@ impl Archive {
         let stop = Stop::from(target);
         let mut restored = self.restore_first_base(catalog, bases, target, workspace, progress).await?;
         let replayed = self.replay_log(catalog, &mut restored, stop, workspace, progress).await;
-        let is_at_end = restored.applied.index >= catalog.last_index();
+        let is_at_end = restored.applied.index >= catalog.last_index() && catalog.missing_log().is_none();
         let (point, revision) = (restored.point(), restored.revision);
         let not_covered = |detail| ArchiveError::NotCovered { target, detail };
         let error = match (replayed, stop) {
@@ -183,7 +183,7 @@ impl Archive {
             }
             (Ok(true), _) => return Ok(restored),
             (Ok(false), Stop::End) => {
-                let warning = "the archive has later writes, after a gap or damage";
+                let warning = catalog.missing_log().unwrap_or("the archive has later writes, after a gap or damage");
                 restored.warnings.extend((!is_at_end).then(|| warning.to_owned()));
                 return Ok(Restored { is_complete: is_at_end, ..restored });
             }
@@ -195,8 +195,8 @@ impl Archive {
             }
             (Ok(false), _) if is_at_end => not_covered(format!("it ends at {point}; use --to 'revision {revision}'")),
             (Ok(false), _) => {
-                let cause =
-                    restored.problems.last().map_or("the log after it is missing or has expired", String::as_str);
+                let cause = restored.problems.last().map(String::as_str).or(catalog.missing_log());
+                let cause = cause.unwrap_or("the log after it is missing or has expired");
                 not_covered(format!(
                     "the last provable point before it is {point} ({cause}); use --to 'revision {revision}'"
                 ))

@@ -154,7 +154,8 @@ async fn list(archives: &[Archive]) -> Result<(String, u8), String> {
         let catalog = archive.catalog().await.map_err(|error| error.to_string())?;
         let ArchiveListing { timeline, bases, ranges, inspection } =
             archive.listing(&catalog, catalog.recorded_end).await.map_err(|error| error.to_string())?;
-        let problems = Verified::of_listing(&catalog, catalog.recorded_end, None).problems;
+        let mut problems = Verified::of_listing(&catalog, catalog.recorded_end, None).problems;
+        problems.extend(catalog.missing_log().map(str::to_owned));
         (is_restorable, is_damaged) = (is_restorable || !ranges.is_empty(), is_damaged || !problems.is_empty());
         let size = ByteSize(inspection.unwrap_or_default().bytes);
         lines.push(format!("timeline {timeline}: {} bases, {size}", bases.len()));

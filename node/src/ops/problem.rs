@@ -24,6 +24,7 @@ remedies! {
     CERTIFICATE "openssl x509 -noout -enddate -in <file>" "docs/OPERATIONS.md#renewing-certificates"
     APPLY_STOPPED "journalctl -u holdfast | grep 'apply waiting'" "docs/OPERATIONS.md#entry-cannot-be-applied"
     ARCHIVE_LAG "holdfastctl backup status" "docs/OPERATIONS.md#archive-lag"
+    ARCHIVE_NOT_SHARED "holdfastctl backup doctor" "docs/OPERATIONS.md#archive-not-shared"
     CATCHING_UP "holdfastctl events --kind repair" "docs/OPERATIONS.md#member-lagging"
     CLOCK "timedatectl" "docs/OPERATIONS.md#clock-differs"
     CORRUPT_ALARM "holdfastctl audit --now" "docs/OPERATIONS.md#members-differ"

@@ -95,6 +95,7 @@ impl Archiver {
             is_maintaining: knowledge.is_maintaining,
             applied_index: ops.replica().applied().index,
             has_diverged: knowledge.has_diverged,
+            is_separate: knowledge.is_separate,
             history_s: self.settings().retention.history.as_secs(),
             weeks: self.settings().retention.weeks,
             months: self.settings().retention.months,

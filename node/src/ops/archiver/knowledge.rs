@@ -35,6 +35,8 @@ pub(super) struct Knowledge {
     pub has_resumed: bool,
     /// See [`MemberState::has_diverged`].
     pub has_diverged: bool,
+    /// See [`MemberState::is_separate`].
+    pub is_separate: bool,
     /// Of the next base. A repeated attempt finds the chunks of the one before.
     pub upload_id: u64,
     /// The last entry that this member has recorded as the end of the log.
@@ -73,6 +75,7 @@ impl Knowledge {
             is_maintaining: false,
             has_resumed: false,
             has_diverged: false,
+            is_separate: false,
             upload_id: rt::random_u64(),
             recorded_end: 0,
         }

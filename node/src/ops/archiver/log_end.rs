@@ -1,6 +1,6 @@
 //! Records how far the log is archived. Without that record, a restore would take a log whose last segments were
-//! deleted for complete. An idle cluster adds the time, so that a restore can distinguish it from one whose uploads have
-//! stopped.
+//! deleted for complete. An idle cluster adds the time, so that a restore can distinguish it from one whose uploads
+//! have stopped.
 
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn run(archiver: Archiver) {
     loop {
         rt::sleep(LOG_END_INTERVAL).await;
+        // Each of separate stores gets the record, so that a restore from it shows what it lacks.
+        if !archiver.roles().uploads_log() && archiver.separate_stores().is_none() {
+            continue;
+        }
         // The uploads of segments report errors of the store.
-        if archiver.roles().uploads_log()
-            && let Err(error) = archiver.record_log_end_at(archiver.confirm_idle().await).await
-        {
+        if let Err(error) = archiver.record_log_end_at(archiver.confirm_idle().await).await {
             tracing::debug!(%error, "log end not archived");
         }
     }

@@ -18,7 +18,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// A failed drill is repeated after this time, if the schedule is longer.
 const DRILL_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
-/// Of the check that the newest base still exists, so that an emptied store shows before the next listing.
+/// Of the check that the newest base still exists, so that an emptied or separate store shows before the next
+/// listing.
 const BASE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Of a listing that lacks objects of the newest state.
 const RELISTINGS_MAX: usize = 2;
@@ -43,13 +44,21 @@ struct Backoff {
 /// Runs as long as the node.
 pub(super) async fn run(archiver: Archiver) {
     let (mut backoffs, mut checked_at) = (<[Backoff; 3]>::default(), rt::now());
+    let mut checked_base = None;
     rt::sleep(FIRST_DELAY).await;
     loop {
         rt::sleep(POLL_INTERVAL).await;
         let has_resumed = std::mem::take(&mut archiver.inner.knowledge.lock().has_resumed);
-        if has_resumed || (rt::elapsed_since(checked_at) > BASE_CHECK_INTERVAL && archiver.roles().maintains()) {
-            archiver.check_base().await;
-            checked_at = rt::now();
+        let base = archiver.summary().base.map(|base| base.key);
+        if has_resumed || base != checked_base || rt::elapsed_since(checked_at) > BASE_CHECK_INTERVAL {
+            // Other members may know only a base that has expired since.
+            if let Some(key) = &base
+                && let Some(damage) = archiver.check_base(key).await
+                && (has_resumed || archiver.roles().maintains())
+            {
+                archiver.mark_damaged(key.clone(), damage);
+            }
+            (checked_base, checked_at) = (base, rt::now());
         }
         let due = archiver.due_tasks();
         let is_ready = |task: &Task| backoffs[*task as usize].until.is_none_or(|until| rt::now() >= until);
@@ -158,12 +167,20 @@ impl Archiver {
         }
     }
 
-    /// Uploads report other errors of the store.
-    async fn check_base(&self) {
-        let (Some(base), Ok(archive)) = (self.summary().base, self.archive()) else { return };
-        if let Err(error @ ArchiveError::Damaged { .. }) = archive.without_retries().get_base(&base.key).await {
-            self.mark_damaged(base.key, error.to_string());
+    /// Returns the damage of the manifest, unless only this member's store lacks it. Uploads report other errors of the
+    /// store.
+    async fn check_base(&self, key: &str) -> Option<String> {
+        let damage = match self.archive().ok()?.without_retries().get_base(key).await {
+            Ok(_) => None,
+            Err(error) if error.is_damage() => Some(error.to_string()),
+            Err(_) => return None,
+        };
+        let is_separate = damage.is_some() && self.is_only_elsewhere(key).await;
+        let was_separate = std::mem::replace(&mut self.inner.knowledge.lock().is_separate, is_separate);
+        if is_separate && !was_separate {
+            tracing::error!(event = "archive", doc = "docs/OPERATIONS.md#archive-not-shared", "archive not shared");
         }
+        damage.filter(|_| !is_separate)
     }
 
     /// `base` is the key of its manifest.

@@ -16,6 +16,7 @@ mod log_end;
 mod log_upload;
 mod maintenance;
 mod requests;
+mod sharing;
 mod status;
 
 use std::path::PathBuf;

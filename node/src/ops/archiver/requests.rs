@@ -51,7 +51,8 @@ impl Archiver {
 
     pub async fn doctor(&self, progress: &Progress) -> Result<DoctorReport, ArchiveError> {
         progress.begin("testing the store", 0);
-        let mut checks = self.archive()?.doctor().await;
+        self.exchange_with_all().await;
+        let mut checks = self.archive()?.doctor(|key| self.check_shared(key)).await;
         let (mut warnings, answering, peers) = (self.setup_warnings(), self.others(), self.ops().peers());
         let silent = self
             .ops()

@@ -26,22 +26,28 @@ impl Archiver {
         self.inner.knowledge.lock().lag_ms(applied)
     }
 
-    /// Without a header.
-    /// For `holdfastctl status`. The text is equal on all members, so that it is shown once.
-    pub fn problem(&self) -> Option<Problem> {
+    /// For `holdfastctl status`. The texts are equal on all members, so that each is shown once.
+    pub fn problems(&self) -> Vec<Problem> {
+        let separate = self.separate_stores().map(|text| Problem::new(text, Remedy::ARCHIVE_NOT_SHARED));
+        separate.into_iter().chain(self.lag_problem()).collect()
+    }
+
+    fn lag_problem(&self) -> Option<Problem> {
         let age = Duration::from_millis(Some(self.lag_ms()).filter(|lag_ms| *lag_ms > LAG_MS_MAX)?);
         let text = "archive behind: the newest writes could not be restored".to_owned();
         Some(Problem { age: Some(age), ..Problem::new(text, Remedy::ARCHIVE_LAG) })
     }
 
+    /// Without a header.
     pub fn status(&self) -> BackupStatusResponse {
+        let is_shared = self.separate_stores().is_none();
         let (lag_ms, summary) = (self.lag_ms(), self.summary());
         let archived = summary.position.map_or(0, |position| position.revision);
         let mut status = BackupStatusResponse {
             header: None,
             url: self.settings().location.url.clone(),
             timeline: self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default(),
-            is_restorable: self.inner.knowledge.lock().is_restorable(),
+            is_restorable: is_shared && self.inner.knowledge.lock().is_restorable(),
             revision: archived.max(summary.base.as_ref().map_or(0, |base| base.revision)),
             lag_ms,
             base: summary.base,
@@ -65,7 +71,9 @@ impl Archiver {
             let lag_s = status.lag_ms / 1000;
             warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/OPERATIONS.md#archive-lag"));
         }
-        if !status.is_restorable {
+        if let Some(text) = self.separate_stores() {
+            warnings.push(Problem::new(text, Remedy::ARCHIVE_NOT_SHARED).warning());
+        } else if !status.is_restorable {
             warnings.push(match damage {
                 Some(detail) => {
                     format!("the newest state cannot be restored until the next base is complete: {detail}")
