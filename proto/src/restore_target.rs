@@ -5,7 +5,7 @@ use std::fmt;
 use chrono::{DateTime, Local, NaiveDateTime, NaiveTime, TimeZone};
 
 use crate::v1::restore_target::Point;
-use crate::v1::{BackupProgress, RestorableRange, RestoreTarget};
+use crate::v1::{ArchivedCluster, BackupProgress, RestorableRange, RestoreTarget};
 
 const FORMS: &str = "use latest, revision 1234, 14:31, 14:31:05, 2025-06-30 14:31 or 2025-06-30T14:31:05Z";
 const BAR_WIDTH: u64 = 20;
@@ -83,6 +83,16 @@ impl fmt::Display for RestorableRange {
         write!(out, "from {} (revision {})", utc_text(self.first_unix_ms), self.first_revision)?;
         write!(out, " to {}", utc_text(self.last_unix_ms))?;
         if self.last_revision > 0 { write!(out, " (revision {})", self.last_revision) } else { Ok(()) }
+    }
+}
+
+impl fmt::Display for ArchivedCluster {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}, members {}", self.name, self.members.join(","))?;
+        if self.parent_timeline.is_empty() {
+            return Ok(());
+        }
+        write!(out, ", restored from timeline {} at revision {}", self.parent_timeline, self.parent_revision)
     }
 }
 

@@ -96,6 +96,7 @@ async fn whole_archive() -> Objects {
             member: MemberId(1),
             member_name: "m1".to_owned(),
             previous: previous.take(),
+            cluster_name: "fuzz".to_owned(),
             is_previous_damaged: false,
             upload_id,
         };
@@ -110,6 +111,6 @@ async fn whole_archive() -> Objects {
             link = segment.last();
         }
     }
-    archive.put_log_end(link.index).await.expect("an end");
+    archive.put_log_end(link.index, None).await.expect("an end");
     store.objects.lock().clone()
 }

@@ -109,6 +109,11 @@ async fn directory_that_the_members_do_not_share_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn listing_finds_archives_below_its_url() {
+    restores::listing_at_the_top().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

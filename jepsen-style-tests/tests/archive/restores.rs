@@ -7,6 +7,7 @@ use holdfast_client::{
     AttachedKeys, Client, Code, KeyOutcome, Login, Options, PrefixRestore, Put, RestoreEvent, SnapshotDownload, Txn,
 };
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run, until};
+use holdfast_node::archive::Archive;
 
 use crate::fixture::{Store, archived, ctl, expect, next_second, started};
 
@@ -178,9 +179,9 @@ pub async fn whole_cluster() {
     client.put("app/key", "new").await.unwrap();
 
     // The new cluster has its own timeline beside the old one.
-    until(WAIT_TIMEOUT, "base of the new cluster", || async {
+    let timeline = until(WAIT_TIMEOUT, "base of the new cluster", || async {
         let status = client.backup_status().await.map_err(|error| error.to_string())?;
-        if status.is_restorable { Ok(()) } else { Err(format!("{status:?}")) }
+        if status.is_restorable { Ok(status.timeline) } else { Err(format!("{status:?}")) }
     })
     .await;
     // The record belongs to the anonymous user.
@@ -188,6 +189,9 @@ pub async fn whole_cluster() {
     assert_eq!(put_once(&new.client()).await.unwrap().header.unwrap().revision, revision, "executed again");
     let other = store.folder.path().join("other");
     expect(&store.restore(&format!("--to latest --data-dir {}", other.display())), 1, &["choose one with --timeline"]);
+    let parent = Archive::timelines(&store.open()).await.unwrap().into_iter().find(|name| *name != timeline).unwrap();
+    let origin = format!("members {}, restored from timeline {parent} at revision {revision}", members.join(","));
+    expect(&ctl(&new, "backup list"), 0, &[&origin]);
 }
 
 pub async fn resumed_snapshot() {
@@ -218,4 +222,14 @@ pub async fn resumed_snapshot() {
         expect(&status(), 0, &[&format!("\"revision\":{revision},")]);
         assert!(!file.with_extension("db.part.id").exists());
     }
+}
+
+pub async fn listing_at_the_top() {
+    let (top, mut store) = (Store::directory(), Store::directory());
+    let dir = top.dir().join("prod/payments");
+    std::fs::create_dir_all(&dir).unwrap();
+    store.location.url = format!("file://{}", dir.display());
+    let cluster = started(&store.spec(1)).await;
+    let members = format!(", members n1={}", cluster.peer_url(0));
+    expect(&top.restore("--list"), 0, &[&format!("--from {}\ntimeline ", store.location.url), &members]);
 }

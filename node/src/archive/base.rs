@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_proto::archive::{Chunk, File, Manifest};
-use holdfast_proto::v1::ArchivedBase;
+use holdfast_proto::v1::{ArchivedBase, ArchivedCluster};
 
 use super::error::split_damage;
 use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
@@ -50,6 +50,8 @@ pub struct BaseSource {
     pub disk: Arc<dyn Disk>,
     pub member: MemberId,
     pub member_name: String,
+    /// Unless the base before has one.
+    pub cluster_name: String,
     /// The newest base.
     pub previous: Option<ArchivedBase>,
     /// Then none of its chunks are reused.
@@ -157,6 +159,9 @@ impl Archive {
             member_name: source.member_name.clone(),
             ..position
         };
+        // A member that has joined or restarted need not have the token that the cluster was created with.
+        let named = previous.as_ref().and_then(|previous| previous.manifest.cluster.as_ref());
+        manifest.cluster.get_or_insert_default().name = named.map_or(&source.cluster_name, |it| &it.name).clone();
         let previous = previous.map(|previous| previous.info.key).unwrap_or_default();
         let manifest =
             Manifest { timeline: self.timeline().to_owned(), base: Some(info.clone()), previous, files, ..manifest };
@@ -244,14 +249,22 @@ impl Archive {
     }
 }
 
-/// The position and the hash of a checkpoint. Damage of the member's state must not get into a base, so all is read.
+/// Position, members and hash of a checkpoint. Damage of the state must not get into a base, so all is read.
 fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, ArchiveError> {
     let engine = store.open_checkpoint(name)?;
     engine.verify()?;
     let view = engine.view();
     let applied = state::applied(&*view)?.unwrap_or_default();
     let base = ArchivedBase { index: applied.index, revision: mvcc::revision(&*view)?.0, ..ArchivedBase::default() };
+    let members = state::membership(&*view)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    let urls = members.iter().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    let mut cluster = ArchivedCluster { members: urls.collect(), ..ArchivedCluster::default() };
+    cluster.members.sort();
+    if let Some((timeline, revision)) = state::parent_timeline(&*view)? {
+        (cluster.parent_timeline, cluster.parent_revision) = (timeline, revision.0);
+    }
     Ok(Manifest {
+        cluster: Some(cluster),
         base: Some(base),
         term: applied.term,
         // A new or restored cluster has no time before its first write.

@@ -242,7 +242,8 @@ impl Archive {
         }
         let bases = catalog.bases.iter().map(|base| base.info.clone()).collect();
         let inspection = Some(catalog.inspection(archived));
-        Ok(ArchiveListing { timeline: self.timeline().to_owned(), bases, ranges, inspection })
+        let cluster = catalog.bases.last().and_then(|base| base.manifest.cluster.clone());
+        Ok(ArchiveListing { timeline: self.timeline().to_owned(), bases, ranges, inspection, cluster })
     }
 
     /// Call it after the segment with this entry is stored. No later entry was committed before `unix_ms`.

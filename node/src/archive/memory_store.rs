@@ -45,9 +45,11 @@ impl ObjectStore for MemoryObjectStore {
         ready(Ok(below.collect())).boxed()
     }
 
-    fn list_top(&self) -> StoreCall<'_, Vec<String>> {
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>> {
         let objects = self.objects.lock();
-        let names: BTreeSet<&str> = objects.keys().filter_map(|key| Some(key.split_once('/')?.0)).collect();
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        let names: BTreeSet<&str> =
+            objects.keys().filter_map(|key| key.get(..prefix.len() + key.strip_prefix(&prefix)?.find('/')?)).collect();
         ready(Ok(names.into_iter().map(str::to_owned).collect())).boxed()
     }
 

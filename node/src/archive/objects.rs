@@ -5,6 +5,7 @@
 //! object  = "HFARCH01" | length of the content u32 | content as one LZ4 block | crc32 of all before
 //! ```
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ const OBJECT_TIMEOUT: Duration = Duration::from_secs(90);
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
 /// For hundreds of thousands of objects.
 const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+/// A bucket may have other content, of any size.
+const SEARCHED_DIRS_MAX: usize = 500;
 /// Delays before further attempts of a call.
 const RETRY_DELAYS: &[Duration] =
     &[Duration::from_millis(100), Duration::from_millis(400), Duration::from_secs(1), Duration::from_secs(3)];
@@ -115,12 +118,32 @@ impl Archive {
     /// The timelines in a store, sorted.
     pub async fn timelines(store: &Arc<dyn ObjectStore>) -> Result<Vec<String>, ArchiveError> {
         let root = Self::new(Arc::clone(store), "");
-        let names = root.attempts(LIST_TIMEOUT, || store.list_top()).await;
+        let names = root.attempts(LIST_TIMEOUT, || store.list_dirs("")).await;
         let mut names = names.map_err(|error| store_error("list", "timelines", &error))?;
-        let is_id = |id: &str| id.len() == 16 && u64::from_str_radix(id, 16).is_ok();
-        names.retain(|name| name.split_once('-').is_some_and(|(cluster, history)| is_id(cluster) && is_id(history)));
+        names.retain(|name| Self::is_timeline(name));
         names.sort();
         Ok(names)
+    }
+
+    pub fn is_timeline(name: &str) -> bool {
+        let is_id = |id: &str| id.len() == 16 && u64::from_str_radix(id, 16).is_ok();
+        name.split_once('-').is_some_and(|(cluster, history)| is_id(cluster) && is_id(history))
+    }
+
+    /// The directories below the top that have timelines, sorted. Searches the shallow ones first, and passes over
+    /// those that cannot be listed.
+    pub async fn search(store: &dyn ObjectStore) -> Vec<String> {
+        let (mut queue, mut found) = (VecDeque::from([String::new()]), Vec::new());
+        for _ in 0..SEARCHED_DIRS_MAX {
+            let Some(dir) = queue.pop_front() else { break };
+            let listed = within(OBJECT_TIMEOUT, store.list_dirs(&dir)).await.unwrap_or_default();
+            let is_timeline = |path: &String| path.rsplit('/').next().is_some_and(Self::is_timeline);
+            let (timelines, others): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_timeline);
+            found.extend((!timelines.is_empty() && !dir.is_empty()).then_some(dir));
+            queue.extend(others.into_iter().take(SEARCHED_DIRS_MAX.saturating_sub(queue.len())));
+        }
+        found.sort();
+        found
     }
 
     pub fn timeline(&self) -> &str {

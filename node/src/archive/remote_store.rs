@@ -216,9 +216,9 @@ impl ObjectStore for RemoteStore {
         })
     }
 
-    fn list_top(&self) -> StoreCall<'_, Vec<String>> {
-        self.call("", |backend, _| async move {
-            Ok(backend.list_with_delimiter(None).await?.common_prefixes.into_iter().map(String::from).collect())
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>> {
+        self.call(dir, |backend, path| async move {
+            Ok(backend.list_with_delimiter(Some(&path)).await?.common_prefixes.into_iter().map(String::from).collect())
         })
     }
 

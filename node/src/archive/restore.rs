@@ -191,7 +191,7 @@ impl Archive {
                 let end = catalog.recorded_unix_ms.max(restored.leader_unix_ms);
                 let warning = format!("the archive ends at {}; later writes, if any, are missing", utc_text(end));
                 restored.warnings.extend((unix_ms > end).then_some(warning));
-                return Ok(Restored { is_complete: unix_ms <= end + UNRECORDED_MS_MAX, ..restored });
+                return Ok(Restored { is_complete: unix_ms.saturating_sub(end) <= UNRECORDED_MS_MAX, ..restored });
             }
             (Ok(false), _) if is_at_end => not_covered(format!("it ends at {point}; use --to 'revision {revision}'")),
             (Ok(false), _) => {

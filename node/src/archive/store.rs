@@ -70,8 +70,8 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
     /// All objects below a directory, in any order. Recent changes may be missing.
     fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>>;
 
-    /// The names of the top directories.
-    fn list_top(&self) -> StoreCall<'_, Vec<String>>;
+    /// The paths of the directories directly in `dir`, which is empty for the top.
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>>;
 
     /// Succeeds if the object does not exist.
     fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()>;

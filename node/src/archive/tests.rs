@@ -156,6 +156,7 @@ impl Cluster {
             disk: self.disk.clone(),
             member: MemberId(1),
             member_name: "m1".to_owned(),
+            cluster_name: "test".to_owned(),
             previous: self.base.clone(),
             is_previous_damaged: false,
             upload_id: self.random.next_u64(),

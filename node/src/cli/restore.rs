@@ -35,7 +35,12 @@ pub fn command() -> Command {
         .arg(value("from", "URL", "The --archive-url of the old cluster").required_unless_present("config-file"))
         .arg(value("options-file", "FILE", "Credentials and settings of the store, as --archive-options-file"))
         .arg(value("timeline", "ID", "The cluster, if the archive has several; --list shows them"))
-        .arg(Arg::new("list").long("list").action(ArgAction::SetTrue).help("Only show what can be restored"))
+        .arg(
+            Arg::new("list")
+                .long("list")
+                .action(ArgAction::SetTrue)
+                .help("Only show what can be restored, also below URL"),
+        )
         .arg(
             Arg::new("to")
                 .long("to")
@@ -75,6 +80,11 @@ pub fn run(matches: &ArgMatches) -> u8 {
     let io = Io::real();
     let store = io.object_stores.open(&location);
     let done = runtime.block_on(async {
+        if plan.is_none()
+            && let Some(code) = list_below(&io, &store, &location).await?
+        {
+            return Ok(code);
+        }
         let archives = archives(&store, &location.url, text(matches, "timeline")).await?;
         let Some(plan) = plan else {
             let (listing, code) = list(&archives).await?;
@@ -138,7 +148,13 @@ async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String
     let all = Archive::timelines(store).await.map_err(|error| error.to_string())?;
     let chosen: Vec<_> = all.iter().filter(|name| wanted.as_ref().is_none_or(|wanted| wanted == *name)).collect();
     match wanted {
-        _ if all.is_empty() => Err(format!("no archive in {url}; give the URL that the members had as --archive-url")),
+        _ if all.is_empty() => Err(match url.rsplit_once('/').filter(|(_, name)| Archive::is_timeline(name)) {
+            Some((parent, name)) => format!("{url} is a timeline; use --from {parent} --timeline {name}"),
+            None => format!(
+                "no archive in {url}; give the URL that the members had as --archive-url, or --list at the top of its \
+                 bucket or volume"
+            ),
+        }),
         Some(wanted) if chosen.is_empty() => Err(format!("no timeline {wanted} in {url}: it has {}", all.join(", "))),
         _ => Ok(chosen
             .into_iter()
@@ -147,18 +163,34 @@ async fn archives(store: &Arc<dyn ObjectStore>, url: &str, wanted: Option<String
     }
 }
 
+/// Lists the archives below a URL that is none itself, and returns the exit code. `None` if there are none.
+async fn list_below(io: &Io, store: &Arc<dyn ObjectStore>, top: &StoreLocation) -> Result<Option<u8>, String> {
+    if !Archive::timelines(store).await.map_err(|error| error.to_string())?.is_empty() {
+        return Ok(None);
+    }
+    let mut code = None;
+    for dir in Archive::search(store.as_ref()).await {
+        let location = StoreLocation { url: format!("{}/{dir}", top.url), ..top.clone() };
+        let (listing, found) = list(&archives(&io.object_stores.open(&location), &location.url, None).await?).await?;
+        let found = print::output(&format!("--from {}\n{listing}", quoted(&location.url))).max(found);
+        code = Some(code.map_or(found, |earlier| if earlier == found { found } else { EXIT_INCOMPLETE }));
+    }
+    Ok(code)
+}
+
 /// With the exit code.
 async fn list(archives: &[Archive]) -> Result<(String, u8), String> {
     let (mut lines, mut is_restorable, mut is_damaged) = (Vec::new(), false, false);
     for archive in archives {
         let catalog = archive.catalog().await.map_err(|error| error.to_string())?;
-        let ArchiveListing { timeline, bases, ranges, inspection } =
+        let ArchiveListing { timeline, bases, ranges, inspection, cluster } =
             archive.listing(&catalog, catalog.recorded_end).await.map_err(|error| error.to_string())?;
         let mut problems = Verified::of_listing(&catalog, catalog.recorded_end, None).problems;
         problems.extend(catalog.missing_log().map(str::to_owned));
         (is_restorable, is_damaged) = (is_restorable || !ranges.is_empty(), is_damaged || !problems.is_empty());
         let size = ByteSize(inspection.unwrap_or_default().bytes);
         lines.push(format!("timeline {timeline}: {} bases, {size}", bases.len()));
+        lines.extend(cluster.map(|cluster| format!("  cluster {cluster}")));
         if ranges.is_empty() {
             lines.push("  NOTHING CAN BE RESTORED: there is no whole base".to_owned());
         }
@@ -203,6 +235,9 @@ fn report(
     done.warnings.iter().for_each(|warning| print::error(&format!("holdfast: warning: {warning}")));
     let (size, seconds) = (ByteSize(done.downloaded_bytes), took.as_secs_f64());
     let mut lines = vec![format!("Restored {} ({size} in {seconds:.1} s).", done.point)];
+    if plan.target == RestoreTarget::revision(done.restored_revision.0) && done.warnings.is_empty() {
+        lines.push("Users, roles and leases are as they were then: a later `auth enable` is undone too.".to_owned());
+    }
     if !done.is_complete {
         lines.push("THIS IS THE LAST PROVABLE POINT: later writes may be missing; see the warning.".to_owned());
     }

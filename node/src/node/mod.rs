@@ -377,11 +377,24 @@ async fn build(
     io.halt.supervise_job("read-ahead", ops.clone().read_ahead_for_replay());
     io.halt.supervise_job("key-count", ops.clone().count_initial_keys(Arc::clone(&applier.state_lock)));
     start_file_tasks(settings, io, &resolved.identity, &ops);
-    let Some(settings) = settings.archive.clone() else { return Ok((ops, None)) };
+    let archiver = start_archiver(settings, io, &ops, purge_hold, metrics).await;
+    Ok((ops, archiver))
+}
+
+/// `None` without an archive.
+async fn start_archiver(
+    settings: &Settings,
+    io: &Io,
+    ops: &Ops,
+    purge_hold: PurgeHold,
+    metrics: &Metrics,
+) -> Option<Archiver> {
+    // A restore appends its source to the token.
+    let cluster_name = settings.initial_cluster_token.split('@').next().unwrap_or_default().to_owned();
+    let settings = settings.archive.clone()?;
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
-    let deps =
-        ops::ArchiverDeps { ops: ops.clone(), settings, store, engines, purge_hold, metrics: metrics.add_archive() };
-    Ok((ops, Some(Archiver::start(deps).await)))
+    let (ops, metrics) = (ops.clone(), metrics.add_archive());
+    Some(Archiver::start(ops::ArchiverDeps { ops, settings, cluster_name, store, engines, purge_hold, metrics }).await)
 }
 
 /// Starts the tasks that keep the data directory whole and up to date.

@@ -8,11 +8,12 @@ use prost::Message;
 
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, View};
-use crate::types::LogId;
+use crate::types::{LogId, Revision};
 
 pub(super) const APPLIED: &[u8] = b"applied";
 pub(super) const MEMBERSHIP: &[u8] = b"membership";
 pub(super) const LEADER_TIME: &[u8] = b"stamped";
+const PARENT: &[u8] = b"parent";
 
 pub fn applied(view: &dyn View) -> Result<Option<LogId>, EngineError> {
     let Some(row) = view.get(Column::Meta, APPLIED)? else { return Ok(None) };
@@ -34,6 +35,17 @@ pub fn membership(view: &dyn View) -> Result<Option<(LogId, Membership)>, Engine
 pub fn leader_unix_ms(view: &dyn View) -> Result<u64, EngineError> {
     let Some(row) = view.get(Column::Meta, LEADER_TIME)? else { return Ok(0) };
     Ok(u64::from_le_bytes(row.as_ref().try_into().map_err(|_| corrupt_row(LEADER_TIME))?))
+}
+
+/// The timeline of the archive from which this cluster was restored, and the revision in it.
+pub fn parent_timeline(view: &dyn View) -> Result<Option<(String, Revision)>, EngineError> {
+    let Some(row) = view.get(Column::Meta, PARENT)? else { return Ok(None) };
+    let (revision, timeline) = row.split_first_chunk().ok_or_else(|| corrupt_row(PARENT))?;
+    Ok(Some((String::from_utf8_lossy(timeline).into_owned(), Revision(i64::from_be_bytes(*revision)))))
+}
+
+pub(super) fn store_parent_timeline(overlay: &mut Overlay<'_>, timeline: &str, revision: Revision) {
+    overlay.put(Column::Meta, PARENT, [&revision.0.to_be_bytes()[..], timeline.as_bytes()].concat());
 }
 
 pub(super) fn store_applied(overlay: &mut Overlay<'_>, log_id: LogId) {

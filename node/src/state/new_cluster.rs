@@ -7,7 +7,7 @@ use crate::auth::{self, AuthState};
 use crate::lease;
 use crate::mvcc::Overlay;
 use crate::storage::{Column, Engine, EngineError};
-use crate::types::LogId;
+use crate::types::{LogId, Revision};
 
 /// Keeps keys, history, leases, users and roles. Replaces the log position and the members, and drops alarms, the
 /// secret of tokens, the old leaders' times and the checkpoints of leases.
@@ -26,6 +26,14 @@ pub fn begin_cluster(engine: &dyn Engine, (log_id, membership): (LogId, &Members
         let (key, row) = auth::state_row(&AuthState { token_secret: bytes::Bytes::new(), ..old });
         overlay.put(Column::Auth, key, row);
         revision_jump::take(overlay)?;
+        Ok(())
+    })
+}
+
+/// Records from where in an archive the state was restored. The bases of the new cluster show it.
+pub fn set_parent_timeline(engine: &dyn Engine, timeline: &str, revision: Revision) -> Result<(), EngineError> {
+    change(engine, |overlay| {
+        meta::store_parent_timeline(overlay, timeline, revision);
         Ok(())
     })
 }

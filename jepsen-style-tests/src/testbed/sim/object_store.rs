@@ -77,8 +77,8 @@ impl ObjectStore for FaultyObjectStore {
         })
     }
 
-    fn list_top(&self) -> StoreCall<'_, Vec<String>> {
-        self.call(move || self.objects.list_top())
+    fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>> {
+        self.call(move || self.objects.list_dirs(dir))
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> StoreCall<'a, ()> {

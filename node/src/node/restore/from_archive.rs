@@ -95,6 +95,7 @@ fn begin_cluster(
     let membership = membership(&marker(""));
     state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &membership))?;
     plan.revisions.store(&*engine, revision)?;
+    state::set_parent_timeline(&*engine, timeline, revision)?;
     engine.flush()?;
     drop(engine);
     let source = plan.data_dirs[0].1.join(WORKSPACE);

@@ -267,6 +267,7 @@ impl Archiver {
             disk: Arc::clone(&ops.inner.disk),
             member: ops.member_id(),
             member_name: self.member_name(),
+            cluster_name: self.inner.deps.cluster_name.clone(),
             previous: summary.base,
             is_previous_damaged,
             upload_id: self.inner.knowledge.lock().upload_id,

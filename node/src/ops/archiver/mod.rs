@@ -72,6 +72,8 @@ impl ArchiveSettings {
 pub struct ArchiverDeps {
     pub ops: Ops,
     pub settings: ArchiveSettings,
+    /// For listings of the archive.
+    pub cluster_name: String,
     pub store: Arc<dyn ObjectStore>,
     pub engines: Arc<dyn EngineFactory>,
     pub purge_hold: PurgeHold,

@@ -3,8 +3,8 @@
 use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::doctor_check::Result as CheckResult;
 use holdfast_client::proto::v1::{
-    ArchiveInspection, ArchiveListing, ArchivedBase, BackupStatusResponse, DoctorCheck, DoctorReport, DrillReport,
-    DrillRestore, PruneReport, RestorableRange, VerifyReport,
+    ArchiveInspection, ArchiveListing, ArchivedBase, ArchivedCluster, BackupStatusResponse, DoctorCheck, DoctorReport,
+    DrillReport, DrillRestore, PruneReport, RestorableRange, VerifyReport,
 };
 
 use super::age::when;
@@ -128,6 +128,7 @@ impl Tabular for ArchiveListing {
 impl Simple for ArchiveListing {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
         let mut lines = vec![format!("Timeline {}: {}", self.timeline, totals(self.inspection))];
+        lines.extend(self.cluster.iter().map(|cluster| format!("Cluster {cluster}")));
         lines.extend(self.table(bytes).iter().flatten().map(|table| table.text().trim_end().to_owned()));
         lines.extend(self.ranges.iter().map(|range| format!("Restorable {range}")));
         if self.ranges.is_empty() {
@@ -141,7 +142,19 @@ impl ToJson for ArchiveListing {
     fn json(&self) -> Json {
         let object =
             Object::default().always("timeline", &self.timeline).message("inspection", self.inspection.as_ref());
+        let object = object.message("cluster", self.cluster.as_ref());
         object.always("bases", list(&self.bases)).always("ranges", list(&self.ranges)).into()
+    }
+}
+
+impl ToJson for ArchivedCluster {
+    fn json(&self) -> Json {
+        Object::default()
+            .always("name", &self.name)
+            .always("members", texts(&self.members))
+            .unless_zero("parent_timeline", &self.parent_timeline)
+            .unless_zero("parent_revision", self.parent_revision)
+            .into()
     }
 }
 
