@@ -7,7 +7,7 @@
 //!   keys now              all pages at one revision                            /
 //! ```
 //!
-//! Both sides are read in pages and in key order, so memory does not grow with the prefix.
+//! Both sides are read in pages and in key order, so memory is limited whatever the size of the prefix.
 
 mod pages;
 mod write;
@@ -29,6 +29,8 @@ pub struct PrefixRestore {
     pub prefix: Bytes,
     /// The time or revision to go back to.
     pub target: RestoreTarget,
+    /// Read the target from the archive of another cluster at the same URL, such as the one this was restored from.
+    pub timeline: Option<String>,
     /// Delete keys that did not exist at the target.
     pub deletes_newer: bool,
     /// Restore keys whose lease is gone, without a lease. They then never expire.
@@ -81,6 +83,8 @@ pub enum KeyOutcome {
 pub enum RestoreEvent<'a> {
     /// Of the restore from the archive, before the first key.
     Progress(&'a BackupProgress),
+    /// How the keys from the archive may differ from those at the target.
+    Warning(&'a str),
     /// Before the first write. See [`RestoreSummary::compared_revision`].
     Comparing {
         /// The revision with which the target is compared.
@@ -118,20 +122,15 @@ impl Client {
         mut on_event: impl FnMut(RestoreEvent<'_>),
     ) -> Result<RestoreSummary, Error> {
         // The target first: the archive may take minutes, in which the present changes.
-        let mut then =
-            Pages::of_target(self, restore, &mut |progress| on_event(RestoreEvent::Progress(progress))).await?;
-        let mut now = Pages::of_history(self, &restore.prefix, 0).await?;
+        let mut then = Pages::of_target(self, restore, &mut on_event).await?;
         let mut shown = match restore.compared_revision {
-            Some(revision) => Some(Pages::of_history(self, &restore.prefix, revision).await?),
+            Some(revision) => Some(Pages::of_revision(self, &restore.prefix, revision, &mut on_event).await?),
             None => None,
         };
+        let mut now = Pages::of_present(self, &restore.prefix).await?;
         on_event(RestoreEvent::Comparing { revision: now.revision });
-        let mut summary = RestoreSummary {
-            revision: then.revision,
-            is_from_archive: then.is_from_archive(),
-            compared_revision: now.revision,
-            ..RestoreSummary::default()
-        };
+        let mut summary =
+            RestoreSummary { revision: then.revision, compared_revision: now.revision, ..RestoreSummary::default() };
         let mut writer =
             Writer::new(self, restore, |difference, outcome| on_event(RestoreEvent::Key(difference, outcome)));
         loop {
@@ -149,12 +148,13 @@ impl Client {
                 (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
                     summary.equal_keys += 1;
                 }
+                (_, Some(now)) if now.mod_revision > summary.compared_revision => writer.add_changed(&difference),
                 _ if has_changed_since(shown.as_mut(), &difference).await? => writer.add_changed(&difference),
                 _ => summary.equal_keys += u64::from(!writer.add(difference).await?),
             }
         }
         summary.transactions = writer.finish().await?;
-        Ok(summary)
+        Ok(RestoreSummary { is_from_archive: then.is_from_archive(), ..summary })
     }
 }
 

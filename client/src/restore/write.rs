@@ -57,7 +57,7 @@ impl<'a, F: FnMut(&KeyDifference, KeyOutcome)> Writer<'a, F> {
         Ok(true)
     }
 
-    /// Reports a key that must not be written, because it has changed since the dry run.
+    /// Reports a key that must not be written, because it has changed since it was compared.
     pub fn add_changed(&mut self, difference: &KeyDifference) {
         let is_kept = difference.then.is_none() && !self.restore.deletes_newer;
         (self.report)(difference, if is_kept { KeyOutcome::KeptNewer } else { KeyOutcome::Conflict });

@@ -114,6 +114,11 @@ async fn listing_finds_archives_below_its_url() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prefix_restore_outlasts_a_compaction() {
+    restores::prefix_with_compaction().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_write_is_missing_after_leaders_were_killed() {
     measurements::recovery_point().await;
 }

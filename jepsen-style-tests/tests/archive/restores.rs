@@ -91,6 +91,7 @@ pub async fn prefix_with_conflicts() {
     let restore = PrefixRestore {
         prefix: "app/".into(),
         target,
+        timeline: None,
         deletes_newer: false,
         drops_lost_leases: false,
         is_dry_run: false,
@@ -103,7 +104,7 @@ pub async fn prefix_with_conflicts() {
         }
         RestoreEvent::Key(_, KeyOutcome::Restored) | RestoreEvent::Comparing { .. } => {}
         RestoreEvent::Key(difference, outcome) => conflicts.push((difference.key().to_vec(), outcome)),
-        RestoreEvent::Progress(_) => panic!("there is no archive"),
+        RestoreEvent::Progress(_) | RestoreEvent::Warning(_) => panic!("there is no archive"),
     });
     assert!(restoring.await.unwrap().transactions >= 20);
     assert_eq!(conflicts, [(b"app/0150".to_vec(), KeyOutcome::Conflict)]);
@@ -192,6 +193,10 @@ pub async fn whole_cluster() {
     let parent = Archive::timelines(&store.open()).await.unwrap().into_iter().find(|name| *name != timeline).unwrap();
     let origin = format!("members {}, restored from timeline {parent} at revision {revision}", members.join(","));
     expect(&ctl(&new, "backup list"), 0, &[&origin]);
+    let prefix = "restore --prefix app/ --to latest --timeline";
+    expect(&ctl(&new, &format!("{prefix} other")), 1, &["no timeline other", &parent]);
+    expect(&ctl(&new, &format!("{prefix} {parent}")), 0, &["1 key restored"]);
+    assert_eq!(content(&new.client(), "app/").await, [("app/key".to_owned(), "after".to_owned())]);
 }
 
 pub async fn resumed_snapshot() {
@@ -232,4 +237,32 @@ pub async fn listing_at_the_top() {
     let cluster = started(&store.spec(1)).await;
     let members = format!(", members n1={}", cluster.peer_url(0));
     expect(&top.restore("--list"), 0, &[&format!("--from {}\ntimeline ", store.location.url), &members]);
+}
+
+/// Without an archive. The compaction removes both the target and the revision that it is compared with.
+pub async fn prefix_with_compaction() {
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    let client = cluster.client();
+    fill(&client, 600, 100, "old").await;
+    let target = RestoreTarget::revision(client.get("any").await.unwrap().header.unwrap().revision);
+    fill(&client, 600, 100, "bad").await;
+    let restore = PrefixRestore {
+        prefix: "app/".into(),
+        target,
+        timeline: None,
+        deletes_newer: false,
+        drops_lost_leases: false,
+        is_dry_run: false,
+        compared_revision: None,
+    };
+    let restoring = client.restore_prefix(&restore, |event| {
+        if let RestoreEvent::Comparing { revision } = event {
+            expect(&ctl(&cluster, "put app/0500 newest"), 0, &[]);
+            expect(&ctl(&cluster, &format!("compaction {}", revision + 1)), 0, &[]);
+        }
+    });
+    restoring.await.unwrap();
+    let mut keys = content(&client, "app/").await;
+    keys.retain(|(_, value)| value != "old");
+    assert_eq!(keys, [("app/0500".to_owned(), "newest".to_owned())]);
 }

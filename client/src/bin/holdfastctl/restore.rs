@@ -32,6 +32,9 @@ pub(crate) struct RestoreArgs {
     /// revision N, or a time: 14:31, 14:31:05, 2025-06-30 14:31, 2025-06-30T14:31:05Z
     #[arg(long, value_name = "TARGET", num_args = 1..=3, required = true)]
     to: Vec<String>,
+    /// Read the target, which may be `latest`, from the archive of an earlier cluster; see `holdfast restore --list`
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
     /// Show the differences with their values, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -53,6 +56,7 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
     let restore = PrefixRestore {
         prefix: args::bytes(args.prefix).into(),
         target,
+        timeline: args.timeline,
         deletes_newer: args.delete_newer,
         drops_lost_leases: args.without_lease,
         is_dry_run: args.dry_run,
@@ -62,6 +66,10 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
     let (mut line, mut printed) = (ProgressLine::new(), Ok(()));
     let restoring = session.client.restore_prefix(&restore, |event| match event {
         RestoreEvent::Progress(progress) => line.show(progress),
+        RestoreEvent::Warning(warning) => {
+            line.clear();
+            warn(&format!("Warning: {warning}"));
+        }
         RestoreEvent::Comparing { .. } if args.dry_run => {}
         // Now, because the command may be interrupted.
         RestoreEvent::Comparing { revision } => {
@@ -85,6 +93,12 @@ pub(crate) async fn restore(session: &Session, args: RestoreArgs) -> Result<(), 
     });
     let summary = restoring.await;
     drop(line);
+    if summary.is_err() && !args.dry_run && totals.restored + totals.deleted > 0 {
+        warn(&format!(
+            "THE PREFIX IS RESTORED IN PART: {} keys restored, {} deleted.",
+            totals.restored, totals.deleted
+        ));
+    }
     totals.summary = summary?;
     if !args.dry_run {
         let RestoreTotals { restored, deleted, .. } = totals;

@@ -73,25 +73,38 @@ impl Archiver {
         progress: &Progress,
         send: impl Fn(ArchivedKeys) -> F,
     ) -> Result<ArchivedKeys, ArchiveError> {
-        let archive = self.archive()?;
-        let catalog = self.inspect(&archive, progress).await?.catalog;
-        let (target, ReadArchivedKeysRequest { key, range_end, .. }) = (request.target.unwrap_or_default(), request);
-        let workspace = self.new_workspace();
+        let ReadArchivedKeysRequest { target, key, range_end, timeline } = request;
+        let (target, workspace) = (target.unwrap_or_default(), self.new_workspace());
+        progress.begin("listing the archive", 0);
+        let all = Archive::timelines(&self.inner.deps.store).await?;
+        let archive = if timeline.is_empty() {
+            // The target may be a moment ago. If the upload fails, the restore shows what is missing.
+            let _not_yet = self.flush().await;
+            self.archive()?.passing_unreadable()
+        } else if all.contains(&timeline) {
+            Archive::new(Arc::clone(&self.inner.deps.store), &timeline).passing_unreadable()
+        } else {
+            return Err(ArchiveError::Local(format!(
+                "no timeline {timeline} in the archive: it has {}",
+                all.join(", ")
+            )));
+        };
+        let catalog = archive.catalog().await?;
         finish(&workspace, async {
             let restored = match archive.restore_keys(&catalog, target, &workspace, progress).await {
-                Err(ArchiveError::NotCovered { target, detail }) => {
-                    let has_others = Archive::timelines(&self.inner.deps.store).await.is_ok_and(|all| all.len() > 1);
-                    let others =
-                        if has_others { "; `holdfast restore --list` shows other clusters at this URL" } else { "" };
+                Err(ArchiveError::NotCovered { target, detail }) if all.len() > 1 => {
+                    let others = "; for an earlier cluster, add the --timeline that `holdfast restore --list` shows";
                     return Err(ArchiveError::NotCovered { target, detail: detail + others });
                 }
                 restored => restored?,
             };
             progress.begin("reading keys", 0);
+            let (range, warnings) = (RangeRequest { key, range_end, ..RangeRequest::default() }, &restored.warnings);
+            let about = ArchivedKeys { timeline, warnings: warnings.clone(), ..ArchivedKeys::default() };
             let sent = match restored.is_complete {
-                true => send_keys(&restored, RangeRequest { key, range_end, ..RangeRequest::default() }, send).await,
+                true => send_keys(&restored, range, about, send).await,
                 false => {
-                    let detail = format!("the last provable point is {}", restored.point());
+                    let detail = format!("{}; use --to 'revision {}'", warnings.join("; "), restored.revision);
                     Err(ArchiveError::NotCovered { target, detail })
                 }
             };
@@ -101,9 +114,11 @@ impl Archiver {
     }
 }
 
+/// Each message has the fields of `about`.
 async fn send_keys<F: Future<Output = bool>>(
     restored: &Restored,
     request: RangeRequest,
+    about: ArchivedKeys,
     send: impl Fn(ArchivedKeys) -> F,
 ) -> Result<ArchivedKeys, ArchiveError> {
     let mut chunks = RangeChunks::new(request);
@@ -115,7 +130,8 @@ async fn send_keys<F: Future<Output = bool>>(
         });
         let (rest, chunk) = reading.await?;
         let chunk = chunk?;
-        let keys = ArchivedKeys { revision: restored.revision.0, more: chunk.header.is_none(), kvs: chunk.kvs };
+        let (revision, more) = (restored.revision.0, chunk.header.is_none());
+        let keys = ArchivedKeys { revision, more, kvs: chunk.kvs, ..about.clone() };
         if !keys.more {
             return Ok(keys);
         }
