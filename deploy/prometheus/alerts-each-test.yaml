@@ -38,7 +38,7 @@ tests:
       - { series: 'up{job="holdfast", instance="n3"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastNoQuorum"}', value: 1 }, { labels: '{alertname="HoldfastMemberDown"}', value: 2 }]
   - name: HoldfastNoSpareVoter
     interval: 1m
@@ -54,7 +54,7 @@ tests:
       - { series: 'up{job="holdfast", instance="n3"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastNoSpareVoter"}', value: 1 }, { labels: '{alertname="HoldfastMemberDown"}', value: 1 }]
   - name: HoldfastMemberDown
     interval: 1m
@@ -64,7 +64,7 @@ tests:
       - { series: 'up{job="holdfast", instance="n2"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastMemberDown"}', value: 1 }]
   - name: HoldfastNoLeader
     interval: 1m
@@ -73,7 +73,7 @@ tests:
       - { series: 'etcd_server_has_leader{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastNoLeader"}', value: 1 }]
   - name: HoldfastErrorBudgetBurnsFast
     interval: 1m
@@ -122,7 +122,7 @@ tests:
       - { series: 'etcd_server_leader_changes_seen_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastLeaderFlapping"}', value: 1 }]
   - name: HoldfastSlowFsync
     interval: 1m
@@ -133,7 +133,7 @@ tests:
       - { series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="holdfast", instance="n1", le="+Inf"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastSlowFsync"}', value: 1 }]
   - name: HoldfastDiskStalled
     interval: 1m
@@ -142,7 +142,7 @@ tests:
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="disk-stalled"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastDiskStalled"}', value: 1 }]
   - name: HoldfastReadStalled
     interval: 1m
@@ -173,7 +173,7 @@ tests:
       - { series: 'etcd_server_quota_backend_bytes{job="holdfast", instance="n1"}', values: "100x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastQuotaNearlyFull"}', value: 1 }]
   - name: HoldfastNoSpace
     interval: 1m
@@ -182,7 +182,7 @@ tests:
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="no-space"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastNoSpace"}', value: 1 }]
   - name: HoldfastDiskShort
     interval: 1m
@@ -191,7 +191,7 @@ tests:
       - { series: 'holdfast_disk_missing_bytes{job="holdfast", instance="n1"}', values: "9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastDiskShort"}', value: 1 }]
   - name: HoldfastDiskFull
     interval: 1m
@@ -200,7 +200,7 @@ tests:
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="disk-full"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastDiskFull"}', value: 1 }]
   - name: HoldfastWalCorrupt
     interval: 1m
@@ -209,7 +209,7 @@ tests:
       - { series: 'holdfast_wal_corrupt_entries{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastWalCorrupt"}', value: 1 }]
   - name: HoldfastStateCorrupt
     interval: 1m
@@ -218,7 +218,7 @@ tests:
       - { series: 'holdfast_node_state{job="holdfast", instance="n1", state="state-corrupt"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastStateCorrupt"}', value: 1 }]
   - name: HoldfastDamageRepaired
     interval: 1m
@@ -228,7 +228,7 @@ tests:
       - { series: 'holdfast_repaired_entries_total{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastDamageRepaired"}', value: 1 }]
   - name: HoldfastStateNotVerified
     interval: 1m
@@ -270,7 +270,7 @@ tests:
       - { series: 'holdfast_voters{job="holdfast", instance="n1"}', values: "3x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastQuorumCriticalZone"}', value: 1 }]
   - name: HoldfastReadsFail
     interval: 1m
@@ -280,7 +280,7 @@ tests:
       - { series: 'etcd_server_has_leader{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastReadsFail"}', value: 1 }]
   - name: HoldfastMemberLags
     interval: 1m
@@ -291,7 +291,7 @@ tests:
       - { series: 'etcd_server_proposals_applied_total{job="holdfast", instance="n2"}', values: "9000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastMemberLags"}', value: 1 }]
   - name: HoldfastCertificateExpires
     interval: 1m
@@ -300,7 +300,7 @@ tests:
       - { series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="holdfast", instance="n1"}', values: "90000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastCertificateExpires"}', value: 1 }]
   - name: HoldfastCertificateExpired
     interval: 1m
@@ -309,7 +309,7 @@ tests:
       - { series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="holdfast", instance="n1"}', values: "60x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastCertificateExpired"}', value: 1 }, { labels: '{alertname="HoldfastCertificateExpires"}', value: 1 }]
   - name: HoldfastCertificateBroken
     interval: 1m
@@ -318,7 +318,7 @@ tests:
       - { series: 'holdfast_tls_reload_failures_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastCertificateBroken"}', value: 1 }]
   - name: HoldfastLogLinesLost
     interval: 1m
@@ -327,7 +327,7 @@ tests:
       - { series: 'holdfast_log_lines_lost_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastLogLinesLost"}', value: 1 }]
   - name: HoldfastClientsRejected
     interval: 1m
@@ -336,7 +336,7 @@ tests:
       - { series: 'holdfast_connections_closed_total{job="holdfast", instance="n1", reason="rejected"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastClientsRejected"}', value: 1 }]
   - name: HoldfastAcceptFails
     interval: 1m
@@ -345,7 +345,7 @@ tests:
       - { series: 'holdfast_accept_failures_total{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastAcceptFails"}', value: 1 }]
   - name: HoldfastRestarts
     interval: 1m
@@ -354,7 +354,7 @@ tests:
       - { series: 'process_start_time_seconds{job="holdfast", instance="n1"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastRestarts"}', value: 1 }]
   - name: HoldfastArchiveLags
     interval: 1m
@@ -363,7 +363,7 @@ tests:
       - { series: 'holdfast_archive_lag_seconds{job="holdfast", instance="n1"}', values: "60x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastArchiveLags"}', value: 1 }]
   - name: HoldfastArchiveStopped
     interval: 1m
@@ -372,7 +372,7 @@ tests:
       - { series: 'holdfast_archive_lag_seconds{job="holdfast", instance="n1"}', values: "900x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastArchiveStopped"}', value: 1 }, { labels: '{alertname="HoldfastArchiveLags"}', value: 1 }]
   - name: HoldfastArchiveGap
     interval: 1m
@@ -390,7 +390,7 @@ tests:
       - { series: 'holdfast_archive_restorable{job="holdfast", instance="n1"}', values: "0x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastArchiveNotRestorable"}', value: 1 }]
   - name: HoldfastArchiveMaintenanceFails
     interval: 1m
@@ -408,7 +408,7 @@ tests:
       - { series: 'holdfast_archive_drill_failed{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastDrillFailed"}', value: 1 }]
   - name: HoldfastDrillOverdue
     interval: 1m
@@ -426,7 +426,7 @@ tests:
       - { series: 'holdfast_requests_rejected_total{job="holdfast", instance="n1", priority="p1", reason="overload"}', values: "0+9x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastOverloaded"}', value: 1 }]
   - name: HoldfastSwitchOff
     interval: 1m
@@ -444,7 +444,7 @@ tests:
       - { series: 'holdfast_storage_limit_usage_ratio{job="holdfast", instance="n1"}', values: "0.95x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastTenantNearlyFull"}', value: 1 }]
   - name: HoldfastIdempotencyRecordsFull
     interval: 1m
@@ -454,5 +454,5 @@ tests:
       - { series: 'holdfast_idempotency_record_max_bytes{job="holdfast", instance="n1"}', values: "100x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
-        eval_time: 90m
+        eval_time: 20m
         exp_samples: [{ labels: '{alertname="HoldfastIdempotencyRecordsFull"}', value: 1 }]
