@@ -98,6 +98,11 @@ impl Archive {
         if !manifest.files.iter().all(is_plain) {
             return Err(ArchiveError::damaged(key, "invalid file name"));
         }
+        // The lengths of chunks are offsets in the restored files, and are added up.
+        let is_possible = |chunk: &Chunk| chunk.bytes <= CHUNK_BYTES && chunk.stored_bytes <= 2 * CHUNK_BYTES;
+        if !manifest.files.iter().flat_map(|file| &file.chunks).all(is_possible) {
+            return Err(ArchiveError::damaged(key, "invalid chunk length"));
+        }
         Ok(Base { info, manifest })
     }
 

@@ -30,6 +30,8 @@ pub(super) const PROBES: &str = "doctor";
 
 /// Larger than a segment with the largest entry.
 pub(super) const OBJECT_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// One byte of a block stands for at most this many, so a small object cannot claim much memory.
+const LZ4_RATIO_MAX: usize = 255;
 const MAGIC: &[u8; 8] = b"HFARCH01";
 
 /// For an object of several megabytes on a slow link.
@@ -97,7 +99,8 @@ pub(super) fn decode(key: &str, stored: &[u8]) -> Result<Bytes, ArchiveError> {
     let framed = checked.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
     let (length, block) = framed.ok_or_else(|| damaged("unknown format; use the version that wrote it"))?;
     let length = u32::from_le_bytes(*length) as usize;
-    let content = (length <= OBJECT_BYTES_MAX).then(|| lz4_flex::decompress(block, length).ok()).flatten();
+    let length_max = OBJECT_BYTES_MAX.min(block.len().saturating_mul(LZ4_RATIO_MAX));
+    let content = (length <= length_max).then(|| lz4_flex::decompress(block, length).ok()).flatten();
     let content = content.ok_or_else(|| damaged("invalid compression"))?;
     if !key.ends_with(&hex(&sha256(&content))) {
         return Err(damaged("content does not match the digest in the name"));

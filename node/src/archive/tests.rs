@@ -478,3 +478,13 @@ async fn revision_has_no_later_command_of_its_entry() {
     let has_lease = |id| crate::lease::granted(&*restored.engine.view(), LeaseId(id)).unwrap().is_some();
     assert_eq!([8, 9].map(has_lease), [true, false]);
 }
+
+#[tokio::test]
+async fn manifest_with_an_impossible_chunk_is_damage() {
+    let Cluster { archive, base, .. } = Cluster::new(TIMELINE, 1, 0).await;
+    let Base { info, mut manifest } = archive.get_base(&base.unwrap().key).await.unwrap();
+    manifest.files[0].chunks[0].bytes = u64::MAX;
+    let forged = archive.put_message(objects::BASES, &[info.index, info.created_unix_ms], manifest).await.unwrap();
+    let error = archive.get_base(&forged).await.unwrap_err().to_string();
+    assert!(error.contains("invalid chunk length"), "{error}");
+}

@@ -21,6 +21,8 @@ use crate::types::{LeaseId, Revision};
 /// Unit of database sizes.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: usize = 32;
+/// Of revisions and versions, which writes increment. No store gets near it.
+const COUNTER_MAX: i64 = i64::MAX / 2;
 const READ_BYTES: usize = 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,8 +148,7 @@ impl SnapshotReader {
             match key {
                 b"authEnabled" => state.is_enabled = value == [1],
                 b"authRevision" => {
-                    let revision = value.try_into().map_err(|_| self.bad_entry("auth", key))?;
-                    state.revision = u64::from_be_bytes(revision).max(1);
+                    state.revision = decode_counter(value).ok_or_else(|| self.bad_entry("auth", key))?.max(1);
                 }
                 _ => {}
             }
@@ -265,13 +266,18 @@ fn decode_revision(key: &[u8]) -> Option<(EventRevision, EventKind)> {
         [b't'] => EventKind::Delete,
         _ => return None,
     };
-    let main = i64::try_from(u64::from_be_bytes(*main)).ok()?;
-    Some((EventRevision { main: Revision(main), sub: u64::from_be_bytes(*sub) }, kind))
+    let (main, sub) = (decode_counter(main)?, decode_counter(sub)?);
+    Some((EventRevision { main: Revision(main.cast_signed()), sub }, kind))
+}
+
+fn decode_counter(bytes: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(bytes.try_into().ok()?)).filter(|counter| *counter <= COUNTER_MAX.cast_unsigned())
 }
 
 fn decode_event(key: &[u8], value: &[u8]) -> Option<SnapshotEvent> {
     let (rev, kind) = decode_revision(key)?;
-    Some(SnapshotEvent { rev, kind, kv: mvccpb::KeyValue::decode(value).ok()? })
+    let kv = mvccpb::KeyValue::decode(value).ok().filter(|kv| (0..=COUNTER_MAX).contains(&kv.version))?;
+    Some(SnapshotEvent { rev, kind, kv })
 }
 
 /// CRC-32C (Castagnoli).

@@ -207,3 +207,12 @@ fn checksum_is_crc32c() {
     crc.add(b"56789");
     assert_eq!(crc.finish(), 0xE306_9283);
 }
+
+#[test]
+fn counters_that_a_write_would_overflow_are_rejected() {
+    let is_read = |main: i64, version| {
+        let key = [&main.to_be_bytes()[..], b"_", &[0; 8]].concat();
+        decode_event(&key, &mvccpb::KeyValue { version, ..Default::default() }.encode_to_vec()).is_some()
+    };
+    assert_eq!([is_read(1 << 50, 1 << 50), is_read(i64::MAX, 1), is_read(2, i64::MAX)], [true, false, false]);
+}
