@@ -24,6 +24,7 @@ PAGES = ["README.md", *(f"docs/{page.name}" for page in sorted((ROOT / "docs").g
 RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint|make)")
 # These are stopped after some seconds.
 ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl (watch|make-mirror)|holdfastctl probe$")
+TLS_OPTION = r" --(?:cacert|cert|key) (\S+)"
 # Commands that end with another code than 0 here, and why.
 EXIT_CODES = {
     "holdfastctl audit": (1, "the first one begins after ten minutes"),
@@ -96,8 +97,9 @@ class Cluster:
         return f"{json.loads(added)['member']['ID']:x}"
 
     def stopped_copy(self):
-        self.restart(2, lambda: shutil.copytree(self.folder / "n3.holdfast", self.folder / "copy"))
-        return "copy"
+        copy = Path(tempfile.mkdtemp(dir=self.folder)) / "copy"
+        self.restart(2, lambda: shutil.copytree(self.folder / "n3.holdfast", copy))
+        return copy
 
     def restart(self, number, meanwhile=lambda: None):
         self.members[number].terminate()
@@ -117,7 +119,6 @@ class Cluster:
             r"--listen-client-urls http://0.0.0.0:2379(.*) --listen-peer-urls \S+": own,
             r"\$peers": ",".join(f"n{n}=http://n{n}.example.internal:2380" for n in (1, 2, 3)),
             r" \.\.\.$": " get app/key",
-            # This cluster has no TLS, so certificates are only read.
             r"--endpoints https://\S+": "",
             r"^curl": "curl --silent --fail --noproxy '*'",
             r"http://<client address>|<one member>": self.urls[0],
@@ -126,6 +127,7 @@ class Cluster:
             r"--endpoints=<etcd> <holdfast>": f"--prefix app/ --dest-prefix copy/ {self.urls[1]}",
             r"(http://<new address>:2380|<url>)": free_url,
             r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
+            r"(?<=rescue.db --data-dir )\S+": lambda: str(self.stopped_copy()),
             r"/var/lib/\S+|/tmp/trial": new_directory,
             r"<(data |log )?directory[^>]*>": "n1.holdfast",
             r"<id>": lambda: self.member_id(command),
@@ -142,6 +144,9 @@ class Cluster:
             if re.search(pattern, command):
                 text = new() if callable(new) else new
                 command = re.sub(pattern, lambda _: text, command)
+        # This cluster has no TLS, so the certificates only have to exist.
+        if command.startswith("holdfastctl") and (files := re.findall(TLS_OPTION, command)):
+            return f"ls {' '.join(files)} && {re.sub(TLS_OPTION, '', command)}"
         return command
 
     def run(self, command):
