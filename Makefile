@@ -4,8 +4,9 @@
 #   PROFILE=dev|release  build profile of `demo`; dev shares its build with `test`
 #   SEEDS=50             `sim`: number of seeds, starting at SEED
 #   SEED=1               `sim`: the first seed; without SEEDS, the only one
-#   TEST=                `sim`: only tests whose name contains this; SKIP= leaves tests out
-#   MUTANT=              `mutants`: only these planted bugs, separated by commas; without it, updates docs/TESTING.md
+#   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
+#   MUTANT=              `mutants`: only these planted bugs, separated by commas
+#   RECORD=1             `sim`, `jepsen`, `corruption`, `mutants`: record the run in jepsen-style-tests/ledger
 #   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=kubernetes runs
 #                        only the load of a Kubernetes control plane
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
@@ -21,18 +22,16 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help deps nextest demo test check fix sim sim-new-seeds mutants jepsen failover differential bench
-.PHONY: fuzz pgo dist install-test manifests console console-test docs
-.PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver
+.PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
+.PHONY: fuzz pgo dist install-test manifests console console-test docs site
+.PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver reference
 
 PROFILE ?= dev
 BENCH ?=
 bins := target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
-
-# nextest kills hanging tests (.config/nextest.toml); without it there is one timeout for the whole run. Evaluated when
-# the tests start, after the target `nextest` has installed it.
-run_tests = $(if $(shell cargo nextest --version 2>/dev/null),cargo nextest run --profile ci,$(cargo_test))
-cargo_test := timeout --kill-after=10s 60m cargo test --no-fail-fast
+# With --workspace and the smallest example, so that dependencies get the features that they have in the tests.
+# Otherwise `make test` would compile tokio, and all that uses it, a second time.
+programs := --workspace --bin holdfast --bin holdfastctl $(if $(filter dev,$(PROFILE)),--example put_get)
 
 # Simulator builds have their own target folder, so that both builds stay cached. Slightly optimized, because a seed
 # takes seconds of CPU otherwise, and with debug assertions, because they find bugs.
@@ -42,6 +41,10 @@ sim_profile += --config profile.dev.package.validit.debug-assertions=true
 SEEDS ?= $(if $(filter command line environment,$(origin SEED)),1,50)
 SEED ?= 1
 
+# `$(call record,SETTINGS) command` runs the command. With RECORD=1 it also appends the result to the ledger.
+ledger := jepsen-style-tests/ledger
+record = $(if $(RECORD),$(ledger)/record.sh $@ "$(strip $(1))") env
+
 help: ## list all commands
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /  make \1\t/' | expand -t 22
 	@sed -n 's/^#   /    /p' Makefile
@@ -49,36 +52,32 @@ help: ## list all commands
 deps: ## install missing packages on Debian, or print them
 	@.ci/deps
 
-nextest: deps
-	@.ci/deps --nextest
+test-deps:
+	@.ci/deps --test
 
 demo: deps ## start three nodes in three zones, kill the leader, check that no write is lost
-	cargo build --profile $(PROFILE) --workspace --bins
+	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo.sh
 
 demo-restore: deps ## delete a prefix by mistake and bring it back; then lose the cluster and restore it
-	cargo build --profile $(PROFILE) --workspace --bins
+	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-restore.sh
 
-test: nextest ## all tests: unit, tidy, processes, documentation, simulation
-	@# With --tests, so that dependencies get the features of the tests, and are compiled once.
-	cargo build --workspace --bins --tests
-	@# Tests of processes mostly wait, so the simulator is built meanwhile. Its run below reports the errors of that.
-	$(sim_env) nice -n 19 $(sim_cargo) --test sim --no-run >target/sim-build.log 2>&1 & \
-	    trap 'kill $$(jobs -p) 2>/dev/null || true' EXIT; $(run_tests) --workspace; cargo test --workspace --doc; wait
-	$(MAKE) --no-print-directory sim TEST=campaigns
-	@# Scenarios vary less between seeds, and CI has one hour. Each runs on one core, so they run side by side.
-	$(MAKE) --no-print-directory sim SKIP=campaigns SEEDS=2 sim_output=
-	@# New seeds may find old bugs too, so their failures are only reported, with the command to replay them.
-	@$(MAKE) --no-print-directory sim-new-seeds || echo "A FRESH SEED FOUND SOMETHING: replay it as printed above, and give it a row in docs/TESTING.md"
+test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
+	@.ci/test short $(TEST)
 
-check: deps ## formatting, lints, tidy rules and links in comments, required before the tests
+test-long: test-deps ## all other tests: processes under faults, scenarios and more seeds of the simulator
+	@.ci/test long
+
+check: ## formatting, lints, tidy rules, links in comments, licenses
+	@.ci/deps --check
 	cargo fmt --all --check
+	shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* $(ledger)/*.sh .ci/* .cargo/cxx
+	@# Not the advisories, which need the internet: `cargo deny check advisories`.
+	cargo deny --log-level error check bans licenses sources
 	cargo clippy --workspace --all-targets -- -D warnings
-	cargo test --workspace --test tidy
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
-	@if cargo deny --version >/dev/null 2>&1; then cargo deny check; else echo "skipped: cargo-deny is not installed"; fi
-	@if command -v shellcheck >/dev/null; then shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* .ci/* .cargo/cxx; else echo "skipped: shellcheck is not installed"; fi
+	cargo test --workspace --test tidy
 
 fix: deps ## fix formatting and lints automatically
 	cargo fmt --all
@@ -86,24 +85,24 @@ fix: deps ## fix formatting and lints automatically
 	cargo fmt --all
 
 # Seeds run in parallel; tests run one after another and print their output. The feature alone plants no bug.
-sim_cargo := timeout --kill-after=10s 60m cargo test $(sim_profile) -p holdfast-jepsen --features mutants
-sim_test := $(sim_env) $(sim_cargo)
+sim_test := $(sim_env) timeout --kill-after=10s 60m cargo test $(sim_profile) -p holdfast-jepsen --features mutants
 sim_output := --nocapture --test-threads=1
 
 sim: deps ## run the simulation tests with SEEDS=50 seeds, or only SEED=1234
-	HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
+	$(call record,SEED=$(SEED) SEEDS=$(SEEDS) $(TEST:%=TEST=%) $(SKIP:%=SKIP=%)) \
+	    HOLDFAST_SIM_SEED=$(SEED) HOLDFAST_SIM_SEEDS=$(SEEDS) $(sim_test) --test sim $(TEST) -- \
 	    $(if $(SKIP),--skip $(SKIP)) $(sim_output)
 
-sim-new-seeds: deps ## run the simulation campaigns with 20 new seeds
-	@$(MAKE) --no-print-directory sim TEST=campaigns SEED=$$(date +%s) SEEDS=20
+sim-build: deps
+	$(sim_test) --test sim --no-run
 
 model: deps ## check the repair of the Raft log in millions of states, with a model checker
 	cargo test -p holdfast-node --test log_repair -- --include-ignored --nocapture --test-threads=1
 
 mutants: deps ## check that the simulator finds each planted bug: all, or MUTANT=name
-	HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) \
-	    HOLDFAST_MUTANTS_WRITE=$(if $(MUTANT),,$(CURDIR)/docs/TESTING.md) \
-	    $(sim_test) --test mutants every_mutant -- --ignored --nocapture
+	$(call record,SEED=$(SEED) $(MUTANT:%=MUTANT=%)) HOLDFAST_MUTANT=$(MUTANT) HOLDFAST_SIM_SEED=$(SEED) \
+	    HOLDFAST_MUTANTS_WRITE=$(if $(MUTANT),,$(if $(RECORD),$(CURDIR)/$(ledger)/mutants.md)) \
+	    $(sim_test) --test sim every_mutant -- --ignored --nocapture
 
 # Without a sanitizer, because that needs a nightly compiler, and the decoders have no unsafe code. The profile is that of
 # the tests, with its overflow checks, but optimized.
@@ -121,14 +120,15 @@ fuzz: deps ## fuzz requests, connections and files, each target for MINUTES=20
 # Reports, timelines and logs are kept in target/jepsen.
 jepsen: deps ## test real processes under random faults for MINUTES=5, and check each history
 	cargo build --workspace --bins
-	$(bins)/jepsen run --minutes $(or $(MINUTES),5) \
+	$(call record,MINUTES=$(or $(MINUTES),5) $(JEPSEN)) $(bins)/jepsen run --minutes $(or $(MINUTES),5) \
 	    $(if $(filter command line environment,$(origin SEED)),--seed $(SEED)) $(JEPSEN)
 
 # Results are added to target/corruption.jsonl.
-corruption: deps ## damage files of real members for MINUTES=5, check that they recover, into docs/TESTING.md
+corruption: deps ## damage files of real members for MINUTES=5, check that they recover
 	cargo build --profile $(PROFILE) --workspace --bins
-	$(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl \
-	    --write docs/TESTING.md $(JEPSEN)
+	$(call record,SEED=$(SEED) MINUTES=$(or $(MINUTES),5) $(JEPSEN)) \
+	    $(bins)/jepsen corruption --minutes $(or $(MINUTES),5) --seed $(SEED) --record target/corruption.jsonl \
+	    $(if $(RECORD),--write $(ledger)/corruption.md) $(JEPSEN)
 
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
 	cargo build --release --workspace --bins
@@ -141,8 +141,8 @@ clientv3: deps peers ## test with etcd's Go client, on the newest etcd and on Ho
 	cargo build --workspace --bins
 	@HOLDFAST_BIN=$(bins)/holdfast deploy/compat/run.sh clientv3
 
-examples: deps ## run the Python and TypeScript examples; `test` runs those in Rust
-	cargo build --workspace --bins
+examples: deps ## run the examples in Rust, Go, Python and TypeScript
+	cargo build --workspace --bins --examples
 	@BIN=$(bins) deploy/compat/examples.sh
 
 pgo: deps ## build a faster server with profile-guided optimization, into target/pgo
@@ -151,16 +151,21 @@ pgo: deps ## build a faster server with profile-guided optimization, into target
 dist: deps ## build static binaries, a tarball and a Debian package into target/dist
 	deploy/dist.sh
 
-install-test: ## follow docs/INSTALL.md with the package of `dist`, on three containers; needs root
+install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
 	deploy/compat/install.sh
 
 manifests: deps ## apply deploy/kubernetes to a real API server; skipped without kube-apiserver
 	cargo build --workspace --bins
 	@BIN=$(bins) deploy/compat/manifests.sh
 
-docs: deps ## run the commands of README.md and docs/ against a cluster
-	cargo build --workspace --bins
+docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
 	BIN=$(bins) deploy/compat/docs.py
+
+reference: test-deps ## rewrite the pages of docs/reference that are generated from the code
+	@UPDATE_GOLDEN=1 .ci/test short reference_page
+
+site: ## build the documents into target/site, and check their links; needs mdBook
+	@deploy/site.py
 
 # The result is committed, so that a build of the server needs no Node.js.
 console: ## build the console from node/console/src; needs Node.js
@@ -176,17 +181,20 @@ semver: ## check that the API of the client and proto crates is compatible with 
 	cargo semver-checks -p holdfast-proto -p holdfast-client --all-features \
 	    --baseline-rev $(or $(BASELINE),$$(git describe --tags --abbrev=0 2>/dev/null || echo 409940a))
 
-failover: deps peers ## measure how long writes fail after a leader failure, into docs/BENCHMARKS.md
+failover: deps peers ## measure how long writes fail after a leader failure, into jepsen-style-tests/ledger/bench.md
 	cargo build --release --workspace --bins
-	target/release/jepsen failover --write docs/BENCHMARKS.md --plot docs/failover.svg $(JEPSEN)
+	target/release/jepsen failover --write $(ledger)/bench.md --plot docs/reference/failover.svg $(JEPSEN)
 
 # In memory, because every put would wait for the disk.
 differential: deps peers ## compare the answers of etcd and Holdfast to N=100000 random requests
 	cargo build --workspace --bins
 	TMPDIR=$$(test -w /dev/shm && echo /dev/shm || echo "$${TMPDIR:-/tmp}") \
 	    $(bins)/differential --seed $(SEED) --requests $(or $(N),100000)
+	@# The table of methods and callers lists etcd's differences, and must hold on etcd 3.7 too.
+	[ ! -x target/peers/etcd ] || HOLDFAST_JEPSEN_SERVER=etcd HOLDFAST_ETCD_BIN=$(CURDIR)/target/peers/etcd \
+	    cargo test --workspace --test process access_table_holds
 
-bench: deps peers ## benchmark this build, and etcd if installed, into docs/BENCHMARKS.md
+bench: deps peers ## benchmark this build, and etcd if installed, into jepsen-style-tests/ledger/bench.md
 	cargo build --release --workspace --bins
 	target/release/bench $(if $(BENCH),$(BENCH),--write)
 	$(if $(BENCH),,target/release/bench kubernetes --write)

@@ -72,6 +72,10 @@ need_ca() {
 
 case $command in
 ca)
+    [ ! -f ca-key.pem ] || {
+        echo "$folder has an authority already: use it, or choose another folder" >&2
+        exit 1
+    }
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca-key.pem -out ca.pem -sha256 \
         -days "$days" -subj "/CN=Holdfast trial authority" \
         -addext "basicConstraints = critical, CA:true" -addext "keyUsage = critical, keyCertSign, cRLSign" 2>/dev/null

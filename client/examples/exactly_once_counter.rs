@@ -5,6 +5,7 @@
 //! cargo run -p holdfast-client --example exactly_once_counter -- 127.0.0.1:2379
 //! ```
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_client::{Client, Options};
@@ -21,11 +22,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The client gives each write a key of its own, so that its retries after a lost response count once.
     client.put(COUNTER, "").await?;
 
+    let mut numbers = BTreeMap::new();
     // A key from the application also covers repetitions by the application, even by another process.
     for event in ["order-17", "order-18", "order-17", "order-19", "order-18"] {
         let response = client.with_idempotency_key(event, KEY_TTL).put(COUNTER, "").prev_kv().await?;
         // A repetition gets the response of the first execution.
-        println!("{event} is number {}", response.prev_kv.map_or(0, |kv| kv.version) + 1);
+        let number = response.prev_kv.map_or(0, |kv| kv.version) + 1;
+        println!("{event} is number {number}");
+        assert_eq!(*numbers.entry(event).or_insert(number), number, "{event} was counted twice");
     }
 
     println!("counted {}", client.get(COUNTER).await?.kvs.first().map_or(0, |kv| kv.version));

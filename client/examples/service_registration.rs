@@ -34,6 +34,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Deletes the key now instead of after the TTL.
     client.lease_revoke(lease.id).await?;
-    println!("{} instances after the shutdown", client.get("services/web/").prefix().count_only().await?.count);
+    let count = client.get("services/web/").prefix().count_only().await?.count;
+    println!("{count} instances after the shutdown");
+    assert_eq!(count, 0, "the key has outlived its lease");
     Ok(())
 }

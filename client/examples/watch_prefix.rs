@@ -41,5 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     println!("local copy: {copy:?}");
+    let stored = client.get("config/").prefix().await?.kvs;
+    assert!(stored.into_iter().map(|kv| (kv.key, kv.value)).eq(copy), "the copy differs from the cluster");
     Ok(())
 }

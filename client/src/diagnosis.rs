@@ -33,7 +33,7 @@ const CAUSES: [[&str; 4]; 16] = [
     ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
     ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
     ["certificate", "its certificate is not trusted", "holdfastctl status --cacert <file>", TLS],
-    ["lookup", "name lookup failed", "getent hosts <host>", "docs/OPERATIONS.md#name-lookup-failed"],
+    ["lookup", "name lookup failed", "getent hosts <host>", "docs/runbooks/name-lookup-failed.md"],
     [
         NO_LOGIN,
         "it runs, but the login did not finish, as in an election or while a new leader waits for a lagging voter",
@@ -43,7 +43,7 @@ const CAUSES: [[&str; 4]; 16] = [
     [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
     [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
     [REPLAYING, "it has restarted, and applies its log", "holdfastctl endpoint status", LAGGING],
-    ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/OPERATIONS.md#not-ready"],
+    ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/runbooks/not-ready.md"],
     ["no response", SILENT, "systemctl status holdfast", MEMBER_DOWN],
     ["time", SILENT, "systemctl status holdfast", MEMBER_DOWN],
 ];
@@ -56,16 +56,16 @@ const REPLAYING: &str = "this member is replaying";
 const CUT_OFF: [&str; 3] = [
     "it answers this client, but not its peers",
     "journalctl -u holdfast | grep 'peer '",
-    "docs/OPERATIONS.md#peer-unreachable",
+    "docs/runbooks/peer-unreachable.md",
 ];
-const DISK_FULL: &str = "docs/OPERATIONS.md#disk-full";
-const STATE_CORRUPT: &str = "docs/OPERATIONS.md#state-corrupt";
-const LAGGING: &str = "docs/OPERATIONS.md#member-lagging";
-const MEMBER_DOWN: &str = "docs/OPERATIONS.md#member-down";
-const STATUS: &str = "docs/OPERATIONS.md#status-commands";
-const REJOIN: &str = "docs/OPERATIONS.md#automatic-rejoin";
-const RENEWAL: &str = "docs/OPERATIONS.md#renewing-certificates";
-const TLS: &str = "docs/OPERATIONS.md#tls-errors";
+const DISK_FULL: &str = "docs/runbooks/disk-full.md";
+const STATE_CORRUPT: &str = "docs/runbooks/state-corrupt.md";
+const LAGGING: &str = "docs/runbooks/member-lagging.md";
+const MEMBER_DOWN: &str = "docs/runbooks/member-down.md";
+const STATUS: &str = "docs/operate/status.md#status-commands";
+const REJOIN: &str = "docs/runbooks/automatic-rejoin.md";
+const RENEWAL: &str = "docs/operate/tls.md#renewing-certificates";
+const TLS: &str = "docs/runbooks/tls-errors.md";
 
 /// The result of [`Client::diagnose`].
 #[derive(Clone, Debug)]
@@ -185,7 +185,7 @@ impl Replies {
         let problem = |text| Problem {
             text,
             command: "holdfastctl endpoint status".to_owned(),
-            doc: "docs/OPERATIONS.md#replacing-a-member".to_owned(),
+            doc: "docs/operate/members.md#replacing-a-member".to_owned(),
             ..Problem::default()
         };
         foreign.into_iter().chain(removed(topology, &self.answers)).map(problem).collect()

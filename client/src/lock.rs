@@ -10,7 +10,7 @@ use holdfast_proto::etcdserverpb::ResponseHeader;
 ///
 /// The lock is exclusive unless this process is paused for longer than the session lasts. Such a pause cannot be
 /// prevented or noticed in time. So write through [`guarded`](Lock::guarded), or pass [`token`](Lock::token) to the
-/// resource that the lock protects; see docs/LOCKS.md.
+/// resource that the lock protects; see docs/start/locks.md.
 #[derive(Debug)]
 #[must_use = "the lock is given up when this is dropped"]
 pub struct Lock {

@@ -1,4 +1,4 @@
-//! Limits of tenants, and switches for incidents. Holdfast only; needs the role root. See docs/OVERLOAD.md.
+//! Limits of tenants, and switches for incidents. Holdfast only; needs the role root. See docs/operate/overload.md.
 
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::v1::policy_client::PolicyClient;

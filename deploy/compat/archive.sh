@@ -9,10 +9,10 @@ cd "$(dirname "$0")/../.."
 
 export HOLDFAST_BIN=$PWD/target/release/holdfast HOLDFASTCTL_BIN=$PWD/target/release/holdfastctl
 weed=${WEED:-weed}
-tests() { cargo test -p holdfast-jepsen --test archive -- --nocapture --test-threads=1 "$@"; }
+tests() { cargo test --workspace --test process -- --nocapture --test-threads=1 "$@"; }
 
 echo "== a directory"
-tests --include-ignored
+tests --include-ignored archive::
 
 if ! command -v "$weed" >/dev/null; then
     echo "skipped: SeaweedFS is not installed (conda-forge has the package seaweedfs)"

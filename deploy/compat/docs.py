@@ -2,6 +2,7 @@
 """Runs the commands in the code blocks of README.md and docs/, each page against its own cluster of three members.
 
 Examples like host names and placeholders are replaced by real ones. BIN is the directory of the binaries.
+The README and the tutorial are run as written, on `holdfast dev`. Excerpts of programs are compared with their files.
 """
 
 import contextlib
@@ -9,21 +10,30 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 BIN = Path(os.environ.get("BIN", ROOT / "target/debug")).resolve()
-PAGES = ["README.md", *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md")))]
+PAGES = ["README.md", *(str(page.relative_to(ROOT)) for page in sorted(ROOT.glob("docs/*/*.md")))]
+# The commands of these pages depend on one another, so they run in one shell.
+TUTORIALS = ("README.md", "docs/start/tutorial.md")
+# Each Rust, Go or Python block of these pages follows a link to its program. examples.sh runs the programs.
+GUIDES = ("docs/start/applications.md",)
+DEV_PORT, DEV_PORT_STEP = 2379, 10_000
 # install.sh runs the commands that need the package or systemd, and the tests of the archive those of restores.
 # Those that need containers are not run.
 RUN = re.compile(r"(target/debug/)?holdfast(ctl)? |(grp)?curl |df |deploy/dev-ca|etcdctl (put|get|watch|endpoint|make)")
 # These are stopped after some seconds.
 ENDLESS = re.compile(r"holdfast (serve|dev)|curl -N|etcdctl (watch|make-mirror)|holdfastctl probe$")
+# In place of an error.
+SKIPPED = object()
 TLS_OPTION = r" --(?:cacert|cert|key) (\S+)"
 # Commands that end with another code than 0 here, and why.
 EXIT_CODES = {
@@ -36,11 +46,52 @@ def free_url():
         return f"http://127.0.0.1:{server.getsockname()[1]}"
 
 
-def commands_of(page):
+def free_dev_port():
+    """A value for `holdfast dev --client-port`, with all its ports below those of outgoing connections."""
+    for first in range(DEV_PORT + 100, DEV_PORT_STEP, 2):
+        with contextlib.suppress(OSError):
+            for port in (first + member * DEV_PORT_STEP + peer for member in range(3) for peer in range(2)):
+                socket.create_server(("127.0.0.1", port)).close()
+            return first
+    raise OSError("no free ports")
+
+
+def lines_of(page):
+    """The lines of the code blocks that have no language."""
     for language, block in re.findall(r"^ *```(\w*)\n(.*?)^ *```", (ROOT / page).read_text(), re.M | re.S):
         for line in block.replace("\\\n", " ").splitlines() if not language else []:
-            if RUN.match(command := " ".join(re.sub(r"\s#.*", "", line).split())):
-                yield command
+            yield " ".join(re.sub(r"\s#.*", "", line).split())
+
+
+def check_excerpts(page):
+    """Yields each excerpt's file, and what is wrong, if anything."""
+    text = (ROOT / page).read_text()
+    for path, block in re.findall(r"(?:\]\((\S+)\):\n\n)?^```(?:rust|go|python)\n(.*?)^```", text, re.M | re.S):
+        lines = ((ROOT / page).parent / path).read_text().splitlines(keepends=True) if path else []
+        parts = (textwrap.dedent("".join(lines[at : at + block.count("\n")])) for at in range(len(lines)))
+        yield path, None if block in parts else f"not a part of {path or 'a linked file'}:\n{block}"
+
+
+def run_tutorial(page, folder):
+    """Returns what is wrong, if anything. Leaves out the builds, and commands with a <placeholder>."""
+    (folder / "target").mkdir()
+    (folder / "target/debug").symlink_to(BIN)
+    first = free_dev_port()
+    script = "\n".join(line for line in lines_of(page) if not re.search(r"^make |<\w+>", line))
+    script = re.sub(rf"(?<=:)[12]?{DEV_PORT}\b", lambda port: str(int(port[0]) - DEV_PORT + first), script)
+    wait = f"{BIN}/holdfastctl --endpoints=127.0.0.1:{first} status >/dev/null 2>&1"
+    script = script.replace("holdfast dev", f"holdfast dev --client-port {first} &\nuntil {wait}; do sleep 0.5; done")
+    with open(folder / "output", "w") as output:
+        options = {"cwd": folder, "env": {"PATH": os.environ["PATH"]}, "stdout": output, "stderr": output}
+        shell = subprocess.Popen(["bash", "-exc", script], stdin=subprocess.DEVNULL, start_new_session=True, **options)
+        try:
+            code = shell.wait(timeout=180)
+        except subprocess.TimeoutExpired:
+            code = "none after 180 s"
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+    return None if code == 0 else f"exit code {code}: {(folder / 'output').read_text()[-1500:]}"
 
 
 class Cluster:
@@ -49,12 +100,13 @@ class Cluster:
     def __init__(self, folder, stack):
         self.folder, self.stack = folder, stack
         self.urls, self.peers = [free_url() for _ in range(3)], [free_url() for _ in range(3)]
-        self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": ",".join(self.urls)}
+        self.env = {"PATH": f"{BIN}:{os.environ['PATH']}", "ETCDCTL_ENDPOINTS": ",".join(self.urls)}
         (folder / "deploy").symlink_to(ROOT / "deploy")
         (folder / "archive").mkdir()
         self.members = [self.start(number) for number in range(3)]
-        self.output("holdfastctl --command-timeout=60s put app/key value && holdfastctl backup now")
-        # KUBERNETES.md begins with a snapshot of etcd.
+        # A new cluster takes writes a moment before its archive starts.
+        self.output("until holdfastctl put app/key value && holdfastctl backup now; do sleep 0.5; done")
+        # docs/operate/kubernetes.md begins with a snapshot of etcd.
         self.output(f"holdfastctl --endpoints={self.urls[0]} snapshot save kubernetes.db")
         time.sleep(2)
         self.written_at = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
@@ -114,7 +166,8 @@ class Cluster:
         own = f"--listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer}"
         replacements = {
             r"^target/debug/": "",
-            r"holdfast dev": f"holdfast dev --client-port {client.rsplit(':', 1)[1]}",
+            r"zone zone-": "zone ",
+            r"holdfast dev": lambda: f"holdfast dev --client-port {free_dev_port()}",
             r"serve \.\.\.": lambda: f"serve --data-dir {new_directory()} {own} --initial-advertise-peer-urls {peer}",
             r"--listen-client-urls http://0.0.0.0:2379(.*) --listen-peer-urls \S+": own,
             r"\$peers": ",".join(f"n{n}=http://n{n}.example.internal:2380" for n in (1, 2, 3)),
@@ -127,7 +180,7 @@ class Cluster:
             r"--endpoints=<etcd> <holdfast>": f"--prefix app/ --dest-prefix copy/ {self.urls[1]}",
             r"(http://<new address>:2380|<url>)": free_url,
             r"verify /var/lib/holdfast/data": lambda: f"verify {self.stopped_copy()}",
-            r"(?<=rescue.db --data-dir )\S+": lambda: str(self.stopped_copy()),
+            r"(?<=backup.db --data-dir )\S+": lambda: str(self.stopped_copy()),
             r"/var/lib/\S+|/tmp/trial": new_directory,
             r"<(data |log )?directory[^>]*>": "n1.holdfast",
             r"<id>": lambda: self.member_id(command),
@@ -164,21 +217,33 @@ class Cluster:
         return None if process.wait() == expected else f"{real}\nexit code {process.returncode}: {output[-1500:]}"
 
 
+def check(page):
+    """Yields each part of the page that was checked, and what is wrong with it, if anything."""
+    if page in GUIDES:
+        yield from check_excerpts(page)
+    if not (commands := list(dict.fromkeys(filter(RUN.match, lines_of(page))))):
+        return
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        if page in TUTORIALS:
+            yield "all commands, in one shell", run_tutorial(page, Path(folder))
+            return
+        cluster = Cluster(Path(folder), stack)
+        for command in commands:
+            if (program := command.split()[0]) in ("etcdctl", "grpcurl") and not shutil.which(program):
+                yield command, SKIPPED
+            else:
+                yield command, cluster.run(command)
+
+
 def main():
-    failures = 0
+    counts = {"ok": 0, "FAILED": 0, "SKIPPED": 0}
     for page in sys.argv[1:] or PAGES:
-        if not (commands := list(dict.fromkeys(commands_of(page)))):
-            continue
-        with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-            cluster = Cluster(Path(folder), stack)
-            for command in commands:
-                if (program := command.split()[0]) in ("etcdctl", "grpcurl") and not shutil.which(program):
-                    print(f"SKIPPED {page}: {command}")
-                    continue
-                error = cluster.run(command)
-                print(f"FAILED {page}: {error}" if error else f"ok {page}: {command}", flush=True)
-                failures += error is not None
-    return min(failures, 1)
+        for part, error in check(page):
+            outcome = "SKIPPED" if error is SKIPPED else "FAILED" if error else "ok"
+            print(f"{outcome} {page}: {error if outcome == 'FAILED' else part}", flush=True)
+            counts[outcome] += 1
+    print(f"{counts['ok']} passed, {counts['FAILED']} failed, {counts['SKIPPED']} skipped for a missing program")
+    return min(counts["FAILED"], 1)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs the Python and TypeScript programs of client/examples against three members. A language that is not installed is
-# skipped.
+# Runs the programs of docs/start/applications.md, and the one in TypeScript, against three members. Each checks its own
+# result. A language that is not installed is skipped.
 #
-#   BIN=target/debug           directory with `holdfast` and `holdfastctl`
+#   BIN=target/debug           directory with `holdfast` and `holdfastctl`, and with the Rust programs in examples/
 #   COMPAT_DIR=target/compat   folder for packages; kept for the next run
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -12,10 +12,14 @@ mkdir -p "$packages"
 # shellcheck source=deploy/demo-cluster.sh
 source deploy/demo-cluster.sh
 
+run() { # <command>...
+    timeout 120 "$@" "127.0.0.1:${ports[0]}" 2>&1 | tee "$folder/output" | indent || fail "$*"
+}
+
 # Runs an example, which must report that its repeated put was executed once. The error for an invalid priority shows
 # that the member gets the priority.
 check() { # <command>...
-    timeout 120 "$@" "127.0.0.1:${ports[0]}" | tee "$folder/output" | indent
+    run "$@"
     grep -q 'executed 1 time' "$folder/output" || fail "the repeated put was not executed exactly once"
     PRIORITY=p9 timeout 120 "$@" "127.0.0.1:${ports[0]}" >"$folder/output" 2>&1 || true
     grep -q 'need p0, p1 or p2' "$folder/output" || fail "the priority did not reach the member"
@@ -32,10 +36,28 @@ until "$ctl" --endpoints "$(client_url 0)" --idempotency-key ready put ready yes
     sleep 0.2
 done
 
+tasks=(service_registration fenced_lock watch_prefix)
+
+step "Rust"
+if [ -x "$bin/examples/fenced_lock" ]; then
+    for name in "${tasks[@]}" exactly_once_counter; do run "$bin/examples/$name"; done
+else
+    info "SKIPPED: $bin/examples is not built"
+fi
+
+step "Go, with clientv3"
+if command -v go >/dev/null; then
+    go build -C client/examples/go -o "$(realpath "$packages")/go/" ./...
+    for name in "${tasks[@]}" idempotent_put; do run "$packages/go/$name"; done
+else
+    info "SKIPPED: go is not installed"
+fi
+
 step "Python, with aetcd"
 if command -v python3 >/dev/null; then
     python3 -m venv "$packages/venv"
     "$packages/venv/bin/pip" install --quiet --disable-pip-version-check -r client/examples/python/requirements.txt
+    for name in "${tasks[@]}"; do run "$packages/venv/bin/python" "client/examples/python/$name.py"; done
     check "$packages/venv/bin/python" client/examples/python/idempotent_put.py
 else
     info "SKIPPED: python3 is not installed"

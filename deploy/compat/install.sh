@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Follows docs/INSTALL.md on three containers with a minimal Debian and its systemd, then docs/UPGRADES.md with the same
+# Follows docs/start/install.md on three containers with a minimal Debian and its systemd, then docs/operate/upgrades.md with the same
 # package. Runs the code blocks that those pages mark. Needs root, mmdebstrap, systemd-nspawn and `make dist`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -50,17 +50,17 @@ for i in 1 2 3; do
 done
 
 SECONDS=0
-for i in 1 2 3; do blocks docs/INSTALL.md package | on "$i"; done
-blocks docs/INSTALL.md certificates | on 1
-for i in 1 2 3; do blocks docs/INSTALL.md member | on "$i"; done
+for i in 1 2 3; do blocks docs/start/install.md package | on "$i"; done
+blocks docs/start/install.md certificates | on 1
+for i in 1 2 3; do blocks docs/start/install.md member | on "$i"; done
 for i in 1 2 3; do on "$i" <<<'timeout 60 systemctl start holdfast'; done
-blocks docs/INSTALL.md client | on 1
+blocks docs/start/install.md client | on 1
 echo "From the package to a cluster with TLS: $SECONDS s"
 
-for i in 1 2 3; do blocks docs/UPGRADES.md package | on "$i"; done
-blocks docs/INSTALL.md client | on 1
+for i in 1 2 3; do blocks docs/operate/upgrades.md package | on "$i"; done
+blocks docs/start/install.md client | on 1
 # Code 1 is a grep without a match, or a container's dmesg. 124 is a command that runs until it is stopped.
-grep -hE '^(journalctl|systemctl status|dmesg|iostat|ln -s) ' docs/*.md | sed 's/  *#.*//' | sort -u | while read -r command; do
+grep -hE '^(journalctl|systemctl status|dmesg|iostat|ln -s) ' docs/*/*.md | sed 's/  *#.*//' | sort -u | while read -r command; do
     if [[ $command == *grep* || $command == dmesg* ]]; then codes='1|124'; else codes=124; fi
     on 1 <<<"timeout 2 sh -c ${command@Q} >/dev/null || [[ \$? =~ ^($codes)$ ]]"
 done

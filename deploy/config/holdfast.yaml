@@ -65,14 +65,14 @@ quota-backend-bytes: 2147483648
 auto-compaction-mode: periodic
 auto-compaction-retention: 1h
 
-# Continuous archive, for restores to any revision or second; see docs/BACKUP.md. The same on all members.
+# Continuous archive, for restores to any revision or second; see docs/operate/backup.md. The same on all members.
 # archive-url: s3://example-backups/holdfast
 # archive-options-file: /etc/holdfast/archive.env
 # archive-retention: 7d
 # drill-schedule: daily
 
 # TLS, for every URL above with https. Files are in PEM format and are reloaded when they change. deploy/dev-ca.sh
-# creates certificates for tests; docs/OPERATIONS.md explains renewal and errors.
+# creates certificates for tests; docs/operate/tls.md explains renewal and errors.
 # cert-file: /etc/holdfast/n1.pem
 # key-file: /etc/holdfast/n1-key.pem
 # Clients need a certificate of one of these CAs. With client-cert-auth, its common name is the user name.
@@ -88,7 +88,7 @@ auto-compaction-retention: 1h
 # TLS1.2 or TLS1.3, and IANA names of cipher suites. Default: both versions, all secure suites.
 # tls-min-version: TLS1.2
 # cipher-suites: TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384
-# Authentication after `auth enable`: simple tokens need no configuration; for JSON Web Tokens see docs/OPERATIONS.md.
+# Authentication after `auth enable`: simple tokens need no configuration; for JSON Web Tokens see docs/operate/users.md.
 # The audit log has one line of JSON for each administrative action and each rejection, without secrets.
 auth-token: simple
 # audit-log-path: /var/log/holdfast/audit.log

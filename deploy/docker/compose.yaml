@@ -25,7 +25,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://n1:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://n1:2380
     volumes: ["n1:/var/lib/holdfast"]
-    ports: ["2379:2379"]
+    ports: ["127.0.0.1:2379:2379"]
   n2:
     <<: *member
     command: [serve, --name, n2, --zone, b]
@@ -34,7 +34,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://n2:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://n2:2380
     volumes: ["n2:/var/lib/holdfast"]
-    ports: ["22379:2379"]
+    ports: ["127.0.0.1:22379:2379"]
   n3:
     <<: *member
     command: [serve, --name, n3, --zone, c]
@@ -43,7 +43,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: http://n3:2379
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://n3:2380
     volumes: ["n3:/var/lib/holdfast"]
-    ports: ["32379:2379"]
+    ports: ["127.0.0.1:32379:2379"]
 
 volumes:
   n1:

@@ -1,4 +1,4 @@
-# A snapshot every six hours; the last eight are kept. To restore any second, use --archive-url instead (docs/BACKUP.md).
+# A snapshot every six hours; the last eight are kept. To restore any second, use --archive-url instead (docs/operate/backup.md).
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

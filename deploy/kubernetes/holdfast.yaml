@@ -1,4 +1,4 @@
-# Three members in three zones, without TLS. docs/INSTALL.md#kubernetes has the steps.
+# Three members in three zones, without TLS. docs/start/install.md#kubernetes has the steps.
 apiVersion: v1
 kind: Service
 metadata:

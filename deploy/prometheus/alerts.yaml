@@ -23,7 +23,7 @@ groups:
       # Targets that have never answered can be recognized only by the name of their job.
       - record: holdfast:up
         expr: up * on (job, instance) group_left (cluster_id) holdfast:member or on (job, instance) up{job=~"holdfast.*"} == 0
-      # Service levels: docs/OPERATIONS.md#service-levels.
+      # Service levels: docs/operate/monitoring.md#service-levels.
       - record: holdfast:errors:ratio_rate5m
         expr: >-
           sum by (job, cluster_id) (rate(grpc_server_handled_total{grpc_service="etcdserverpb.KV", grpc_code=~"Unavailable|DeadlineExceeded|Internal|DataLoss"}[5m]) * on (job, instance) group_left (cluster_id) holdfast:member)
@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: "too few voters are up: writes fail"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#quorum-loss
+          runbook: docs/runbooks/quorum-loss.md
       - alert: HoldfastNoSpareVoter
         expr: holdfast:voters_up == holdfast:quorum and holdfast:quorum < holdfast:voters
         for: 5m
@@ -82,7 +82,7 @@ groups:
         annotations:
           summary: "one more failure stops the cluster"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#member-down
+          runbook: docs/runbooks/member-down.md
       - alert: HoldfastMemberDown
         expr: holdfast:up == 0
         for: 1m
@@ -90,7 +90,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} in zone {{ $labels.zone }} is down"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#member-down
+          runbook: docs/runbooks/member-down.md
       - alert: HoldfastNoLeader
         expr: etcd_server_has_leader * on (job, instance) group_left (cluster_id) holdfast:member == 0
         for: 10s
@@ -98,7 +98,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader: writes fail"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#peer-unreachable
+          runbook: docs/runbooks/peer-unreachable.md
       - alert: HoldfastErrorBudgetBurnsFast
         expr: >-
           (holdfast:errors:ratio_rate1h > 14.4 * 0.001 and holdfast:errors:ratio_rate5m > 14.4 * 0.001)
@@ -109,7 +109,7 @@ groups:
         annotations:
           summary: "requests fail: the error budget of a month lasts five days at most"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#service-levels
+          runbook: docs/operate/monitoring.md#service-levels
       - alert: HoldfastErrorBudgetBurns
         expr: >-
           (holdfast:errors:ratio_rate3d > 1 * 0.001 and holdfast:errors:ratio_rate6h > 1 * 0.001)
@@ -118,7 +118,7 @@ groups:
         annotations:
           summary: "more than 0.1 % of requests have failed for days"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#service-levels
+          runbook: docs/operate/monitoring.md#service-levels
       - alert: HoldfastLatencyBudgetBurnsFast
         expr: >-
           (holdfast:slow_writes:ratio_rate1h > 14.4 * 0.01 and holdfast:slow_writes:ratio_rate5m > 14.4 * 0.01)
@@ -129,7 +129,7 @@ groups:
         annotations:
           summary: "writes are slow: the latency budget of a month lasts five days at most"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#service-levels
+          runbook: docs/operate/monitoring.md#service-levels
       - alert: HoldfastLatencyBudgetBurns
         expr: >-
           (holdfast:slow_writes:ratio_rate3d > 1 * 0.01 and holdfast:slow_writes:ratio_rate6h > 1 * 0.01)
@@ -138,14 +138,14 @@ groups:
         annotations:
           summary: "more than 1 % of writes have taken over 205 ms for days"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#service-levels
+          runbook: docs/operate/monitoring.md#service-levels
       - alert: HoldfastLeaderFlapping
         expr: increase(etcd_server_leader_changes_seen_total[15m]) * on (job, instance) group_left (cluster_id) holdfast:member > 4
         labels: { severity: ticket }
         annotations:
           summary: "more than four leader changes in 15 minutes: check the network and fsync times"
           command: "journalctl -u holdfast | grep leader"
-          runbook: docs/OPERATIONS.md#disk-stall
+          runbook: docs/runbooks/leader-changes.md
       - alert: HoldfastSlowFsync
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) * on (job, instance) group_left (cluster_id) holdfast:member > 0.1
         for: 10m
@@ -153,7 +153,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: p99 of log fsyncs is above 100 ms, the heartbeat interval"
           command: "iostat -x 1"
-          runbook: docs/OPERATIONS.md#disk-stall
+          runbook: docs/runbooks/disk-stall.md
       - alert: HoldfastDiskStalled
         expr: holdfast_node_state{state="disk-stalled"} == 1
         for: 1m
@@ -161,7 +161,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk of its log does not respond"
           command: "iostat -x 1"
-          runbook: docs/OPERATIONS.md#disk-stall
+          runbook: docs/runbooks/disk-stall.md
       - alert: HoldfastReadStalled
         # A member with a slow disk tries it again every few seconds, so the state has gaps.
         expr: avg_over_time(holdfast_node_state{state="read-stalled"}[5m]) > 0.3
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the disk of its state does not answer reads"
           command: "iostat -x 1"
-          runbook: docs/OPERATIONS.md#read-stall
+          runbook: docs/runbooks/read-stall.md
       - alert: HoldfastCallMemoryShort
         # A client that leaks fast is disconnected between two scrapes.
         expr: >-
@@ -181,7 +181,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: open streams and watchers fill their memory; a client may leak them"
           command: "holdfastctl events --kind overload"
-          runbook: docs/OVERLOAD.md#open-calls-and-watchers
+          runbook: docs/operate/overload.md#open-calls-and-watchers
       - alert: HoldfastQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes * on (job, instance) group_left (cluster_id) holdfast:member > 0.8
         for: 10m
@@ -189,28 +189,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses 80 % of its quota: compact, or raise the quota"
           command: "holdfastctl endpoint status --cluster"
-          runbook: docs/OPERATIONS.md#nospace-alarm
+          runbook: docs/runbooks/nospace-alarm.md
       - alert: HoldfastNoSpace
         expr: holdfast_node_state{state="no-space"} * on (job, instance) group_left (cluster_id) holdfast:member == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} rejects growing writes until there is space"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#nospace-alarm
+          runbook: docs/runbooks/nospace-alarm.md
       - alert: HoldfastDiskShort
         expr: holdfast_disk_missing_bytes > 0
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} in zone {{ $labels.zone }} lacks {{ $value }} bytes of disk space"
           command: "df -h <data directory>"
-          runbook: docs/OPERATIONS.md#disk-full
+          runbook: docs/runbooks/disk-full.md
       - alert: HoldfastDiskFull
         expr: holdfast_node_state{state=~"space-paused|disk-full"} * on (job, instance) group_left (cluster_id) holdfast:member == 1
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} accepts no entries until there is disk space, or free files"
           command: "df -h <data directory>"
-          runbook: docs/OPERATIONS.md#disk-full
+          runbook: docs/runbooks/disk-full.md
       - alert: HoldfastWalCorrupt
         expr: holdfast_wal_corrupt_entries > 0
         for: 2m
@@ -218,7 +218,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} corrupt log entries that no running member can supply"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#raft-log-corrupt
+          runbook: docs/runbooks/raft-log-corrupt.md
       - alert: HoldfastStateCorrupt
         expr: holdfast_node_state{state="state-corrupt"} == 1
         for: 10m
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a damaged state, and no other member has sent a whole one"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#state-corrupt
+          runbook: docs/runbooks/state-corrupt.md
       # Not increase(): a repair at startup is counted before the first scrape.
       - alert: HoldfastDamageRepaired
         expr: >-
@@ -237,7 +237,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has repaired damaged data: check its disk"
           command: "dmesg | tail"
-          runbook: docs/OPERATIONS.md#state-corrupt
+          runbook: docs/runbooks/state-corrupt.md
       - alert: HoldfastStateNotVerified
         expr: time() - holdfast_state_verified_timestamp_seconds > 2 * 86400
         for: 1h
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not verified its data for two days"
           command: "journalctl -u holdfast -n 50"
-          runbook: docs/OPERATIONS.md#state-corrupt
+          runbook: docs/runbooks/file-check-failed.md
       - alert: HoldfastMembersDiffer
         expr: max by (job, cluster_id) (holdfast_audit_unequal_members * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 1h
@@ -253,7 +253,7 @@ groups:
         annotations:
           summary: "members have different data, and did not repair it"
           command: "holdfastctl audit"
-          runbook: docs/OPERATIONS.md#members-differ
+          runbook: docs/runbooks/members-differ.md
       - alert: HoldfastNotCompared
         expr: time() - max by (job, cluster_id) (holdfast_audit_completed_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 3 * 86400
         for: 1h
@@ -261,7 +261,7 @@ groups:
         annotations:
           summary: "the data of the members was not compared on all of them for three days"
           command: "holdfastctl audit"
-          runbook: docs/OPERATIONS.md#members-differ
+          runbook: docs/runbooks/members-differ.md
       - alert: HoldfastQuorumCriticalZone
         expr: holdfast_quorum_critical_zones > 0 and holdfast_voters > 1
         for: 10m
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: "losing one zone stops writes: spread the voters"
           command: "holdfastctl topology"
-          runbook: docs/OPERATIONS.md#adding-a-member
+          runbook: docs/operate/members.md#adding-a-member
       - alert: HoldfastReadsFail
         expr: (rate(etcd_server_read_indexes_failed_total[5m]) > 0 and etcd_server_has_leader == 1) * on (job, instance) group_left (cluster_id) holdfast:member
         for: 5m
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a leader, but no quorum for reads"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#not-ready
+          runbook: docs/runbooks/not-ready.md
       - alert: HoldfastMemberLags
         expr: >-
           max by (job, cluster_id) (etcd_server_proposals_applied_total * on (job, instance) group_left (cluster_id) holdfast:member)
@@ -287,28 +287,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind"
           command: "holdfastctl status"
-          runbook: docs/OPERATIONS.md#member-lagging
+          runbook: docs/runbooks/member-lagging.md
       - alert: HoldfastCertificateExpires
         expr: holdfast_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.file }} expires in less than a week: renew it"
           command: "openssl x509 -noout -enddate -in <file>"
-          runbook: docs/OPERATIONS.md#renewing-certificates
+          runbook: docs/operate/tls.md#renewing-certificates
       - alert: HoldfastCertificateExpired
         expr: holdfast_tls_certificate_expiry_timestamp_seconds < time()
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }}: certificate expired: {{ $labels.file }}"
           command: "openssl x509 -noout -enddate -in <file>"
-          runbook: docs/OPERATIONS.md#renewing-certificates
+          runbook: docs/operate/tls.md#renewing-certificates
       - alert: HoldfastCertificateBroken
         expr: increase(holdfast_tls_reload_failures_total[15m]) > 0
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} rejected a renewed certificate and uses the old one"
           command: "journalctl -u holdfast -n 50"
-          runbook: docs/OPERATIONS.md#renewing-certificates
+          runbook: docs/operate/tls.md#renewing-certificates
       - alert: HoldfastLogLinesLost
         expr: increase(holdfast_log_lines_lost_total[15m]) > 0
         for: 5m
@@ -316,7 +316,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses log lines: check the disk or the reader of its log"
           command: "df <directory of --log-outputs>"
-          runbook: docs/OPERATIONS.md#log-lines-lost
+          runbook: docs/runbooks/log-lines-lost.md
       - alert: HoldfastClientsRejected
         expr: increase(holdfast_connections_closed_total{reason=~"rejected|in_use"}[5m]) > 0
         for: 5m
@@ -324,7 +324,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closes or rejects connections: all on its {{ $labels.port }} port are in use. Raise the limit of open files"
           command: "systemctl show holdfast -p LimitNOFILE"
-          runbook: docs/OPERATIONS.md#file-descriptor-limit
+          runbook: docs/runbooks/file-descriptor-limit.md
       - alert: HoldfastAcceptFails
         expr: increase(holdfast_accept_failures_total[5m]) > 0
         for: 5m
@@ -332,14 +332,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot accept connections: no file descriptors or memory left on the machine"
           command: "cat /proc/sys/fs/file-nr"
-          runbook: docs/OPERATIONS.md#file-descriptor-limit
+          runbook: docs/runbooks/file-descriptor-limit.md
       - alert: HoldfastRestarts
         expr: changes(process_start_time_seconds[30m]) * on (job, instance) group_left (cluster_id) holdfast:member > 1
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} started more than once in 30 minutes"
           command: "journalctl -u holdfast -n 50"
-          runbook: docs/OPERATIONS.md#exit-code-70
+          runbook: docs/runbooks/exit-code-70.md
       - alert: HoldfastArchiveLags
         expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 10
         for: 15s
@@ -347,21 +347,21 @@ groups:
         annotations:
           summary: "writes of the last {{ $value | humanizeDuration }} are not archived"
           command: "holdfastctl backup status"
-          runbook: docs/OPERATIONS.md#archive-lag
+          runbook: docs/runbooks/archive-lag.md
       - alert: HoldfastArchiveStopped
         expr: max by (job, cluster_id) (holdfast_archive_lag_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 600
         labels: { severity: page }
         annotations:
           summary: "nothing was archived for {{ $value | humanizeDuration }}"
           command: "holdfastctl backup status"
-          runbook: docs/OPERATIONS.md#archive-lag
+          runbook: docs/runbooks/archive-lag.md
       - alert: HoldfastArchiveGap
         expr: time() - max by (job, cluster_id) (holdfast_archive_gap_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) < 3600
         labels: { severity: ticket }
         annotations:
           summary: "the archive has a new gap, or is damaged"
           command: "holdfastctl backup verify"
-          runbook: docs/OPERATIONS.md#archive-gap
+          runbook: docs/runbooks/archive-gap.md
       - alert: HoldfastArchiveNotRestorable
         expr: max by (job, cluster_id) (holdfast_archive_restorable * on (job, instance) group_left (cluster_id) holdfast:member) == 0
         for: 15m
@@ -369,7 +369,7 @@ groups:
         annotations:
           summary: "the newest state cannot be restored"
           command: "holdfastctl backup status"
-          runbook: docs/OPERATIONS.md#archive-maintenance
+          runbook: docs/runbooks/archive-maintenance.md
       - alert: HoldfastArchiveMaintenanceFails
         expr: sum by (job, cluster_id) (increase(holdfast_archive_maintenance_failures_total[90m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 3h
@@ -377,14 +377,14 @@ groups:
         annotations:
           summary: "bases or retention keep failing"
           command: "holdfastctl backup status"
-          runbook: docs/OPERATIONS.md#archive-maintenance
+          runbook: docs/runbooks/archive-maintenance.md
       - alert: HoldfastDrillFailed
         expr: max by (job, cluster_id) (holdfast_archive_drill_failed * on (job, instance) group_left (cluster_id) holdfast:member) == 1
         labels: { severity: ticket }
         annotations:
           summary: "the last restore drill failed"
           command: "holdfastctl backup drill"
-          runbook: docs/OPERATIONS.md#drill-failed
+          runbook: docs/runbooks/drill-failed.md
       - alert: HoldfastDrillOverdue
         expr: time() - max by (job, cluster_id) (holdfast_archive_drill_success_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 8 * 86400
         for: 1h
@@ -392,7 +392,7 @@ groups:
         annotations:
           summary: "no restore drill has passed in 8 days: set --drill-schedule"
           command: "holdfastctl backup drill"
-          runbook: docs/OPERATIONS.md#drill-failed
+          runbook: docs/runbooks/drill-failed.md
       - alert: HoldfastOverloaded
         expr: sum by (job, cluster_id, priority) (rate(holdfast_requests_rejected_total{reason="overload"}[2m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 5m
@@ -400,7 +400,7 @@ groups:
         annotations:
           summary: "requests of priority {{ $labels.priority }} are rejected for overload"
           command: "journalctl -u holdfast | grep 'member overloaded'"
-          runbook: docs/OVERLOAD.md#requests-are-rejected
+          runbook: docs/operate/overload.md#requests-are-rejected
       - alert: HoldfastSwitchOff
         expr: max by (job, cluster_id, feature) (holdfast_switches_off * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 6h
@@ -408,7 +408,7 @@ groups:
         annotations:
           summary: "{{ $labels.feature }} has been off for six hours"
           command: "holdfastctl switch list"
-          runbook: docs/OVERLOAD.md#switches
+          runbook: docs/operate/overload.md#switches
       - alert: HoldfastTenantNearlyFull
         expr: max by (job, cluster_id) (holdfast_storage_limit_usage_ratio * on (job, instance) group_left (cluster_id) holdfast:member) > 0.9
         for: 5m
@@ -416,7 +416,7 @@ groups:
         annotations:
           summary: "a tenant is close to its limit of storage"
           command: "holdfastctl limits list"
-          runbook: docs/OVERLOAD.md#limits
+          runbook: docs/operate/overload.md#limits
       - alert: HoldfastIdempotencyRecordsFull
         expr: max by (job, cluster_id, kind) (holdfast_idempotency_record_bytes / ignoring (kind) group_left holdfast_idempotency_record_max_bytes * on (job, instance) group_left (cluster_id) holdfast:member) > 0.8
         for: 5m
@@ -424,4 +424,4 @@ groups:
         annotations:
           summary: "writes with idempotency keys will soon be rejected"
           command: "curl -s http://<client address>/metrics | grep idempotency"
-          runbook: docs/OVERLOAD.md#idempotency-keys
+          runbook: docs/operate/overload.md#idempotency-keys

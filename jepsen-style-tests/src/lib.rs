@@ -15,10 +15,11 @@
 //!   failover        how long writes fail after a leader failure
 //!   corruption      whether members repair damaged files
 //!   bin/jepsen      `jepsen check`, `jepsen run`, `jepsen failover`, `jepsen corruption`
-//!   tests/          one folder for each subject
+//!   tests/process   tests with real processes, one module for each subject
+//!   tests/sim       campaigns and scenarios in the simulator
 //! ```
 //!
-//! The simulator exists only with `--cfg madsim`; see `docs/TESTING.md`.
+//! The simulator exists only with `--cfg madsim`; see `docs/internals/testing.md`.
 
 #[cfg(not(madsim))]
 pub mod bench;

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A module uses only the layers below it. [`node`] is the composition root and builds them bottom-up.
-//! `docs/ARCHITECTURE.md` follows a put through all layers.
+//! `docs/internals/architecture.md` follows a put through all layers.
 
 pub mod admin;
 mod admission;

@@ -1,5 +1,5 @@
 //! Names of the gRPC metadata that Holdfast adds to etcd's API. etcd ignores all of them but the first. See
-//! docs/OVERLOAD.md.
+//! docs/operate/overload.md.
 
 /// Request: with the value `true`, a member without a leader rejects the call at once, and ends its stream.
 pub const REQUIRE_LEADER: &str = "hasleader";

@@ -33,7 +33,9 @@ async def main(endpoint):
         await once.put(key, b"paid")
         # After a timeout, an application would repeat the put like this.
         await once.put(key, b"paid")
-        print(f"sent 2 times, executed {(await client.get(key)).version} time")
+        version = (await client.get(key)).version
+        print(f"sent 2 times, executed {version} time")
+        assert version == 1, "the put was executed twice"
 
         # An overloaded cluster rejects p2 first, with RESOURCE_EXHAUSTED.
         priority = os.environ.get("PRIORITY", "p2")

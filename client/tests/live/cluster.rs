@@ -28,14 +28,12 @@ pub struct Cluster {
 }
 
 /// The start of the command line of the server to test against: the program in `HOLDFAST_TEST_SERVER`, which must take
-/// etcd's flags, else the built Holdfast, else an installed etcd.
-fn server() -> Option<Vec<PathBuf>> {
-    if let Some(named) = std::env::var_os("HOLDFAST_TEST_SERVER") {
-        return Some(vec![named.into()]);
+/// etcd's flags, else the built Holdfast.
+fn server() -> Vec<PathBuf> {
+    match std::env::var_os("HOLDFAST_TEST_SERVER") {
+        Some(named) => vec![named.into()],
+        None => vec![built("holdfast").expect("run `cargo build --workspace --bins` first"), "serve".into()],
     }
-    built("holdfast")
-        .map(|holdfast| vec![holdfast, "serve".into()])
-        .or_else(|| installed("etcd").map(|etcd| vec![etcd]))
 }
 
 /// A binary of the workspace, if it was built: target/debug/deps/live-0123 -> target/debug/holdfast
@@ -69,22 +67,21 @@ fn tls_flags(folder: &Path, urls: &[String]) -> Vec<PathBuf> {
 }
 
 impl Cluster {
-    /// Starts `size` members and waits until they serve. Prints a message and returns `None` if there is no server to
-    /// start.
-    pub async fn start(size: usize) -> Option<Self> {
+    /// Starts `size` members and waits until they serve.
+    pub async fn start(size: usize) -> Self {
         Self::start_with_scheme(size, "http").await
     }
 
     /// Like `start`, with TLS for clients.
-    pub async fn start_with_tls(size: usize) -> Option<Self> {
+    pub async fn start_with_tls(size: usize) -> Self {
         Self::start_with_scheme(size, "https").await
     }
 
     /// Like `start`, but skips other servers than Holdfast, and waits until idempotency keys and limits are enabled.
     pub async fn start_holdfast(size: usize) -> Option<Self> {
-        let cluster = Self::start(size).await?;
+        let cluster = Self::start(size).await;
         if !cluster.is_holdfast {
-            eprintln!("SKIPPED: this test needs Holdfast");
+            crate::skip::skip("HOLDFAST_TEST_SERVER is not Holdfast");
             return None;
         }
         let begun = Instant::now();
@@ -98,13 +95,8 @@ impl Cluster {
         Some(cluster)
     }
 
-    async fn start_with_scheme(size: usize, scheme: &str) -> Option<Self> {
-        let Some(server) = server() else {
-            eprintln!(
-                "SKIPPED: no server; run `cargo build --workspace --bins`, install etcd or set HOLDFAST_TEST_SERVER"
-            );
-            return None;
-        };
+    async fn start_with_scheme(size: usize, scheme: &str) -> Self {
+        let server = server();
         let folder = tempfile::tempdir().expect("a folder");
         let archive = folder.path().join("archive");
         std::fs::create_dir(&archive).expect("a folder");
@@ -143,7 +135,7 @@ impl Cluster {
             .collect();
         let cluster = Self { members, is_holdfast: server.len() > 1, has_tls, folder };
         cluster.wait_until_serving().await;
-        Some(cluster)
+        cluster
     }
 
     async fn wait_until_serving(&self) {

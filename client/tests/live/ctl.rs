@@ -89,7 +89,7 @@ impl Tool {
 
 fn etcdctl(endpoint: &str) -> Option<Tool> {
     let Some(program) = installed("etcdctl") else {
-        eprintln!("skipped: etcdctl is not installed");
+        crate::skip::skip("etcdctl is not installed");
         return None;
     };
     Some(Tool { program, endpoint: endpoint.to_owned() })
@@ -141,7 +141,7 @@ fn without_ids(text: &str) -> String {
 
 #[tokio::test]
 async fn reads_are_answered_like_etcdctl_does() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let endpoint = &cluster.members[0].endpoint;
     let Some(theirs) = etcdctl(endpoint) else { return };
     let ours = holdfastctl(endpoint);
@@ -172,7 +172,7 @@ async fn reads_are_answered_like_etcdctl_does() {
 #[tokio::test]
 async fn writes_and_transactions_are_answered_like_etcdctl_does() {
     for format in ["simple", "json"] {
-        let (Some(one), Some(other)) = (Cluster::start(1).await, Cluster::start(1).await) else { return };
+        let (one, other) = (Cluster::start(1).await, Cluster::start(1).await);
         let Some(theirs) = etcdctl(&one.members[0].endpoint) else { return };
         let ours = holdfastctl(&other.members[0].endpoint);
         let same = |command: &str, input: &str| {
@@ -220,7 +220,7 @@ fn sorted(text: &str) -> Vec<String> {
 #[tokio::test]
 async fn member_commands_match_etcdctl() {
     for format in ["simple", "json"] {
-        let Some(cluster) = Cluster::start(1).await else { return };
+        let cluster = Cluster::start(1).await;
         let endpoint = &cluster.members[0].endpoint;
         let Some(theirs) = etcdctl(endpoint) else { return };
         let client = cluster.client(Options::default());
@@ -248,7 +248,7 @@ async fn member_commands_match_etcdctl() {
 
 #[tokio::test]
 async fn watch_output_matches_etcdctl() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let endpoint = &cluster.members[0].endpoint;
     let Some(theirs) = etcdctl(endpoint) else { return };
     let ours = holdfastctl(endpoint);
@@ -280,7 +280,7 @@ async fn watch_output_matches_etcdctl() {
 
 #[tokio::test]
 async fn holdfastctl_failures_match_etcdctl_exit_codes() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let endpoint = &cluster.members[0].endpoint;
     let ours = holdfastctl(endpoint);
     let theirs = etcdctl(endpoint);
@@ -316,7 +316,7 @@ async fn holdfastctl_failures_match_etcdctl_exit_codes() {
 
 #[tokio::test]
 async fn snapshot_save_writes_a_complete_file() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let endpoint = &cluster.members[0].endpoint;
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("backup.db");

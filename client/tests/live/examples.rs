@@ -56,7 +56,7 @@ async fn examples_print_their_results() {
 
 #[tokio::test]
 async fn tls_example_has_the_permissions_of_its_user() {
-    let Some(cluster) = Cluster::start_with_tls(1).await else { return };
+    let cluster = Cluster::start_with_tls(1).await;
     let client = cluster.client(Options::default());
     client.user_add("root", Some("root")).await.expect("added");
     client.user_grant_role("root", "root").await.expect("granted");

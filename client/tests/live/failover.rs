@@ -58,7 +58,7 @@ async fn collect(mut watch: holdfast_client::Watch, last: &str) -> Vec<(String, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_watch_and_lease_survive_leader_kill() {
-    let Some(mut cluster) = Cluster::start(3).await else { return };
+    let mut cluster = Cluster::start(3).await;
     let client = cluster.client(Options::default());
     let leader = cluster.leader(&client).await;
 
@@ -122,7 +122,7 @@ async fn writes_watch_and_lease_survive_leader_kill() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_fails_over_from_hung_member() {
-    let Some(cluster) = Cluster::start(3).await else { return };
+    let cluster = Cluster::start(3).await;
     let observer = cluster.client(Options::default());
     let leader = cluster.leader(&observer).await;
     let hanging = (leader + 1) % 3;

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 
 #[tokio::test]
 async fn put_get_delete() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     for (key, value) in [("a", "3"), ("b/1", "2"), ("b/2", "1"), ("c", "0")] {
         client.put(key, value).await.expect("put");
@@ -44,7 +44,7 @@ async fn put_get_delete() {
 
 #[tokio::test]
 async fn transactions_nest() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let claim = || {
         client
@@ -68,7 +68,7 @@ async fn transactions_nest() {
 
 #[tokio::test]
 async fn members_status_and_the_snapshot() {
-    let Some(cluster) = Cluster::start(3).await else { return };
+    let cluster = Cluster::start(3).await;
     let client = cluster.client(Options::default());
     client.put("k", "v").await.expect("put");
 
@@ -117,7 +117,7 @@ async fn members_status_and_the_snapshot() {
 /// A member that forwarded a write to the leader applies it before it answers, as in etcd.
 #[tokio::test]
 async fn acknowledged_write_is_visible_on_its_member() {
-    let Some(cluster) = Cluster::start(3).await else { return };
+    let cluster = Cluster::start(3).await;
     for member in &cluster.members {
         let client = Client::connect([&member.endpoint], Options::default()).expect("options");
         for n in 0..100 {

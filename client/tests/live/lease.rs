@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 
 #[tokio::test]
 async fn lease_lifecycle_from_grant_to_revoke() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let lease = client.lease_grant_with_id(0x1234, 60).await.expect("grant");
     assert_eq!((lease.id, lease.ttl), (0x1234, 60));
@@ -34,7 +34,7 @@ async fn lease_lifecycle_from_grant_to_revoke() {
 
 #[tokio::test]
 async fn keep_alive_extends_lease_and_reports_its_loss() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let lease = client.lease_grant(2).await.expect("grant");
     let mut keeper = client.lease_keep_alive(lease.id).await.expect("kept");

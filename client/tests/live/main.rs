@@ -1,8 +1,7 @@
 //! The client and `holdfastctl` against real servers.
 //!
-//! The server is the binary in `HOLDFAST_TEST_SERVER`, else the built Holdfast, else an installed `etcd`; without any,
-//! each test prints that it was skipped. Every server runs on free loopback ports in a folder of its own and is killed
-//! with its test.
+//! The server is the binary in `HOLDFAST_TEST_SERVER`, else the built Holdfast. Every server runs on free loopback
+//! ports in a folder of its own and is killed with its test.
 
 mod cluster;
 #[path = "../../../jepsen-style-tests/src/testbed/process/command.rs"]
@@ -15,4 +14,6 @@ mod kv;
 mod lease;
 mod outbox;
 mod policy;
+#[path = "../../../jepsen-style-tests/src/testbed/process/skip.rs"]
+mod skip;
 mod watch;

@@ -18,7 +18,7 @@ async fn next_events(watch: &mut Watch) -> Vec<Event> {
 
 #[tokio::test]
 async fn watch_without_revision_delivers_later_events() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let before = client.put("k/0", "old").await.expect("put").header.expect("header").revision;
     let mut watch = client.watch("k/").prefix().prev_kv().await.expect("watch");
@@ -54,7 +54,7 @@ async fn watch_without_revision_delivers_later_events() {
 
 #[tokio::test]
 async fn watch_from_old_revision_applies_filters() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let first = client.put("k", "1").await.expect("put").header.expect("header").revision;
     client.delete("k").await.expect("delete");
@@ -73,7 +73,7 @@ async fn watch_from_old_revision_applies_filters() {
 
 #[tokio::test]
 async fn watch_of_compacted_revision_returns_compact_revision() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     for n in 0..5 {
         client.put("k", n.to_string()).await.expect("put");
@@ -90,7 +90,7 @@ async fn watch_of_compacted_revision_returns_compact_revision() {
 
 #[tokio::test]
 async fn watch_progress_can_be_requested() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     let mut watch = client.watch("k").await.expect("watch");
     let revision = client.put("other", "1").await.expect("put").header.expect("header").revision;
@@ -108,7 +108,7 @@ async fn watch_progress_can_be_requested() {
 
 #[tokio::test]
 async fn fragmented_revision_is_reassembled() {
-    let Some(cluster) = Cluster::start(1).await else { return };
+    let cluster = Cluster::start(1).await;
     let client = cluster.client(Options::default());
     for n in 0..40 {
         client.put(format!("big/{n:02}"), vec![b'x'; 100 * 1024]).await.expect("put");

@@ -104,7 +104,7 @@ pub struct BenchSetup {
     #[arg(long)]
     pub keep: bool,
     /// Replace the section between the markers of this document
-    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "docs/BENCHMARKS.md")]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "jepsen-style-tests/ledger/bench.md")]
     pub write: Option<PathBuf>,
     /// Write every run to this file, as JSON
     #[arg(long, value_name = "FILE")]

@@ -1,4 +1,4 @@
-//! Replaces the section between two markers in `docs/BENCHMARKS.md`.
+//! Replaces the section between two markers in a Markdown file, such as `ledger/bench.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

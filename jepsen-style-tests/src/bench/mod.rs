@@ -14,7 +14,7 @@
 //!   disk_usage size of the data folders on disk
 //!   report     medians, paired ratios
 //!   table      Markdown tables
-//!   document   the section of docs/BENCHMARKS.md
+//!   document   the section of ledger/bench.md
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, a running audit, or a large state

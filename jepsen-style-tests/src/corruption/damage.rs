@@ -17,7 +17,7 @@ const TABLE_BYTES_MIN: u64 = 16 * 1024;
 const TABLE_DAMAGE_PERCENT: u64 = 10;
 const CHUNK_BYTES: [usize; 3] = [4096, 64 * 1024, 1024 * 1024];
 
-/// See docs/FORMATS.md, "Raft log".
+/// See docs/internals/formats.md, "Raft log".
 const FRAME_HEADER_BYTES: usize = 48;
 /// From the start of an entry with one put to its value, and from there to its end.
 const ENVELOPE_BYTES_MAX: usize = 256;

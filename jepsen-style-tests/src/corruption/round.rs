@@ -432,5 +432,5 @@ fn compare(key: &str, expected: Option<&String>, found: Option<&[u8]>) -> Result
 
 /// The last line of a log that reports an error, or links to the documentation of a problem.
 fn last_error(log: &str) -> Option<&str> {
-    log.lines().rfind(|line| ["ERROR", "\"error\"", "error:", "OPERATIONS.md"].iter().any(|mark| line.contains(mark)))
+    log.lines().rfind(|line| ["ERROR", "\"error\"", "error:", "docs/runbooks/"].iter().any(|mark| line.contains(mark)))
 }

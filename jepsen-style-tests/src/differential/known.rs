@@ -262,9 +262,13 @@ mod tests {
 
     #[test]
     fn known_differences_are_documented() {
-        let page = include_str!("../../../docs/COMPATIBILITY.md");
+        let page = include_str!("../../../docs/reference/compatibility.md");
         for known in KNOWN.iter().chain([&ETCD_ENDED, &ETCD_STALE_ROLES]) {
-            assert!(page.contains(&format!("| {} |", known.name)), "{} is not in docs/COMPATIBILITY.md", known.name);
+            assert!(
+                page.contains(&format!("| {} |", known.name)),
+                "{} is not in docs/reference/compatibility.md",
+                known.name
+            );
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Leases: granted, attached to a key, renewed for a while, then left to expire or revoked, and checked all the time.
 //! Some are granted in groups, each renewed at about its expiry. Some get the ID of one that is just ending.
+//! Two more clients hold leases that are long enough to get checkpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,9 @@ const NAME: &str = "lease";
 /// In seconds.
 const TTL_LEAST: u64 = 2;
 const TTL_MOST: u64 = 6;
+/// The shortest that gets checkpoints.
+const TTL_LONG: u64 = 10;
+const LONG_LEASE_CLIENTS: u64 = 2;
 /// Checks and renewals of one lease.
 const VISITS_MAX: u64 = 20;
 /// Leaders check for expired leases every 100 ms.
@@ -54,20 +58,20 @@ impl Lease {
 
 impl Workload for Lease {
     fn clients(&self, context: &WorkloadContext) -> Vec<BoxFuture<'static, ()>> {
-        let client = |number| {
+        let client = |number| -> BoxFuture<'static, ()> {
             let holder = Holder { client: Client::new(context, number), record: Arc::clone(&self.record) };
-            Box::pin(holder.run()) as BoxFuture<'static, ()>
+            if number < context.clients { Box::pin(holder.run()) } else { Box::pin(holder.run_long_leases()) }
         };
-        (0..context.clients).map(client).collect()
+        (0..context.clients + LONG_LEASE_CLIENTS).map(client).collect()
     }
 
     /// After the last lease must have expired.
     fn final_reads(&self, context: &WorkloadContext) -> BoxFuture<'static, ()> {
         let (record, context) = (Arc::clone(&self.record), context.clone());
         Box::pin(async move {
-            rt::sleep(Duration::from_secs(TTL_MOST) + GRACE).await;
+            rt::sleep(Duration::from_secs(TTL_LONG) + GRACE).await;
             let over_by = context.timeline.now();
-            let mut client = Client::new(&context, context.clients);
+            let mut client = Client::new(&context, context.clients + LONG_LEASE_CLIENTS);
             let mut lease_histories = std::mem::take(&mut record.lock().leases);
             for lease_history in &mut lease_histories {
                 let _unanswered = read_lease_key(&mut client, lease_history).await;
@@ -115,6 +119,23 @@ impl Holder {
             };
             self.record.lock().leases.extend(lease_histories);
             self.client.context().pause_randomly().await;
+        }
+    }
+
+    /// Renews seldom, so that most renewals must take back a checkpoint, and checks often.
+    async fn run_long_leases(mut self) {
+        while !self.client.context().is_over() {
+            self.client.context().pause_randomly().await;
+            let Some(mut lease_history) = self.grant(TTL_LONG).await else { continue };
+            let mut is_alive = self.attach(&mut lease_history).await;
+            while is_alive && !self.client.context().is_over() {
+                rt::sleep(Duration::from_millis(self.client.below(1000))).await;
+                is_alive = match self.client.below(15) {
+                    0 => self.renew(&mut lease_history).await,
+                    _ => self.observe(&mut lease_history).await != Some(false),
+                };
+            }
+            self.record.lock().leases.push(lease_history);
         }
     }
 

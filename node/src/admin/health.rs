@@ -31,7 +31,7 @@ pub async fn health(State(admin): State<Admin>, RawQuery(raw): RawQuery) -> Resp
         Some(reason) => {
             admin.ops.state_metrics().health_failures.inc();
             if let Some(suppressed) = admin.unhealthy_log_limit.admit(rt::now()) {
-                tracing::warn!(reason, suppressed, doc = "docs/OPERATIONS.md#not-ready", "health check failed");
+                tracing::warn!(reason, suppressed, doc = "docs/runbooks/not-ready.md", "health check failed");
             }
             health_response(StatusCode::SERVICE_UNAVAILABLE, "false", &reason)
         }

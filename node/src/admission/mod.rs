@@ -1,4 +1,4 @@
-//! Decides which writes start, wait or are rejected, and meters the rates of tenants. See docs/OVERLOAD.md.
+//! Decides which writes start, wait or are rejected, and meters the rates of tenants. See docs/operate/overload.md.
 //!
 //! ```text
 //!   P0  queue --- fixed share ------------------.

@@ -263,7 +263,7 @@ async fn run_writer(
         // Log each error once: a full disk stays full for a while.
         let reason = Some(error.to_string());
         if reported != reason {
-            tracing::error!(%error, doc = "docs/OPERATIONS.md#users-and-roles", "audit log write failed");
+            tracing::error!(%error, doc = "docs/operate/users.md", "audit log write failed");
             reported = reason;
         }
     }
@@ -308,7 +308,7 @@ fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64
     if length == 0
         && let Err(error) = disk.sync_dir(dir)
     {
-        tracing::warn!(%error, doc = "docs/OPERATIONS.md#users-and-roles", "audit log directory sync failed");
+        tracing::warn!(%error, doc = "docs/operate/users.md", "audit log directory sync failed");
     }
     Ok((file, length))
 }

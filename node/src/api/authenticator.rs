@@ -385,7 +385,7 @@ impl Authenticator {
             Ok::<_, OpsError>(())
         };
         if !matches!(rt::timeout(deadline.remaining(), Box::pin(publish)).await, Ok(Ok(()))) {
-            tracing::warn!(doc = "docs/OPERATIONS.md#users-and-roles", "token key not replicated");
+            tracing::warn!(doc = "docs/operate/users.md", "token key not replicated");
         }
     }
 

@@ -107,7 +107,7 @@ impl OperationsService {
                 None => return Err(Status::invalid_argument("holdfast: unknown fault, or more than a minute")),
             };
         if let Some(fault) = fault.filter(|fault| rt::injected_fault() != Some(*fault)) {
-            tracing::warn!(event = "gameday", %fault, doc = "docs/GAMEDAY.md#ending-a-fault", "fault injected");
+            tracing::warn!(event = "gameday", %fault, doc = "docs/operate/gameday.md#ending-a-fault", "fault injected");
         }
         rt::inject_fault(fault, FAULT_LEASE);
         Ok(InjectFaultResponse { header: self.header() })

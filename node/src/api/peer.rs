@@ -149,7 +149,7 @@ impl Peer for PeerService {
             && self.ops.is_running(MemberId(member)).await
         {
             let (peer_id, peer_name) = (MemberId(member), self.ops.peers().name_of(MemberId(member)));
-            let doc = "docs/OPERATIONS.md#automatic-rejoin";
+            let doc = "docs/runbooks/automatic-rejoin.md";
             tracing::warn!(%peer_id, peer_name, doc, "replacement of a running member rejected");
             let rejection = STILL_RUNNING.to_owned();
             return Ok(Response::new(peer::ChangeMembersResponse { rejection, members: self.members()? }));

@@ -30,7 +30,7 @@ const TEXT_BYTES_MAX: usize = 512;
 const RANGES_MAX: usize = 64;
 /// Revisions that are left for apply to count.
 const UNCOUNTED_REVISIONS_MAX: i64 = 5_000;
-const DOC: &str = "docs/OVERLOAD.md#switches";
+const DOC: &str = "docs/operate/overload.md#switches";
 
 /// A limit with its usage, and the revision of that; 0 if its ranges are counted already.
 type Counted = (LimitStatus, i64);

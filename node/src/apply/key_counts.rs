@@ -131,7 +131,8 @@ impl KeyCounts {
                     // The repair of a corrupt state starts a new count.
                     Ok(Ok(()) | Err(EngineError::Corrupt { .. })) | Err(_) => return,
                     Ok(Err(error)) => {
-                        tracing::warn!(%error, doc = "docs/OVERLOAD.md#large-deletions", "key count failed, retrying");
+                        let doc = "docs/operate/overload.md#large-deletions";
+                        tracing::warn!(%error, doc, "key count failed, retrying");
                     }
                 }
                 rt::sleep(RETRY_INTERVAL).await;

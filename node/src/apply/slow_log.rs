@@ -39,7 +39,7 @@ impl SlowLog {
             deleted_keys,
             written_keys,
             revision = effects.revision.0,
-            doc = "docs/OPERATIONS.md#member-lagging",
+            doc = "docs/runbooks/member-lagging.md",
             "apply request took too long"
         );
     }

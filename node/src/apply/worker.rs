@@ -144,14 +144,14 @@ impl ApplyWorker {
                     }
                     if !std::mem::replace(&mut is_reported, true) {
                         sometimes!(ApplyWaitedForSpace);
-                        tracing::error!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, apply waiting");
+                        tracing::error!(%error, doc = "docs/runbooks/disk-full.md", "disk full, apply waiting");
                     }
                     rt::sleep_blocking(SPACE_RETRY_INTERVAL).await;
                 }
                 Err(error) if self.applier.store.damage().is_some() => {
                     if !self.applier.stops.is_blocked.swap(true, Ordering::SeqCst) {
                         sometimes!(ApplyBlockedByDamage);
-                        let doc = "docs/OPERATIONS.md#state-corrupt";
+                        let doc = "docs/runbooks/state-corrupt.md";
                         tracing::error!(%error, doc, "state corrupt, apply waiting");
                     }
                     break;

@@ -16,7 +16,7 @@ const CLOCK_DIFFERENCE_MS_MAX: u64 = 3000;
 const PROBE: Bytes = Bytes::from_static(b"written by holdfastctl backup doctor\n");
 const OTHER: Bytes = Bytes::from_static(b"overwritten by holdfastctl backup doctor\n");
 const UNPROTECTED: &str = "these credentials can destroy the archive, unless the bucket keeps versions under an object \
-                           lock; see docs/BACKUP.md#object-lock";
+                           lock; see docs/operate/backup.md#object-lock";
 
 fn check(name: &str, result: CheckResult, detail: impl Into<String>) -> DoctorCheck {
     DoctorCheck { name: name.to_owned(), result: result.into(), detail: detail.into() }

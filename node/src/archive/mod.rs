@@ -12,7 +12,7 @@
 //!   do so at once. A hash chain over the entries proves that segments belong together.
 //! - Nothing here needs a running member. `ops/archiver/` decides who uploads what, and when.
 //!
-//! See decisions/0022, and docs/FORMATS.md for the objects.
+//! See decisions/0022, and docs/internals/formats.md for the objects.
 
 mod base;
 mod catalog;

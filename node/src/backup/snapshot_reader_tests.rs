@@ -1,5 +1,5 @@
 //! Reads files of `snapshot_writer.rs`. Invalid ones must return an error, not panic.
-//! `jepsen-style-tests/tests/etcdctl` reads files of a real etcd.
+//! `jepsen-style-tests/tests/process/etcdctl` reads files of a real etcd.
 
 use holdfast_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest, DeleteRangeRequest,

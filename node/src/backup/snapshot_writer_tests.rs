@@ -1,5 +1,5 @@
 //! Reads files with a minimal bbolt reader that shares no code with the writer. See also
-//! `jepsen-style-tests/tests/etcdctl`, with etcd's own tools.
+//! `jepsen-style-tests/tests/process/etcdctl`, with etcd's own tools.
 
 use std::collections::BTreeMap;
 

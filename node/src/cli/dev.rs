@@ -13,22 +13,23 @@ use tokio::sync::mpsc;
 
 use super::signals::StopSignals;
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print, serve};
-use holdfast_node::env::{Output, Priority, flush_outputs};
+use holdfast_node::env::{Disk as _, Output, Priority, RealDisk, flush_outputs};
 use holdfast_node::rt;
 
 const MEMBERS: u16 = 3;
 /// Distance between the ports of two members, as in etcd's example cluster: 2379, 12379, 22379.
 const PORT_STEP: u16 = 10_000;
+const ARCHIVE_DIR: &str = "archive";
 
 pub fn command() -> Command {
     Command::new("dev")
-        .about("Run three members in three zones on this machine, for trials")
+        .about("Run three members in three zones on this machine, with an archive and game days, for trials")
         .arg(
             Arg::new("data-dir")
                 .long("data-dir")
                 .value_name("DIR")
                 .default_value("holdfast-dev")
-                .help("Data directory of the members; existing data is used again"),
+                .help("Directory for the data of the members and their archive; existing data is used again"),
         )
         .arg(
             Arg::new("client-port")
@@ -42,8 +43,8 @@ pub fn command() -> Command {
             Arg::new("log-level")
                 .long("log-level")
                 .value_name("LEVEL")
-                .default_value("info")
-                .help("Log level of the members"),
+                .default_value("error")
+                .help("Log level of the members: debug, info, warn or error"),
         )
 }
 
@@ -57,8 +58,9 @@ struct MemberPlan {
 pub fn run(matches: &ArgMatches) -> u8 {
     let data_dir = matches.get_one::<String>("data-dir").map(PathBuf::from).unwrap_or_default();
     let first_port = matches.get_one::<u16>("client-port").copied().unwrap_or(2379);
-    let log_level = matches.get_one::<String>("log-level").map_or("info", String::as_str);
-    let plans = match std::path::absolute(&data_dir) {
+    let log_level = matches.get_one::<String>("log-level").map_or("error", String::as_str);
+    let create = |dir: PathBuf| RealDisk.create_dir_all(&dir.join(ARCHIVE_DIR)).map(|()| dir);
+    let plans = match std::path::absolute(&data_dir).and_then(create) {
         Ok(data_dir) => plans(&data_dir, first_port, log_level),
         Err(error) => {
             print::error(&format!("holdfast: --data-dir {}: {error}", data_dir.display()));
@@ -92,6 +94,11 @@ fn plans(data_dir: &Path, first_port: u16, log_level: &str) -> Vec<MemberPlan> {
             ("listen-peer-urls", peer_url(number)),
             ("initial-cluster", members.join(",")),
             ("initial-cluster-token", "holdfast-dev".to_owned()),
+            ("archive-url", data_dir.join(ARCHIVE_DIR).display().to_string()),
+            // Keeps out the web pages in the user's browser.
+            ("host-whitelist", "127.0.0.1,localhost".to_owned()),
+            ("cors", (0..MEMBERS).map(client_url).collect::<Vec<_>>().join(",")),
+            ("allow-gameday", "true".to_owned()),
             ("log-format", "console".to_owned()),
             ("log-level", log_level.to_owned()),
         ];
@@ -125,11 +132,12 @@ async fn run_members(plans: &[MemberPlan]) -> u8 {
         }
     };
     let (sender, mut events) = mpsc::channel(usize::from(MEMBERS));
-    let mut stdin_pipes = Vec::new();
+    let (mut stdin_pipes, mut pids) = (Vec::new(), Vec::new());
     for plan in plans {
         match start(plan) {
             Ok(mut member) => {
                 stdin_pipes.push(member.stdin.take());
+                pids.push(member.id());
                 rt::spawn(forward_output(plan.name.clone(), member, sender.clone()));
             }
             Err(error) => {
@@ -139,7 +147,7 @@ async fn run_members(plans: &[MemberPlan]) -> u8 {
         }
     }
     drop(sender);
-    print_line(&startup_message(plans));
+    print_line(&banner(plans, &pids));
     let mut code = EXIT_START_FAILED;
     let mut left = plans.len();
     while left > 0 {
@@ -207,27 +215,35 @@ async fn forward_output(name: String, mut member: Child, sender: mpsc::Sender<Me
     let _at_the_end = sender.send(MemberEvent::Ended { name, status: how }).await;
 }
 
-fn startup_message(plans: &[MemberPlan]) -> String {
+fn banner(plans: &[MemberPlan], pids: &[u32]) -> String {
     let urls: Vec<&str> = plans.iter().map(|plan| plan.client_url.as_str()).collect();
-    let endpoints = urls.join(",");
     let mut text = String::from("\nA cluster of three members in three zones:\n\n");
-    for plan in plans {
-        text.push_str(&format!("  {}  {}  {}\n", plan.name, plan.zone, plan.client_url));
+    for (plan, pid) in plans.iter().zip(pids) {
+        text.push_str(&format!("  {}  {}  {:<22}  pid {pid}\n", plan.name, plan.zone, plan.client_url));
     }
     text.push_str(&format!(
-        "\nTry, in another terminal:\n\n  \
-         export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}\n  \
-         etcdctl put greeting hello && etcdctl get greeting\n  \
-         holdfastctl --endpoints {endpoints} topology\n\n\
-         Kill any one of them with -9 and go on. Ctrl-C stops all.\n"
+        "\nConsole: {}/console\n\nTry, in another terminal:\n\n  \
+         export ETCDCTL_ENDPOINTS={}\n  \
+         {ctl} put greeting hello\n  \
+         {ctl} status\n\n\
+         Kill any one member with kill -9, and the cluster goes on. Ctrl-C stops all.\n\
+         Start with --log-level info to see the log of the members.\n",
+        urls[0],
+        urls.join(","),
+        ctl = program("holdfastctl"),
     ));
     text
+}
+
+/// How the user calls a program that is next to this one: `target/debug/holdfastctl`, or only its name.
+fn program(name: &str) -> String {
+    PathBuf::from(std::env::args_os().next().unwrap_or_default()).with_file_name(name).display().to_string()
 }
 
 /// The command that restarts one member while the others run.
 fn restart_command(plans: &[MemberPlan], name: &str) -> String {
     let Some(plan) = plans.iter().find(|plan| plan.name == name) else { return String::new() };
-    format!("start it again, in another terminal:\n\n  holdfast serve {}\n", plan.arguments.join(" "))
+    format!("start it again, in another terminal:\n\n  {} serve {}\n", program("holdfast"), plan.arguments.join(" "))
 }
 
 #[cfg(test)]

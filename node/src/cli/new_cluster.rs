@@ -78,7 +78,9 @@ impl NewMember {
         let config = serve::configure(CompatMode::Holdfast, &flags, &serve::environment(), Some(file));
         let settings = config.map_err(|error| error.to_string())?.settings;
         if settings.role == MemberRole::Witness {
-            return Err("a witness is not restored: add it to the new cluster, see docs/ZONES.md#witness".to_owned());
+            return Err(
+                "a witness is not restored: add it to the new cluster, see docs/operate/zones.md#witness".to_owned()
+            );
         }
         Ok(Self {
             name: settings.name,

@@ -64,7 +64,7 @@ pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -
         }
     };
     let code = runtime.block_on(rt::catch_panic(serve(config, journal, stop_trigger))).unwrap_or_else(|panic| {
-        tracing::error!(event = "crash", reason = %panic, doc = "docs/OPERATIONS.md#exit-code-70", "node halted");
+        tracing::error!(event = "crash", reason = %panic, doc = "docs/runbooks/exit-code-70.md", "node halted");
         EXIT_HALTED
     });
     // Do not wait for threads that read standard input or belong to RocksDB.
@@ -125,7 +125,7 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
         started = starting => match started {
             Ok(node) => node,
             Err(error) => {
-                tracing::error!(event = "member", %error, doc = "docs/OPERATIONS.md#startup-errors", "startup failed");
+                tracing::error!(event = "member", %error, doc = "docs/runbooks/startup-errors.md", "startup failed");
                 return EXIT_START_FAILED;
             }
         },

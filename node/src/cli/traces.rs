@@ -23,7 +23,9 @@ impl opentelemetry_sdk::trace::SpanExporter for Reporting {
     async fn export(&self, spans: Vec<SpanData>) -> OTelSdkResult {
         let result = self.exporter.export(spans).await;
         match (self.is_failing.swap(result.is_err(), Ordering::Relaxed), &result) {
-            (false, Err(error)) => tracing::warn!(%error, doc = "docs/MONITORING.md#traces", "trace export failed"),
+            (false, Err(error)) => {
+                tracing::warn!(%error, doc = "docs/operate/monitoring.md#traces", "trace export failed");
+            }
             (true, Ok(())) => tracing::info!("trace export resumed"),
             _ => {}
         }

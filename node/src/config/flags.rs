@@ -52,7 +52,7 @@ const fn duration(group: &'static str, name: &'static str, help: &'static str) -
 pub const SETTINGS: &[FlagSpec] = &[
     value(MEMBER, "name", "NAME", "Name of this member, unique in the cluster [default: default]"),
     value(MEMBER, "zone", "ZONE", "Availability zone of this member"),
-    value(MEMBER, "role", "ROLE", "data, witness, standby or read-replica; see docs/ZONES.md [default: data]"),
+    value(MEMBER, "role", "ROLE", "data, witness, standby or read-replica; see docs/operate/zones.md [default: data]"),
     value(MEMBER, "data-dir", "DIR", "Data directory [default: <name>.holdfast]"),
     value(MEMBER, "wal-dir", "DIR", "Directory of the Raft log, best on its own disk [default: wal in the data dir]"),
     value(ADDRESSES, "listen-client-urls", "URLS", "URLs to serve clients on [default: http://localhost:2379]"),

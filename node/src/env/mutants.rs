@@ -103,6 +103,8 @@ mutants! {
         "a new leader measures lease times from its own start" "leases"
     LeaseRenewedUnproved "lease-renewed-unproved"
         "a member renews leases without confirming its leadership" "leases"
+    RenewalKeepsCheckpoint "renewal-keeps-checkpoint"
+        "a renewal does not take back the checkpoint of its lease" "leases"
     ExpiredLeaseRevived "expired-lease-revived"
         "a lease is renewed although its expiry is already in the log" "leases"
     // ---- reads and writes ----

@@ -220,7 +220,7 @@ impl Inner {
             tracing::warn!(
                 output = self.name,
                 lines = unreported,
-                doc = "docs/OPERATIONS.md#log-lines-lost",
+                doc = "docs/runbooks/log-lines-lost.md",
                 "log lines lost"
             );
         }

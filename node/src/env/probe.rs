@@ -96,6 +96,7 @@ probes! {
     // ---- leases ----
     LeaseExtended "leases got their full time from a new leader"
     LeaseExpired "a lease ran out"
+    LeaseCheckpointReset "a renewal took back the checkpoint of its lease"
     ExpiryOfOldTerm "an expiry of an earlier term was ignored"
     ExpiryRepeated "an expiry of unknown outcome was proposed again"
     ExpiryReverted "an expiry that was not proposed gave its leases back"

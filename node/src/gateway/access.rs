@@ -59,7 +59,7 @@ async fn check(State(rules): State<Arc<AccessRules>>, request: Request, next: Ne
     let host = host(&request);
     if !access.hosts.allows(&host) {
         if let Some(suppressed) = rules.rejection_log_limit.admit(rt::now()) {
-            tracing::warn!(host, suppressed, doc = "docs/OPERATIONS.md#curl-and-grpcurl", "host not whitelisted");
+            tracing::warn!(host, suppressed, doc = "docs/operate/status.md#curl-and-grpcurl", "host not whitelisted");
         }
         return (StatusCode::MISDIRECTED_REQUEST, unknown_host(&host)).into_response();
     }

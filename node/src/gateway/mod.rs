@@ -14,7 +14,7 @@
 //! ```
 //!
 //! - No code for individual methods: a path in the table makes a method of `api/` available.
-//! - Behaves like gRPC. `docs/COMPATIBILITY.md` lists differences from etcd.
+//! - Behaves like gRPC. `docs/reference/compatibility.md` lists differences from etcd.
 //! - Streams are pulled by the client, and dropped if it disconnects.
 
 mod access;

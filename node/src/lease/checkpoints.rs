@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::env::{mutant_active, sometimes};
 use crate::types::LeaseId;
 
 /// Shorter leases restart with their full TTL. Their renewals have no time to wait for the log.
@@ -55,7 +56,8 @@ impl CheckpointSchedule {
 
     pub fn renew(&mut self, id: LeaseId, ttl: Duration, now: Duration) {
         let Some(old) = self.countdowns.get(&id) else { return };
-        if old.logged.is_some() {
+        if old.logged.is_some() && !mutant_active!(RenewalKeepsCheckpoint) {
+            sometimes!(LeaseCheckpointReset);
             self.resets.insert(id);
         }
         let due_at = due_after(now, (ttl / 2).min(INTERVAL_MAX) + INTERVAL_MIN);

@@ -2,6 +2,8 @@
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
+use super::register;
+
 /// Counts from the first connection on, before there is a registry.
 #[derive(Clone, Debug)]
 pub struct ConnectionMetrics {
@@ -79,17 +81,12 @@ impl ConnectionMetrics {
     }
 
     pub(super) fn register_in(&self, registry: &Registry) {
-        let collectors: [Box<dyn prometheus::core::Collector>; 6] = [
-            Box::new(self.open.clone()),
-            Box::new(self.max.clone()),
-            Box::new(self.call_bytes.clone()),
-            Box::new(self.call_bytes_max.clone()),
-            Box::new(self.closed.clone()),
-            Box::new(self.accept_failures.clone()),
-        ];
-        for collector in collectors {
-            registry.register(collector).expect("a node shows its connections once");
-        }
+        register(registry, Ok(self.open.clone()));
+        register(registry, Ok(self.max.clone()));
+        register(registry, Ok(self.call_bytes.clone()));
+        register(registry, Ok(self.call_bytes_max.clone()));
+        register(registry, Ok(self.closed.clone()));
+        register(registry, Ok(self.accept_failures.clone()));
     }
 }
 

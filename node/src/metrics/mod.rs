@@ -23,6 +23,8 @@ mod grpc;
 mod peer;
 mod process;
 mod raft;
+#[cfg(test)]
+mod reference;
 mod repair;
 mod space;
 mod state;
@@ -132,6 +134,8 @@ impl Metrics {
 
 fn register<C: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<C>) -> C {
     let metric = made.expect("names, labels and buckets in this folder are constants that Prometheus takes");
+    #[cfg(test)]
+    reference::record(&metric);
     registry.register(Box::new(metric.clone())).expect("this folder names each metric once");
     metric
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use prometheus::core::Collector;
+use prometheus::core::Collector as _;
 use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry};
+
+use super::register;
 
 /// Labelled by port: `client` or `peer`.
 #[derive(Clone, Debug)]
@@ -32,11 +34,10 @@ impl Default for TlsMetrics {
 
 impl TlsMetrics {
     pub(super) fn register_in(&self, registry: &Registry) {
-        let counters = [&self.reloads, &self.reload_failures, &self.handshakes_failed];
-        let counters = counters.map(|counter| Box::new(counter.clone()) as Box<dyn Collector>);
-        for collector in counters.into_iter().chain([Box::new(self.expiry.clone()) as Box<dyn Collector>]) {
-            registry.register(collector).expect("a node shows its certificates once");
-        }
+        register(registry, Ok(self.reloads.clone()));
+        register(registry, Ok(self.reload_failures.clone()));
+        register(registry, Ok(self.handshakes_failed.clone()));
+        register(registry, Ok(self.expiry.clone()));
     }
 
     pub fn reloads(&self, port: &str) -> IntCounter {

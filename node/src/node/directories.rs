@@ -90,7 +90,7 @@ fn lock(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn DiskLock>, StartError> {
             dir = %dir.display(),
             permissions = format!("{permissions:04o}"),
             recommended = "0700",
-            doc = "docs/OPERATIONS.md#mount-points",
+            doc = "docs/operate/storage.md#mount-points",
             "data directory permissions too open"
         );
     }

@@ -33,7 +33,7 @@ pub enum StartError {
     EtcdDataDir { dir: PathBuf },
     #[error("data directory of a witness: {dir}; start it with --role witness, or replace the member")]
     WitnessState { dir: PathBuf },
-    #[error("data directory with data: {dir}; a witness starts with an empty one, see docs/ZONES.md#witness")]
+    #[error("data directory with data: {dir}; a witness starts with an empty one, see docs/operate/zones.md#witness")]
     DataState { dir: PathBuf },
     #[error("incomplete restore: {dir}; empty it, and run `holdfast snapshot restore` again")]
     IncompleteRestore { dir: PathBuf },
@@ -47,7 +47,7 @@ pub enum StartError {
     WalMissing { dir: PathBuf, data_dir: PathBuf },
     #[error(
         "{what}, in {dir}; remove the member from the cluster and add it again, see \
-         docs/OPERATIONS.md#stale-data-directory"
+         docs/runbooks/stale-data-directory.md"
     )]
     StaleDisk { dir: PathBuf, what: StaleDisk },
     #[error("wal entries lost: {dir}: {what}; replace the member")]
@@ -56,7 +56,7 @@ pub enum StartError {
     RejoinFailed { reason: String, loss: Box<StartError> },
     #[error(
         "{what}: {dir}; the other members lost their data and bootstrapped a new cluster; to join it, empty this \
-         directory; to keep this data, see docs/OPERATIONS.md#cluster-bootstrapped-twice"
+         directory; to keep this data, see docs/runbooks/cluster-bootstrapped-twice.md"
     )]
     BootstrappedTwice { dir: PathBuf, what: HistoryMismatch },
     #[error(
@@ -78,7 +78,7 @@ pub enum StartError {
     Restored { dir: PathBuf, source: WalError },
     #[error("wal repair failed: {dir}: {source}")]
     LogCorrupt { dir: PathBuf, source: WalError },
-    #[error("{0}; see docs/OPERATIONS.md#restarts-and-upgrades")]
+    #[error("{0}; see docs/operate/upgrades.md#restarts-and-upgrades")]
     FeatureLevel(#[from] UnsupportedLevel),
     #[error("state open failed: {dir}: {source}")]
     State { dir: PathBuf, source: EngineError },

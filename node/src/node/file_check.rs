@@ -87,7 +87,8 @@ impl FileCheck {
                     let _still_damaged = rt::timeout(INTERVAL, Box::pin(self.wait_repaired())).await;
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "state verification failed, retrying");
+                    let doc = "docs/runbooks/file-check-failed.md";
+                    tracing::warn!(%error, doc, "state verification failed, retrying");
                     rt::sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -109,7 +110,7 @@ impl FileCheck {
             if let Some(error) = error.as_ref().filter(|error| !matches!(error, EngineError::Corrupt { .. }))
                 && error_lines.admit(rt::now()).is_some()
             {
-                let doc = "docs/OPERATIONS.md#file-check-failed";
+                let doc = "docs/runbooks/file-check-failed.md";
                 tracing::error!(event = "damage", %error, doc, "file check failed");
             }
             self.ops.set_file_error(error.as_ref().and_then(unreported).or_else(|| self.pass_error.lock().clone()));
@@ -245,7 +246,7 @@ fn rewrite_tables_from_cache(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         match disk.rewrite_from_cache(&path) {
             Ok(false) => {}
             Ok(true) => {
-                let doc = "docs/OPERATIONS.md#state-corrupt";
+                let doc = "docs/runbooks/state-corrupt.md";
                 tracing::warn!(path = %path.display(), doc, "state file rewritten from the page cache");
             }
             // A compaction has removed it.

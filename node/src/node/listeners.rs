@@ -62,7 +62,7 @@ impl PortOptions {
             tracing::warn!(
                 open_files_max = budget.open_files_max,
                 client_connections_max,
-                doc = "docs/OPERATIONS.md#file-descriptor-limit",
+                doc = "docs/runbooks/file-descriptor-limit.md",
                 "open file limit low"
             );
         } else {

@@ -179,7 +179,7 @@ impl Node {
             Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
                 startup.status().set_waiting(START_REPLACES_MEMBER, "waiting for a healthy leader");
                 self_replacement::run(&settings, &io, (&dial, &router), error).await?;
-                io.halt.restart("member replaced", "docs/OPERATIONS.md#automatic-rejoin");
+                io.halt.restart("member replaced", "docs/runbooks/automatic-rejoin.md");
                 std::future::pending().await
             }
             opened => opened?,
@@ -248,7 +248,7 @@ async fn open_journal(settings: &Settings, io: &Io) {
         journal::record_changed_settings(disk.as_ref(), &data_dir, &given)
     };
     if let Err(error) = rt::spawn_blocking(open).await.and_then(|opened| opened) {
-        tracing::warn!(%error, doc = "docs/MONITORING.md#events", "journal files unavailable");
+        tracing::warn!(%error, doc = "docs/operate/monitoring.md#events", "journal files unavailable");
     }
 }
 

@@ -256,7 +256,7 @@ pub async fn open_all(settings: &Settings, io: &Io, context: OpenContext<'_>) ->
         }
         status.set_waiting(START_NEEDS_SPACE, &error);
         if !std::mem::replace(&mut is_reported, true) {
-            tracing::error!(event = "disk", %error, doc = "docs/OPERATIONS.md#disk-full", "disk full, startup waiting");
+            tracing::error!(event = "disk", %error, doc = "docs/runbooks/disk-full.md", "disk full, startup waiting");
             // The log's reserve may be all that the start needs.
             let (disk, wal_dir) = (Arc::clone(&io.disk), settings.wal_dir.clone());
             let _still_full = rt::spawn_blocking(move || wal::remove_spare(&*disk, &wal_dir)).await;
@@ -286,7 +286,7 @@ async fn replace_damaged(
         if is_no_space(&error) {
             return Err(error);
         }
-        tracing::warn!(%error, doc = "docs/OPERATIONS.md#state-corrupt", "starting with a damaged state");
+        tracing::warn!(%error, doc = "docs/runbooks/state-corrupt.md", "starting with a damaged state");
         context.status.clear();
     }
     Ok(())

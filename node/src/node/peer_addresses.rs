@@ -33,7 +33,7 @@ pub async fn run_saving(data_dir: &Path, io: &Io, resolver: &rt::Resolver, mut s
             tracing::warn!(
                 %error,
                 file = FILE,
-                doc = "docs/OPERATIONS.md#name-lookup-failed",
+                doc = "docs/runbooks/name-lookup-failed.md",
                 "peer address load failed"
             );
             KnownAddresses::new()

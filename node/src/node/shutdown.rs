@@ -42,7 +42,7 @@ impl Node {
         if let Some(archiver) = &self.archiver
             && !rt::timeout(ARCHIVE_TIMEOUT, Box::pin(archive_last_writes(archiver))).await.unwrap_or(false)
         {
-            tracing::warn!(doc = "docs/OPERATIONS.md#archive-lag", "last writes not archived before the stop");
+            tracing::warn!(doc = "docs/runbooks/archive-lag.md", "last writes not archived before the stop");
         }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
         let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
@@ -56,10 +56,10 @@ impl Node {
             Some(Ok(Ok(()))) => tracing::info!(event = "member", "node stopped"),
             Some(Ok(Err(error))) => tracing::error!(
                 %error,
-                doc = "docs/OPERATIONS.md#failed-writes",
+                doc = "docs/runbooks/failed-writes.md",
                 "state flush failed"
             ),
-            Some(Err(error)) => tracing::error!(%error, doc = "docs/OPERATIONS.md#failed-writes", "state flush failed"),
+            Some(Err(error)) => tracing::error!(%error, doc = "docs/runbooks/failed-writes.md", "state flush failed"),
             None => {}
         }
     }
@@ -77,7 +77,7 @@ async fn in_time<T>(step: &'static str, limit: Duration, work: impl Future<Outpu
         tracing::error!(
             step,
             timeout_s = limit.as_secs(),
-            doc = "docs/OPERATIONS.md#restarts-and-upgrades",
+            doc = "docs/operate/upgrades.md#restarts-and-upgrades",
             "shutdown step timed out"
         );
     }

@@ -53,7 +53,7 @@ pub async fn recover(
     limit: Duration,
 ) -> Result<(), StartError> {
     let OpenContext { resolved, network: (tls, acknowledged), status, metrics } = context;
-    let doc = "docs/OPERATIONS.md#state-corrupt";
+    let doc = "docs/runbooks/state-corrupt.md";
     tracing::error!(event = "damage", %error, doc, "state corrupt");
     let log = read_log(settings, io, resolved).await?;
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());

@@ -212,7 +212,7 @@ fn verify_state(dir: &Path) -> Finding {
 
 /// Applies the entries that the state lacks. `None` if the state does not open, which [`verify_state`] reports.
 fn verify_apply(state_dir: &Path, log: &Wal) -> Option<Finding> {
-    const WAY_OUT: &str = "docs/OPERATIONS.md#entry-cannot-be-applied";
+    const WAY_OUT: &str = "docs/runbooks/entry-cannot-be-applied.md";
     let engine = RocksEngineFactory::default().open_read_only(state_dir).ok()?;
     let view = engine.view();
     Some(match offline::replay(&mut Overlay::new(&*view), log) {

@@ -130,7 +130,7 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
             // Harmless: the history is compacted logically already.
             Err(error) if is_waiting => {
                 if !was_waiting {
-                    tracing::warn!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, gc waiting");
+                    tracing::warn!(%error, doc = "docs/runbooks/disk-full.md", "disk full, gc waiting");
                 }
                 rt::sleep(GC_POLL_INTERVAL).await;
             }

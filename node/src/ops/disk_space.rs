@@ -70,8 +70,8 @@ use crate::storage::{EngineError, PinnedFiles, View};
 use crate::types::{Priority, RequestClass, Revision};
 use crate::wal::FREE_BYTES_MIN;
 
-const DOC: &str = "docs/OPERATIONS.md#disk-full";
-const RECLAIM_DOC: &str = "docs/OPERATIONS.md#space-after-a-compaction";
+const DOC: &str = "docs/runbooks/disk-full.md";
+const RECLAIM_DOC: &str = "docs/runbooks/space-after-a-compaction.md";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Validity of the leader's permission to pause. A new leader must find the member active.
 const PAUSE_PERMISSION_TTL: Duration = Duration::from_secs(5);
@@ -267,7 +267,7 @@ pub async fn run(ops: Ops) {
                 tracing::warn!(
                     event = "disk",
                     reason = "disk almost full",
-                    doc = "docs/OPERATIONS.md#disk-full",
+                    doc = "docs/runbooks/disk-full.md",
                     "replication paused"
                 );
             } else {
@@ -308,7 +308,7 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
                 %dir,
                 free_bytes,
                 missing_bytes,
-                doc = "docs/OPERATIONS.md#disk-full",
+                doc = "docs/runbooks/disk-full.md",
                 "disk space still low"
             );
         }
@@ -388,7 +388,7 @@ async fn defragment_after_compaction(ops: &Ops, reclaimed: &mut Reclaimed) {
     let done = ops.defragment(()).await;
     if let Err(error) = &done {
         let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
-        tracing::warn!(%error, retry_s, doc = "docs/OPERATIONS.md#disk-full", "defragmentation failed");
+        tracing::warn!(%error, retry_s, doc = "docs/runbooks/disk-full.md", "defragmentation failed");
     }
     reclaimed.note(gc_upto, done.is_ok(), rt::now());
 }

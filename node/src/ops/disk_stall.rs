@@ -58,7 +58,7 @@ pub async fn run(ops: Ops) {
                 event = "disk",
                 waiting_ms,
                 is_leader = ops.replica().is_leader(),
-                doc = "docs/OPERATIONS.md#disk-stall",
+                doc = "docs/runbooks/disk-stall.md",
                 "disk stall detected"
             );
         }

@@ -26,7 +26,7 @@ const ANSWER_TIMEOUT_MS: u64 = 1000;
 const POLLS_BEFORE_TRANSFER: u32 = 3;
 /// Delay before retrying a leadership transfer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const DOC: &str = "docs/OPERATIONS.md#peer-unreachable";
+const DOC: &str = "docs/runbooks/peer-unreachable.md";
 
 /// A voter that follows this leader, but cannot connect to it.
 struct CutOffFollower {

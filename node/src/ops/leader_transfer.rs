@@ -46,13 +46,13 @@ impl TransferReason {
             Self::Request => ("request", None),
             Self::Shutdown => ("shutdown", None),
             Self::PreferredZone => ("preferred zone", None),
-            Self::Witness => ("witness", Some("docs/ZONES.md#witness")),
-            Self::DiskStall => ("disk stall", Some("docs/OPERATIONS.md#disk-stall")),
-            Self::ReadStall => ("read stall", Some("docs/OPERATIONS.md#read-stall")),
-            Self::DiskSpace => ("disk space", Some("docs/OPERATIONS.md#disk-full")),
-            Self::StateCorrupt => ("state corrupt", Some("docs/OPERATIONS.md#state-corrupt")),
-            Self::ApplyStalled => ("apply stalled", Some("docs/OPERATIONS.md#member-lagging")),
-            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/OPERATIONS.md#peer-unreachable")),
+            Self::Witness => ("witness", Some("docs/operate/zones.md#witness")),
+            Self::DiskStall => ("disk stall", Some("docs/runbooks/disk-stall.md")),
+            Self::ReadStall => ("read stall", Some("docs/runbooks/read-stall.md")),
+            Self::DiskSpace => ("disk space", Some("docs/runbooks/disk-full.md")),
+            Self::StateCorrupt => ("state corrupt", Some("docs/runbooks/state-corrupt.md")),
+            Self::ApplyStalled => ("apply stalled", Some("docs/runbooks/member-lagging.md")),
+            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/runbooks/peer-unreachable.md")),
         }
     }
 }
@@ -131,7 +131,7 @@ impl Ops {
                 candidates = describe(&candidates),
                 last_index,
                 applied_index = self.replica().applied().index,
-                doc = "docs/OPERATIONS.md#moving-the-leader",
+                doc = "docs/operate/members.md#moving-the-leader",
                 "leadership transfer rejected"
             );
             return Err(OpsError::Member(MemberChangeError::NotFound));
@@ -191,7 +191,7 @@ impl Ops {
         };
         match rt::timeout(deadline.remaining(), Box::pin(moved)).await {
             Ok(Ok(leader)) if leader != to => {
-                let (elected, doc) = (self.peers().name_or_id(leader.0), "docs/OPERATIONS.md#moving-the-leader");
+                let (elected, doc) = (self.peers().name_or_id(leader.0), "docs/operate/members.md#moving-the-leader");
                 tracing::warn!(event = "leader", target_id = %to, elected, doc, "leadership transfer failed");
                 Ok(leader)
             }
@@ -228,7 +228,7 @@ impl Ops {
                 tracing::warn!(
                     reason = "no candidate",
                     candidates = describe(&candidates),
-                    doc = "docs/OPERATIONS.md#moving-the-leader",
+                    doc = "docs/operate/members.md#moving-the-leader",
                     "leadership transfer failed"
                 );
                 Ok(())
@@ -249,7 +249,7 @@ impl Ops {
                 reason = if candidates.is_empty() { "all disks slow" } else { "no candidate" },
                 candidates = describe(&all),
                 last_index,
-                doc = "docs/OPERATIONS.md#disk-stall",
+                doc = "docs/runbooks/disk-stall.md",
                 "leadership transfer skipped"
             );
         }
@@ -268,7 +268,7 @@ impl Ops {
                 tracing::warn!(
                     reason = if with_space.is_empty() { "all disks short" } else { "no candidate" },
                     candidates = describe(&all),
-                    doc = "docs/OPERATIONS.md#disk-full",
+                    doc = "docs/runbooks/disk-full.md",
                     "leadership transfer skipped"
                 );
             }
@@ -310,7 +310,7 @@ impl Ops {
             tracing::warn!(
                 reason = "no candidate",
                 candidates = describe(&candidates),
-                doc = "docs/OPERATIONS.md#peer-unreachable",
+                doc = "docs/runbooks/peer-unreachable.md",
                 "leadership transfer skipped"
             );
         }

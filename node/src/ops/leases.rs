@@ -381,11 +381,7 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
     match result {
         _ if expired.is_empty() => {}
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
-            tracing::warn!(
-                leases = expired.len(),
-                doc = "docs/OPERATIONS.md#not-ready",
-                "lease expiry blocked by alarm"
-            );
+            tracing::warn!(leases = expired.len(), doc = "docs/runbooks/not-ready.md", "lease expiry blocked by alarm");
             let restore = if is_applied_here { LeaseTable::restore_rejected } else { LeaseTable::restore_revoking };
             restore(&mut ops.inner.leases.lock(), &expired);
         }

@@ -115,7 +115,7 @@ impl Ops {
         let changing = rt::spawn(async move { replica.change_members(change, learners_max).await });
         let result = changing.await.unwrap_or(Err(MemberChangeError::Unknown));
         if let Some(error) = result.as_ref().err().filter(|_| !is_publication) {
-            let doc = "docs/OPERATIONS.md#adding-a-member";
+            let doc = "docs/operate/members.md#adding-a-member";
             tracing::info!(change = description, %error, doc, "membership change failed");
         }
         if promotes {
@@ -234,7 +234,11 @@ pub async fn run_status_log(ops: Ops) {
         let now = super::topology::zone_warnings(&members);
         if now != logged {
             for warning in &now {
-                tracing::warn!(detail = warning, doc = "docs/OPERATIONS.md#adding-a-member", "zone layout warning");
+                tracing::warn!(
+                    detail = warning,
+                    doc = "docs/operate/members.md#adding-a-member",
+                    "zone layout warning"
+                );
             }
             logged = now;
         }
@@ -311,13 +315,13 @@ fn log_leader_event(ops: &Ops, event: LeaderEvent) {
                 event = "leader",
                 term,
                 reason = "disk stall",
-                doc = "docs/OPERATIONS.md#disk-stall",
+                doc = "docs/runbooks/disk-stall.md",
                 "leader lost"
             );
         }
         LeaderEvent::Lost => {
             let reason = if ops.replica().is_leader() { "no quorum" } else { "no heartbeat" };
-            tracing::warn!(event = "leader", term, reason, doc = "docs/OPERATIONS.md#quorum-loss", "leader lost");
+            tracing::warn!(event = "leader", term, reason, doc = "docs/runbooks/quorum-loss.md", "leader lost");
         }
     }
 }

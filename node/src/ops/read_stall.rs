@@ -86,7 +86,7 @@ pub async fn run(ops: Ops) {
         monitor.is_hung.store(longest_block >= HUNG_TICKS, Ordering::Relaxed);
         match (monitor.is_stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
             (false, true) => {
-                tracing::warn!(event = "disk", doc = "docs/OPERATIONS.md#read-stall", "read stall detected");
+                tracing::warn!(event = "disk", doc = "docs/runbooks/read-stall.md", "read stall detected");
             }
             (true, false) => tracing::info!(event = "disk", "read stall ended"),
             (false, false) | (true, true) => {}

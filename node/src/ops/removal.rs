@@ -79,6 +79,10 @@ pub async fn run(ops: Ops) {
             ops.peers().acknowledged().halt_on_mismatch(other);
         }
     }
-    tracing::error!(event = "membership", doc = "docs/OPERATIONS.md#replacing-a-member", "member removed from cluster");
+    tracing::error!(
+        event = "membership",
+        doc = "docs/operate/members.md#replacing-a-member",
+        "member removed from cluster"
+    );
     let _no_receivers = ops.inner.removal.sender.send(true);
 }

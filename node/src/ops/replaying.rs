@@ -137,7 +137,7 @@ pub async fn run_auth_flush(ops: Ops) {
             Err(_) if is_reported => {}
             Err(error) => {
                 is_reported = true;
-                let doc = "docs/OPERATIONS.md#member-lagging";
+                let doc = "docs/runbooks/member-lagging.md";
                 tracing::warn!(%error, doc, "users and roles not flushed, retrying");
             }
         }

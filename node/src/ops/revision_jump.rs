@@ -46,7 +46,7 @@ impl Ops {
                         let _checked_below = self.propose(command::jump_revision(revision), deadline).await;
                     }
                     Err(error) if error_lines.admit(rt::now()).is_some() => {
-                        let doc = "docs/OPERATIONS.md#revisions-after-a-restore";
+                        let doc = "docs/operate/snapshots.md#revisions-after-a-restore";
                         tracing::error!(event = "restore", %error, doc, "revision jump waiting");
                     }
                     Err(_logged) => {}

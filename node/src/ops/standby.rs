@@ -11,7 +11,7 @@ use crate::rt;
 use crate::types::{MemberId, MemberRole};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const DOC: &str = "docs/ZONES.md#standbys";
+const DOC: &str = "docs/operate/zones.md#standbys";
 
 pub(super) fn standbys(members: &MemberList) -> impl Iterator<Item = &MemberEntry> {
     members.learners().filter(|learner| learner.member.role == MemberRole::Standby)

@@ -158,7 +158,7 @@ pub async fn run(ops: Ops) {
         let state = ops.node_state().name();
         match first {
             Some(peer_id) => {
-                let (peer_name, doc) = (ops.peers().name_of(peer_id), "docs/OPERATIONS.md#member-lagging");
+                let (peer_name, doc) = (ops.peers().name_of(peer_id), "docs/runbooks/member-lagging.md");
                 tracing::warn!(%peer_id, peer_name, state, doc, "proxying client requests");
             }
             None => tracing::info!(state, "serving client requests locally"),

@@ -182,7 +182,7 @@ impl Acknowledged {
     /// Halts the node because a majority of the voters belongs to another history.
     pub fn halt_on_mismatch(&self, other: HistoryMismatch) {
         if let Some((_, halt)) = self.own_log.get() {
-            halt.trigger(&format!("{other}; see docs/OPERATIONS.md#cluster-bootstrapped-twice"));
+            halt.trigger(&format!("{other}; see docs/runbooks/cluster-bootstrapped-twice.md"));
         }
     }
 
@@ -324,7 +324,7 @@ impl Acknowledged {
                 name = self.names.lock().get(&member),
                 on_disk = %what.on_disk,
                 acknowledged = %what.acknowledged,
-                doc = "docs/OPERATIONS.md#stale-data-directory",
+                doc = "docs/runbooks/stale-data-directory.md",
                 "stale data directory detected"
             );
         }

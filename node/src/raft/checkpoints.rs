@@ -217,7 +217,7 @@ impl Checkpoints {
 
     async fn make_within(&self, space_wait_max: Duration) -> io::Result<Snapshot> {
         let report = |error: &io::Error| {
-            tracing::warn!(%error, doc = "docs/OPERATIONS.md#disk-full", "disk full, checkpoint waiting");
+            tracing::warn!(%error, doc = "docs/runbooks/disk-full.md", "disk full, checkpoint waiting");
         };
         loop {
             let inner = Arc::clone(&self.inner);
@@ -239,7 +239,7 @@ impl Checkpoints {
         let (inner, pending) = (Arc::clone(&self.inner), self.inner.store.begin_install(dir));
         let report = |error: &io::Error| {
             sometimes!(InstallWaitedForSpace);
-            let doc = "docs/OPERATIONS.md#disk-full";
+            let doc = "docs/runbooks/disk-full.md";
             tracing::error!(event = "disk", %error, doc, "disk full, snapshot install waiting");
         };
         retry_on_full_disk(INSTALL_WAIT_MAX, move || inner.install(&snapshot, &pending, &applier), report).await

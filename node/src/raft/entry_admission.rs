@@ -108,7 +108,7 @@ impl EntryAdmission {
     /// Call it for each offer, with the error if the snapshot does not fit.
     pub fn set_snapshot_rejection(&self, error: Option<&std::io::Error>) {
         if let Some(error) = error.filter(|_| self.snapshot_rejection().is_none()) {
-            tracing::warn!(event = "disk", %error, doc = "docs/OPERATIONS.md#disk-full", "snapshot rejected");
+            tracing::warn!(event = "disk", %error, doc = "docs/runbooks/disk-full.md", "snapshot rejected");
         }
         *self.snapshot_rejection.lock() = error.map(|error| SnapshotRejection {
             reason: error.to_string(),

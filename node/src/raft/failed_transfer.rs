@@ -96,7 +96,7 @@ async fn step_down(raft: &Raft, peers: &PeerPool, transfer: Transfer) {
     // With a hung disk, Raft may only be late in processing the messages of the new leader.
     if !peers.has_led_after(transfer.to.0, transfer.term) {
         sometimes!(TransferFailed);
-        let (reason, doc) = ("leadership transfer failed", "docs/OPERATIONS.md#moving-the-leader");
+        let (reason, doc) = ("leadership transfer failed", "docs/operate/members.md#moving-the-leader");
         let peer_name = peers.name_of(transfer.to);
         tracing::warn!(
             event = "leader",

@@ -74,7 +74,7 @@ impl PurgeHold {
             } else {
                 return true;
             };
-        let doc = "docs/OPERATIONS.md#archive-gap";
+        let doc = "docs/runbooks/archive-gap.md";
         tracing::warn!(event = "archive", %upto, reason, doc, "raft log not kept for the archive");
         false
     }

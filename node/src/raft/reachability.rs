@@ -111,7 +111,7 @@ impl PeerReachability {
                 peer_name,
                 urls = urls.join(","),
                 error = why,
-                doc = "docs/OPERATIONS.md#peer-unreachable",
+                doc = "docs/runbooks/peer-unreachable.md",
                 "peer unreachable"
             );
         }
@@ -138,7 +138,7 @@ impl PeerReachability {
                 peer_id = %MemberId(member),
                 peer_name,
                 error = status.message(),
-                doc = "docs/OPERATIONS.md#member-lagging",
+                doc = "docs/runbooks/member-lagging.md",
                 "snapshot transfer failed, retrying"
             );
         }
@@ -152,7 +152,7 @@ impl PeerReachability {
                 %peer_id,
                 peer_name,
                 reason = "disk almost full",
-                doc = "docs/OPERATIONS.md#disk-full",
+                doc = "docs/runbooks/disk-full.md",
                 "peer rejects entries"
             );
         }

@@ -86,7 +86,7 @@ impl SnapshotFallback {
         drop(list);
         // Logs once until the next purge, because one damaged file can have thousands of entries.
         if is_first {
-            let doc = "docs/OPERATIONS.md#raft-log-corrupt";
+            let doc = "docs/runbooks/raft-log-corrupt.md";
             tracing::error!(event = "damage", %log_id, doc, "applied log entry unreadable");
         }
         if is_new {

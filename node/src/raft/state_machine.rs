@@ -55,7 +55,7 @@ impl StateMachineAdapter {
         match &result {
             Err(error) if is_no_space(error) => {
                 let reason = format!("no space to install a snapshot: {error}");
-                self.applier.halt.restart(&reason, "docs/OPERATIONS.md#disk-full");
+                self.applier.halt.restart(&reason, "docs/runbooks/disk-full.md");
                 result
             }
             Ok(_) | Err(_) => self.halt_on_error(what, result),

@@ -117,7 +117,7 @@ impl StateRepair {
                 if self.has_only_copy() {
                     return self.halt.restart(
                         "raft log corrupt on the leader, and no other member has the entry",
-                        "docs/OPERATIONS.md#raft-log-corrupt",
+                        "docs/runbooks/raft-log-corrupt.md",
                     );
                 }
                 let mut error = error.to_string();
@@ -138,7 +138,7 @@ impl StateRepair {
             if self.candidacy.needs_restart() {
                 return self.halt.restart(
                     "a membership change in the raft log was corrupt at startup",
-                    "docs/OPERATIONS.md#raft-log-corrupt",
+                    "docs/runbooks/raft-log-corrupt.md",
                 );
             }
             self.replace_checkpoint();
@@ -367,7 +367,7 @@ impl StateRepair {
             event = "repair",
             source,
             applied_index,
-            doc = "docs/OPERATIONS.md#state-corrupt",
+            doc = "docs/runbooks/state-corrupt.md",
             "state repaired"
         );
         Ok(())
@@ -383,7 +383,7 @@ impl StateRepair {
                 rt::sleep(POLL_INTERVAL).await;
             }
             if let Err(error) = checkpoints.make().await {
-                tracing::warn!(%error, doc = "docs/OPERATIONS.md#failed-writes", "checkpoint failed");
+                tracing::warn!(%error, doc = "docs/runbooks/failed-writes.md", "checkpoint failed");
             }
         });
     }

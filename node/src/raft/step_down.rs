@@ -34,7 +34,7 @@ impl Replica {
             }
             timeouts += 1;
             if timeouts >= ELECTION_TIMEOUTS_MAX && vote_for(&self.raft, NO_MEMBER, term).await {
-                let (reason, doc) = ("no quorum", "docs/OPERATIONS.md#quorum-loss");
+                let (reason, doc) = ("no quorum", "docs/runbooks/quorum-loss.md");
                 tracing::warn!(event = "leader", term, reason, doc, "leader stepping down");
             }
         }

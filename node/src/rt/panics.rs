@@ -72,7 +72,7 @@ fn log(panic: &PanicHookInfo<'_>) {
         location,
         thread = thread.name(),
         backtrace,
-        doc = "docs/OPERATIONS.md#exit-code-70",
+        doc = "docs/runbooks/exit-code-70.md",
         "thread panicked"
     );
     LOCATION.set(Some(location));

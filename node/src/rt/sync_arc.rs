@@ -1,8 +1,8 @@
 //! An [`Arc`] whose content the compiler checks for `Send` and `Sync` only once.
 //!
 //! In each method of an `async_trait`, rustc proves both traits again for every type that the future can reach
-//! (rust-lang/rust#87012). For the handles that reach the whole node, that took much of this crate's compile time: see
-//! docs/BENCHMARKS.md, "Building the server".
+//! (rust-lang/rust#87012). For the handles that reach the whole node, that took about half of this crate's time
+//! before code generation.
 
 use std::marker::PhantomData;
 use std::ops::Deref;

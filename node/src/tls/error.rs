@@ -46,18 +46,16 @@ mod tests {
     use rustls::pki_types::{ServerName, UnixTime};
     use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose};
 
-    /// The texts in the tables of handshake errors in the operations guide.
+    /// The texts in the tables of handshake errors in the runbook.
     fn documented() -> Vec<&'static str> {
-        let page = include_str!("../../../docs/OPERATIONS.md");
-        let (_, section) = page.split_once("### TLS errors").expect("the guide has the section");
-        let (_, tables) = section.split_once("`rejected connection`").expect("the section has the tables");
-        let tables = tables.split("\n## ").next().unwrap_or_default();
+        let page = include_str!("../../../docs/runbooks/tls-errors.md");
+        let (_, tables) = page.split_once("`rejected connection`").expect("the page has the tables");
         tables.split('`').skip(1).step_by(2).filter(|text| !text.is_empty()).collect()
     }
 
     /// Operators search for these texts, which belong to rustls and may change with it.
     #[test]
-    fn handshake_errors_are_in_the_operations_guide() {
+    fn handshake_errors_are_in_the_runbook() {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(1));
         let expected = ServerName::try_from("n1").unwrap();
         let errors = [

@@ -89,7 +89,7 @@ impl NodeTls {
                         tracing::warn!(
                             port = name,
                             file = %file.display(),
-                            doc = "docs/OPERATIONS.md#tls",
+                            doc = "docs/operate/tls.md",
                             "self-signed certificate generated"
                         );
                         Some(made)

@@ -61,7 +61,7 @@ impl PeerPortAccess {
     /// For a member on which authentication is enabled.
     pub fn warn_if_open(&self) {
         if let Some(reason) = self.open_reason() {
-            tracing::warn!(reason, doc = "docs/OPERATIONS.md#open-peer-port", "peer port open to clients");
+            tracing::warn!(reason, doc = "docs/runbooks/open-peer-port.md", "peer port open to clients");
         }
     }
 }

@@ -72,7 +72,7 @@ impl ReloadingPort {
                 tracing::error!(
                     port = self.name,
                     %error,
-                    doc = "docs/OPERATIONS.md#renewing-certificates",
+                    doc = "docs/operate/tls.md#renewing-certificates",
                     "certificate reload failed"
                 );
             }
@@ -128,7 +128,7 @@ pub async fn watch(mut watched: ReloadingPort, disk: Arc<dyn Disk>, metrics: Tls
                         tracing::error!(
                             port = watched.name,
                             error = %panic,
-                            doc = "docs/OPERATIONS.md#renewing-certificates",
+                            doc = "docs/operate/tls.md#renewing-certificates",
                             "certificate reload failed"
                         );
                     }
@@ -137,7 +137,7 @@ pub async fn watch(mut watched: ReloadingPort, disk: Arc<dyn Disk>, metrics: Tls
             Err(error) => tracing::error!(
                 port = watched.name,
                 %error,
-                doc = "docs/OPERATIONS.md#renewing-certificates",
+                doc = "docs/operate/tls.md#renewing-certificates",
                 "certificate check failed"
             ),
         }
@@ -181,7 +181,7 @@ impl ExpiryWarnings {
                         %file,
                         subject,
                         at,
-                        doc = "docs/OPERATIONS.md#renewing-certificates",
+                        doc = "docs/operate/tls.md#renewing-certificates",
                         "certificate expired"
                     );
                 } else {
@@ -191,7 +191,7 @@ impl ExpiryWarnings {
                         subject,
                         at,
                         days_left,
-                        doc = "docs/OPERATIONS.md#renewing-certificates",
+                        doc = "docs/operate/tls.md#renewing-certificates",
                         "certificate expires soon"
                     );
                 }

@@ -24,7 +24,7 @@ const META_BYTES_MAX: u64 = 64 * 1024;
 
 fn log_rewritten(path: &Path, part: &str) {
     sometimes!(LogFileRewritten);
-    let doc = "docs/OPERATIONS.md#raft-log-corrupt";
+    let doc = "docs/runbooks/raft-log-corrupt.md";
     tracing::warn!(event = "repair", path = %path.display(), part, doc, "raft log file rewritten");
 }
 

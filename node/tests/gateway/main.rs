@@ -2,14 +2,13 @@
 //!
 //! ```text
 //! script.rs   tests/scripts/gateway/*.txt: requests with the answers of a real etcd
-//! replay.rs   a recorded transcript of a real etcd: HOLDFAST_GATEWAY_TRANSCRIPT=<file>
 //! streams.rs  cases that scripts cannot express: slow readers, disconnecting clients, a stopping node
 //! health.rs   gRPC health checking and reflection on the same port
 //! range_stream.rs  KV.RangeStream, which is not available as JSON
 //! ```
 //!
-//! The answers in the scripts are etcd's. With `HOLDFAST_GATEWAY_ETCD=<binary>` the tests run against that etcd instead
-//! of a node, and must still pass; `HOLDFAST_GATEWAY_RECORD=1` also writes its answers into the scripts.
+//! The answers in the scripts are etcd's. An ignored test runs them against the etcd in
+//! `HOLDFAST_GATEWAY_ETCD=<binary>`; `HOLDFAST_GATEWAY_RECORD=1` also writes its answers into the scripts.
 
 #![cfg(not(madsim))]
 // The banned functions are only banned in the node; this is a client.
@@ -20,7 +19,6 @@ mod command;
 mod compare;
 mod health;
 mod range_stream;
-mod replay;
 mod script;
 mod server;
 mod streams;

@@ -132,11 +132,9 @@ async fn gateway_responses_match_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "checks the scripts themselves, and needs an etcd 3.5"]
 async fn etcd_responses_match_scripts() {
-    let Some(binary) = std::env::var_os("HOLDFAST_GATEWAY_ETCD") else {
-        println!("SKIPPED: HOLDFAST_GATEWAY_ETCD=<binary> compares the scripts with that etcd (3.5)");
-        return;
-    };
+    let binary = std::env::var_os("HOLDFAST_GATEWAY_ETCD").expect("HOLDFAST_GATEWAY_ETCD is the path of an etcd");
     for (path, steps) in scripts() {
         let etcd = server::start_etcd(Path::new(&binary)).await;
         let answers = answers(&etcd.web, &steps).await;

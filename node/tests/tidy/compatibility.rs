@@ -1,4 +1,5 @@
-//! `docs/COMPATIBILITY.md` names a test for each compatibility claim. These tests must exist.
+//! `docs/reference/compatibility.md` names a test for each compatibility claim. These tests must exist, and
+//! those of a row with "same" or "better" must run beside etcd 3.7.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,19 +7,39 @@ use std::path::Path;
 use crate::finding::Finding;
 use crate::source::{Source, workspace_files};
 
-const PAGE: &str = "docs/COMPATIBILITY.md";
+const PAGE: &str = "docs/reference/compatibility.md";
 const WHY: &str = "a claim without a test may be false: name its test, or set the status to missing";
+const WHY_COMPARED: &str = "only a comparison shows \"same\" or \"better\": name one, or set the status to supported";
 
 /// Heading of the column with the tests.
 const COLUMN: &str = "test";
+/// Statuses that compare with etcd 3.7.
+const COMPARING_STATUSES: [&str; 2] = ["same", "better"];
+
+/// The Rust tests that pass beside etcd 3.7: the random comparison and the access table.
+const COMPARING_RUST_TESTS: [&str; 4] = [
+    "holdfast_answers_as_etcd_does",
+    "holdfast_answers_users_as_etcd_does",
+    "access_table_holds_for_tokens",
+    "access_table_holds_for_certificates",
+];
+/// A Go test runs beside etcd 3.7 if that etcd's answers are recorded here, as `<test>.txt`.
+const GO_ANSWERS: &str = "deploy/compat/go/etcd/clientv3/testdata/";
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
     let page = std::fs::read_to_string(root.join(PAGE)).expect("the page is there");
     let mut tests = tests_of(sources);
-    for path in workspace_files(root).iter().filter(|path| path.ends_with("_test.go")) {
+    let files = workspace_files(root);
+    for path in files.iter().filter(|path| path.ends_with("_test.go")) {
         tests.extend(go_tests(&std::fs::read_to_string(root.join(path)).expect("a listed file can be read")));
     }
-    check_page(&page, &tests)
+    check_page(&page, &tests, &comparing_tests(&files))
+}
+
+/// The tests that run beside etcd 3.7.
+fn comparing_tests(files: &[String]) -> BTreeSet<&str> {
+    let recorded = files.iter().filter_map(|path| path.strip_prefix(GO_ANSWERS)?.strip_suffix(".txt"));
+    recorded.chain(COMPARING_RUST_TESTS).collect()
 }
 
 fn go_tests(text: &str) -> impl Iterator<Item = String> {
@@ -27,7 +48,7 @@ fn go_tests(text: &str) -> impl Iterator<Item = String> {
 }
 
 /// The names of all test functions.
-fn tests_of(sources: &[Source]) -> BTreeSet<String> {
+pub fn tests_of(sources: &[Source]) -> BTreeSet<String> {
     let mut tests = BTreeSet::new();
     for source in sources {
         let mut is_test = false;
@@ -43,7 +64,7 @@ fn tests_of(sources: &[Source]) -> BTreeSet<String> {
     tests
 }
 
-fn check_page(page: &str, tests: &BTreeSet<String>) -> Vec<Finding> {
+fn check_page(page: &str, tests: &BTreeSet<String>, comparing: &BTreeSet<&str>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut is_in_table = false;
     for (number, line) in page.lines().enumerate() {
@@ -54,15 +75,21 @@ fn check_page(page: &str, tests: &BTreeSet<String>) -> Vec<Finding> {
         }
         is_in_table &= !cells.is_empty();
         let is_rule = line.starts_with("|---");
-        if !is_in_table || is_rule {
+        let is_comparison = cells.iter().any(|cell| COMPARING_STATUSES.contains(cell));
+        if !(is_in_table || is_comparison) || is_rule {
             continue;
         }
         let named = names(cells.last().copied().unwrap_or_default());
         if named.is_empty() && !cells.contains(&"missing") {
             findings.push(Finding::new(PAGE, number + 1, format!("{} names no test", cells[0]), WHY));
         }
-        for name in named.into_iter().filter(|name| !tests.contains(*name)) {
-            findings.push(Finding::new(PAGE, number + 1, format!("there is no test `{name}`"), WHY));
+        for name in named {
+            if !tests.contains(name) {
+                findings.push(Finding::new(PAGE, number + 1, format!("there is no test `{name}`"), WHY));
+            } else if is_comparison && !comparing.contains(name) {
+                let what = format!("`{name}` does not run beside etcd 3.7");
+                findings.push(Finding::new(PAGE, number + 1, what, WHY_COMPARED));
+            }
         }
     }
     findings
@@ -88,7 +115,8 @@ mod tests {
     fn lines(rows: &str) -> Vec<usize> {
         let text = "#[test]\nfn kept() {}\n#[tokio::test(flavor = \"x\")]\nasync fn held() {}\nfn no_test() {}";
         let tests = tests_of(&[Source::new("node/src/lib.rs", text)]);
-        check_page(&format!("{HEAD}{rows}"), &tests).into_iter().map(|finding| finding.line).collect()
+        let comparing = BTreeSet::from(["kept"]);
+        check_page(&format!("{HEAD}{rows}"), &tests, &comparing).into_iter().map(|finding| finding.line).collect()
     }
 
     #[test]
@@ -99,12 +127,25 @@ mod tests {
 
     #[test]
     fn compatibility_claim_with_test_passes() {
-        assert!(lines("| `--a` | same | | `kept` `cli::held` |\n").is_empty());
-        assert!(lines("| `--a` | missing | | |\n\n| b | same | |\n").is_empty());
+        assert!(lines("| `--a` | supported | | `kept` `cli::held` |\n").is_empty());
+        assert!(lines("| `--a` | missing | | |\n\n| b | supported | |\n").is_empty());
     }
 
     #[test]
     fn compatibility_claim_without_test_is_reported() {
         assert_eq!(lines("| `--a` | same | | |\n| `--b` | same | | `lost` |\n| c | same | | `no_test` |\n"), [3, 4, 5]);
+    }
+
+    #[test]
+    fn same_and_better_need_tests_beside_etcd() {
+        assert!(lines("| a | same | | `kept` |\n| b | better | | `kept` |\n").is_empty());
+        assert_eq!(lines("| a | same | | `held` |\n| b | better | | `kept` `held` |\n\n| c | same |\n"), [3, 4, 6]);
+    }
+
+    #[test]
+    fn go_test_compares_if_answers_are_recorded() {
+        let files = [format!("{GO_ANSWERS}TestKV.txt"), "other/TestRateLimit.txt".to_owned()];
+        let comparing = comparing_tests(&files);
+        assert!(comparing.contains("TestKV") && !comparing.contains("TestRateLimit"));
     }
 }

@@ -1,12 +1,12 @@
-//! Warnings and errors that `docs/OPERATIONS.md` explains must lead there, by their field `doc`.
+//! Warnings and errors that a runbook explains must lead there, by their field `doc`.
 
 use std::path::Path;
 
 use crate::finding::Finding;
-use crate::source::Source;
+use crate::source::{Source, workspace_files};
 
-const PAGE: &str = "docs/OPERATIONS.md";
-const WHY: &str = "an operator who sees the line should not have to search: add the field doc with the section";
+const RUNBOOKS: &str = "docs/runbooks/";
+const WHY: &str = "an operator who sees the line should not have to search: add the field doc with the page";
 
 const MACROS: [&str; 2] = ["tracing::warn!(", "tracing::error!("];
 /// Messages without a link, and why.
@@ -14,7 +14,8 @@ const EXCEPTIONS: [(&str, &str); 1] =
     [("configuration warning", "each has another subject, and states what to change")];
 
 pub fn check(root: &Path, sources: &[Source]) -> Vec<Finding> {
-    let page = std::fs::read_to_string(root.join(PAGE)).expect("the page is there");
+    let runbooks = workspace_files(root).into_iter().filter(|path| path.starts_with(RUNBOOKS));
+    let page: String = runbooks.map(|path| std::fs::read_to_string(root.join(path)).expect("a page")).collect();
     // Messages may be wrapped.
     let page = page.split_whitespace().collect::<Vec<_>>().join(" ");
     let of_node = sources.iter().filter(|source| source.in_node().is_some());
@@ -30,7 +31,7 @@ fn check_source(source: &Source, page: &str) -> Vec<Finding> {
         let has_link = code.split(|c: char| !c.is_alphanumeric()).any(|word| word == "doc");
         let is_excepted = EXCEPTIONS.iter().any(|(known, _)| *known == message);
         if !has_link && !is_excepted && !source.is_test_line(line) && page.contains(&format!("`{message}")) {
-            findings.push(Finding::new(&source.path, line, format!("{message:?} is explained in {PAGE}"), WHY));
+            findings.push(Finding::new(&source.path, line, format!("{message:?} is explained in {RUNBOOKS}"), WHY));
         }
     }
     findings

@@ -9,10 +9,11 @@
 //! tasks      which tasks may run without supervision
 //! lengths    maximum length of files, functions and lines
 //! wording    meaningless names, informal words, panics, to-do marks without an issue, unbiased selects
-//! compatibility  the claims of docs/COMPATIBILITY.md, and their tests
+//! compatibility  the claims of docs/reference/compatibility.md, and their tests
+//! short_suite  the tests that `make test` selects by name exist
 //! workspace  dependencies between the crates; no traces of the build machine
-//! anchors    links to sections of the operator's pages
-//! log_links  warnings and errors explained there have a link to it
+//! doc_links  links to the documents lead to a page and a heading
+//! log_links  warnings and errors that a runbook explains have a link to it
 //! ```
 //!
 //! The test below applies the rules to the workspace; the tests in each file check that a violation is found.
@@ -21,8 +22,8 @@
 // The banned functions are only banned in the node; this reads the checkout.
 #![allow(clippy::disallowed_methods)]
 
-mod anchors;
 mod compatibility;
+mod doc_links;
 mod finding;
 mod importers;
 mod layers;
@@ -31,6 +32,7 @@ mod lexer;
 mod log_links;
 mod marks;
 mod paths;
+mod short_suite;
 mod simulator_cfg;
 mod source;
 mod tasks;
@@ -71,9 +73,10 @@ fn workspace_follows_all_rules() {
         marks::default_features(&root),
         workspace::crates_in_manifests(&root),
         workspace::machine_traces(&root),
-        anchors::check(&root, &sources),
+        doc_links::check(&root),
         log_links::check(&root, &sources),
         compatibility::check(&root, &sources),
+        short_suite::check(&root, &sources),
     ];
     report(of_files.chain(of_workspace.into_iter().flatten()).collect());
 }

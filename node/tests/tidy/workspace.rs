@@ -149,10 +149,10 @@ mod tests {
     #[test]
     fn traces_of_a_machine_are_found() {
         for planted in FOLDERS.iter().map(|folder| format!("cd {folder}me")).chain(HOSTS.map(String::from)) {
-            assert_eq!(traces("docs/A.md", &format!("fine\n{planted}\n")).len(), 1, "{planted}");
+            assert_eq!(traces("A.md", &format!("fine\n{planted}\n")).len(), 1, "{planted}");
         }
         let longer = format!("src{}x and https://a.example{}y", FOLDERS[0], FOLDERS[2]);
-        assert!(traces("docs/A.md", &longer).is_empty());
+        assert!(traces("A.md", &longer).is_empty());
     }
 
     #[test]

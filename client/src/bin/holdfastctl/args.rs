@@ -138,7 +138,7 @@ pub(crate) enum Command {
     Member(MemberCommand),
     /// Single members: status, health, hashkv
     Endpoint(EndpointArgs),
-    /// Authentication: enable, disable, status
+    /// Authentication: enable, disable, status, rotate
     #[command(subcommand)]
     Auth(AuthCommand),
     /// Users: add, get, list, delete, passwd, grant-role, revoke-role
@@ -202,6 +202,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct PutArgs {
     pub(crate) key: OsString,
+    /// [default: standard input]
     pub(crate) value: Option<OsString>,
     /// Lease to attach the key to, in hexadecimal
     #[arg(long)]

@@ -173,11 +173,11 @@ fn hint(error: &Error) -> Option<&'static str> {
              `compaction` and `defrag`",
         ),
         ("required revision has been compacted", "use a newer revision; `endpoint status` shows the current one"),
-        ("corrupt cluster", "a member's data differs: find it with `endpoint hashkv --cluster` and replace it"),
+        ("corrupt cluster", "the CORRUPT alarm blocks writes: see docs/runbooks/corrupt-alarm.md"),
         ("not enough started members", "start the member added last, or remove it, before the next change"),
         (
             "unhealthy cluster",
-            "start the members that are down; if a quorum is lost for good, see docs/OPERATIONS.md#quorum-loss",
+            "start the members that are down; if a quorum is lost for good, see docs/runbooks/quorum-loss.md",
         ),
         ("too many requests", "send less, or later; `status` shows an overload, and `limits list` the limits"),
         ("holdfast: switched off", "`switch list` shows who turned it off and why; `switch on` ends that"),
@@ -196,14 +196,14 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
-        (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/OPERATIONS.md#automatic-rejoin"),
-        (START_NEEDS_SPACE, "free space on that member; see docs/OPERATIONS.md#disk-full"),
-        (START_NEEDS_REPAIR, "that member needs a healthy peer; see docs/OPERATIONS.md#state-corrupt"),
+        (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/runbooks/automatic-rejoin.md"),
+        (START_NEEDS_SPACE, "free space on that member; see docs/runbooks/disk-full.md"),
+        (START_NEEDS_REPAIR, "that member needs a healthy peer; see docs/runbooks/state-corrupt.md"),
         ("member is starting", "read the log of that member, or use the endpoint of another one"),
         (
             NO_LEADER,
             "a quorum of voters must be up; `topology` shows which are; if it is lost for good, see \
-             docs/OPERATIONS.md#quorum-loss",
+             docs/runbooks/quorum-loss.md",
         ),
         ("request timed out", SLOW),
         ("request timeout", SLOW),
@@ -248,7 +248,7 @@ mod tests {
 
         let unavailable = Error::Unavailable { code: Code::DeadlineExceeded, message };
         let get = hints_after("get k", &unavailable);
-        assert!(get.contains("--consistency=s") && get.contains("OPERATIONS.md#quorum-loss"), "{get}");
+        assert!(get.contains("--consistency=s") && get.contains("docs/runbooks/quorum-loss.md"), "{get}");
         assert!(!hints_after("get k --consistency=s", &unavailable).contains("--consistency=s"));
         assert!(!hints_after("put k v", &unavailable).contains("--consistency=s"));
     }
@@ -257,8 +257,8 @@ mod tests {
     fn starting_member_is_no_lost_quorum() {
         let steps = [
             ("member is starting; see its log", "log of that member"),
-            ("disk full, startup waiting: No space left on device", "#disk-full"),
-            ("state corrupt: installing a snapshot from another member", "#state-corrupt"),
+            ("disk full, startup waiting: No space left on device", "disk-full.md"),
+            ("state corrupt: installing a snapshot from another member", "state-corrupt.md"),
         ];
         for (step, advice) in steps {
             let message = format!("no leader: {step}");

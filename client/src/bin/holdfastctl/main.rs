@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! args      the command line
+//! help      the groups and examples of --help
 //! advice    what to do after a failed request, for each command
 //! one file for each family of commands
 //! output/   output formats: simple (etcdctl's lines), json (etcdctl's objects), table
@@ -19,6 +20,7 @@ mod endpoint;
 mod events;
 mod failure;
 mod gameday;
+mod help;
 mod input;
 mod interruption;
 mod kv;
@@ -45,7 +47,7 @@ mod watch;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::FromArgMatches as _;
 use holdfast_client::{Client, Options};
 
 use args::{Cli, Command, Globals};
@@ -84,7 +86,7 @@ impl Session {
 }
 
 fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match help::command().try_get_matches().and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return failure::usage(&error),
     };

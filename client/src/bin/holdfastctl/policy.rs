@@ -38,8 +38,9 @@ pub(crate) enum SwitchCommand {
         /// Why; shown by `switch list`
         #[arg(long)]
         reason: String,
-        /// Who turns it off
-        #[arg(long, env = "USER", value_name = "WHO", default_value_t = format!("uid {}", getuid().as_raw()))]
+        /// Who turns it off [default: the user ID]
+        #[arg(long, env = "USER", hide_env_values = true, value_name = "WHO")]
+        #[arg(default_value_t = format!("uid {}", getuid().as_raw()), hide_default_value = true)]
         by: String,
     },
     /// Turns a feature or a tenant on again

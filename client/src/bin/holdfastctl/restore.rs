@@ -20,9 +20,7 @@ compared. Uses the cluster's history, or the archive if that is compacted.
   + deleted since, restored     ~ changed since, restored     - created since, deleted
   = created since, kept         ! not restored
 
-A time without an offset is local time, and means the start of that second:
-
-  holdfastctl restore --prefix app/ --to 14:31 --dry-run";
+A time without an offset is local time, and means the start of that second.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {

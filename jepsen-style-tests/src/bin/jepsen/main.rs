@@ -1,4 +1,5 @@
-//! `jepsen`: checks recorded histories, runs workloads under faults, and measures failovers. See `docs/TESTING.md`.
+//! `jepsen`: checks recorded histories, runs workloads under faults, and measures failovers.
+//! See `docs/internals/testing.md`.
 
 mod check;
 #[cfg(not(madsim))]

@@ -57,6 +57,11 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
+    /// Like [`Self::mount`], and reports the test as skipped if this machine does not support it.
+    pub fn mount_or_skip(megabytes: u64) -> Option<Self> {
+        Self::mount(megabytes).map_err(|why| super::skip(format!("no loop device can be mounted: {why}"))).ok()
+    }
+
     /// `Err` describes why this machine does not support it.
     pub fn mount(megabytes: u64) -> Result<Self, String> {
         let folder = tempfile::Builder::new().prefix("holdfast-disk-").tempdir().expect("a temporary folder");
@@ -178,10 +183,7 @@ mod tests {
 
     #[test]
     fn disk_can_freeze_and_lose_unsynced_data() {
-        let mut disk = match SmallDisk::mount(16) {
-            Ok(disk) => disk,
-            Err(why) => return println!("SKIPPED: no loop device can be mounted here: {why}"),
-        };
+        let Some(mut disk) = SmallDisk::mount_or_skip(16) else { return };
         let write = |name: &str| std::fs::write(disk.root().join(name), name);
         write("synced").expect("written");
         let synced = std::fs::File::open(disk.root().join("synced")).and_then(|file| file.sync_all());

@@ -1,8 +1,9 @@
 //! Finds the programs that tests start.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// A test that needs a missing program is skipped with a message.
+use super::skip;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     Etcd,
@@ -38,6 +39,15 @@ pub fn find(program: Program) -> Option<PathBuf> {
     std::env::split_paths(&path).map(|folder| folder.join(program.file_name())).find(|file| file.is_file())
 }
 
+/// Like [`find`], and reports the test as skipped if the program is missing.
+pub fn find_or_skip(program: Program) -> Option<PathBuf> {
+    let found = find(program);
+    if found.is_none() {
+        skip(format!("{} is not installed", program.file_name()));
+    }
+    found
+}
+
 /// Only from the variable, such as for a second version.
 ///
 /// # Panics
@@ -66,16 +76,12 @@ fn workspace_binary(variable: &str, name: &str) -> PathBuf {
         return named;
     }
     let this_test = std::env::current_exe().expect("a running test has a file");
-    // target/debug/deps/kill-0123 -> target/debug/holdfast
-    let built = this_test.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|file| is_program(file));
+    // target/debug/deps/process-0123 -> target/debug/holdfast
+    let built = this_test.ancestors().skip(1).take(2).map(|folder| folder.join(name)).find(|file| file.is_file());
     built.unwrap_or_else(|| {
         panic!(
             "{name} not found beside {}; run `cargo build --workspace --bins`, or set {variable}",
             this_test.display()
         )
     })
-}
-
-fn is_program(file: &Path) -> bool {
-    file.is_file()
 }

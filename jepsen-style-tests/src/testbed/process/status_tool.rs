@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use super::{Program, WAIT_TIMEOUT, find, holdfastctl_bin, run, try_http_get, until};
+use super::{Program, WAIT_TIMEOUT, find_or_skip, holdfastctl_bin, run, try_http_get, until};
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus/alerts.yaml");
@@ -48,7 +48,7 @@ pub async fn expect_first_alert(endpoints: &[String], alert: &str, status: &str)
     let runbook = rule.lines().find_map(|line| line.trim().strip_prefix("runbook: ")).expect("a runbook");
     assert!(status.contains(runbook), "{alert} leads to {runbook}, unlike: {status}");
 
-    let Some(promtool) = find(Program::Promtool) else { return println!("SKIPPED: promtool is not installed") };
+    let Some(promtool) = find_or_skip(Program::Promtool) else { return };
     let fired = "count_over_time(ALERTS{alertstate='firing'}[1h])";
     let first = format!("group by (alertname) ({fired} == scalar(max({fired})))");
     // Lists the first alerts instead if the expected one is not among them.

@@ -276,13 +276,13 @@ impl SimCluster {
     }
 
     /// Calls MoveLeader from the client's machine.
-    pub(super) async fn move_leader(&self, leader: NodeIndex, target: NodeIndex) -> Result<(), tonic::Status> {
+    pub async fn move_leader(&self, leader: NodeIndex, target: NodeIndex) -> Result<(), tonic::Status> {
         let request = MoveLeaderRequest { target_id: self.server(target).expect("it runs").ops().member_id().0 };
         let moving = async move { MaintenanceClient::new(Self::channel(leader)).move_leader(request).await };
         self.client().spawn(moving).await.expect("the client runs").map(drop)
     }
 
-    pub(super) fn server(&self, index: NodeIndex) -> Option<Arc<Node>> {
+    pub fn server(&self, index: NodeIndex) -> Option<Arc<Node>> {
         self.machine_state(index).server.lock().clone()
     }
 

@@ -11,7 +11,7 @@ use super::object_store::FaultyObjectStore;
 use crate::nemesis::ClusterSpec;
 use crate::testbed::NodeIndex;
 
-pub(super) const LOG_SLOTS: u32 = 128;
+pub const LOG_SLOTS: u32 = 128;
 /// Entries kept after a snapshot.
 const CATCH_UP_ENTRIES: u64 = 20;
 

@@ -12,80 +12,24 @@
 //!
 //! The simulation is deterministic: equal seeds give byte-identical traces, in any process.
 
-mod archive;
-mod bootstrap;
-mod changes;
-mod client;
+pub mod archive;
 mod cluster;
 mod cluster_options;
-mod commit_piggyback;
-mod corruption;
-mod disks;
-mod floods;
-mod follower_reads;
-mod gc;
-mod leaders;
+pub mod corruption;
 mod limits;
-mod log_size;
-mod members;
+pub mod members;
 mod object_store;
-mod overload;
-mod policy;
 mod power_loss;
-mod proxied_reads;
-mod replacement;
-mod scenarios;
 mod seed_sweep;
-mod snapshots;
 mod testbed;
 mod trace;
-mod upgrade;
-mod watches;
-mod zones;
 
-pub use archive::{archive_gap, archive_outage};
-pub use bootstrap::{interrupted_bootstrap, lost_initial_member};
-pub use changes::interrupted_membership_change;
-pub use client::{Budget, client_copes, retry_storm};
 pub use cluster::SimCluster;
-pub use cluster_options::ClusterOptions;
-pub use commit_piggyback::commit_piggyback;
-pub use corruption::{
-    CorruptionTime, all_states_damaged, applied_entry_corrupt_at_start, late_audit_report, leader_with_corrupt_log,
-    only_whole_copy_is_down,
-};
-pub use disks::{hung_disk, slow_disk_election, slow_followers, slow_transfer_target, torn_writes};
-pub use floods::{overload, scan_flood, unread_responses};
-pub use follower_reads::{follower_reads_of_five, follower_reads_of_three, late_reader};
-pub use gc::gc_on_short_disk;
-pub use leaders::{
-    automatic_transfers, deaf_leader, deaf_leader_with_shorter_timeout, failed_transfer_on_hung_disk, hung_followers,
-    leader_that_outlasts_its_successor, lease_across_quorum_loss, lease_across_repair, lost_transfer,
-    renewal_on_isolated_leader, returning_follower, returning_leader,
-};
-pub use log_size::{log_for_absent_member, log_for_slow_member, log_of_witness, log_on_short_disk};
-pub use overload::{
-    Keys, canceled_calls, exactly_once, late_proxied_write, late_write, lock_with_short_deadline, outcome_in_snapshot,
-    renewal_beside_slow_apply,
-};
-pub use policy::{bounded_staleness, deletion_on_slow_member, policy_in_snapshot};
-pub use proxied_reads::{
-    proxied_reads_change_upstream_in_order, proxied_reads_outlast_their_upstreams, proxied_reads_return_in_order,
-};
-pub use replacement::interrupted_self_replacement;
-pub use scenarios::{catch_up, delayed_acks, failover, steady_status};
+pub use cluster_options::{ClusterOptions, LOG_SLOTS};
+pub use object_store::StoreFaults;
 pub use seed_sweep::{SweepSummary, sweep_seeds};
-pub use snapshots::{
-    InstallStep, LostReceiver, all_members_replay, blocked_leader_with_lagging_follower, checkpoint_across_repair,
-    damaged_leader_without_quorum, failed_rebuild, postponed_checkpoint, rejected_snapshot, replay_before_ready,
-    slow_snapshot_install, snapshot_install_on_full_disk, snapshot_install_without_space, snapshot_without_quorum,
-    state_recovery_on_full_disk, stop_during_snapshot_install,
-};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
-pub use upgrade::{initial_feature_level, rolling_upgrade};
-pub use watches::{progress_behind_queued_events, watch_on_lagging_member};
-pub use zones::{preferred_zones, standby, witness, witness_under_faults, witness_with_corrupt_log};
 
 use std::collections::BTreeMap;
 use std::future::Future;

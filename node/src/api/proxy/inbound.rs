@@ -73,7 +73,7 @@ async fn admit(context: &RpcContext, head: &mut request::Parts, log_limit: &rt::
     if !is_from_member(ops, sender, &call.sender_secret).await {
         if let Some(suppressed) = log_limit.admit(rt::now()) {
             let remote_addr = client_address(extensions).map(tracing::field::display);
-            let doc = "docs/OPERATIONS.md#open-peer-port";
+            let doc = "docs/runbooks/open-peer-port.md";
             tracing::warn!(peer_id = %sender, remote_addr, suppressed, doc, "proxied call rejected");
         }
         return Err(Status::failed_precondition("holdfast: proxied call is not from a current member"));

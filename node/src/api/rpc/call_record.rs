@@ -101,7 +101,7 @@ impl CallRecord {
         let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
         let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
         if let Some([method, user, client, prefix]) = sources {
-            let doc = "docs/OVERLOAD.md#requests-are-rejected";
+            let doc = "docs/operate/overload.md#requests-are-rejected";
             if self.rpc.context.inner.overload_event_limit.admit(rt::now()).is_some() {
                 return tracing::warn!(event = "overload", method, user, client, prefix, doc, "member overloaded");
             }

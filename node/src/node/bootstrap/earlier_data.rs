@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 256;
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "earlier data found: {signs}; if other members have their data, start them first; else correct the settings or \
-     restore, see docs/OPERATIONS.md#earlier-data-found; for an empty cluster add --confirm-new-cluster {code}"
+     restore, see docs/runbooks/earlier-data-found.md; for an empty cluster add --confirm-new-cluster {code}"
 )]
 pub struct EarlierData {
     signs: String,

@@ -28,7 +28,7 @@ pub enum BootstrapError {
     #[error(
         "member {name} has already been bootstrapped: ID {member}, data directory empty; remove it from the cluster, \
          add it again, and start it with --initial-cluster-state existing; if too few other members are up for that, \
-         see docs/OPERATIONS.md#quorum-loss"
+         see docs/runbooks/quorum-loss.md"
     )]
     AlreadyBootstrapped { name: String, member: MemberId },
     #[error("no peer reachable: {urls:?}; check the URLs, or use --initial-cluster-state new for a new cluster")]

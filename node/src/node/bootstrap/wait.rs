@@ -11,7 +11,7 @@
 //! Before a quorum of fresh members starts, the others get a moment to answer: if one of them has data of a cluster,
 //! the quorum has lost its disks, and must not bootstrap a new cluster beside that data.
 //!
-//! See decisions/0014 for all cases.
+//! See decisions/0014 for the cases that are not detected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,7 +37,7 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 const ALL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the leader to admit this member.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(5);
-const DOC: &str = "docs/OPERATIONS.md#waiting-for-bootstrap-quorum";
+const DOC: &str = "docs/runbooks/waiting-for-bootstrap-quorum.md";
 
 pub struct InitialMember {
     pub cluster: ClusterId,

@@ -82,7 +82,7 @@ pub(super) async fn run(archiver: Archiver) {
                     tracing::error!(
                         event = "archive",
                         %error,
-                        doc = "docs/OPERATIONS.md#archive-lag",
+                        doc = "docs/runbooks/archive-lag.md",
                         "archive upload failed, retrying"
                     );
                 }
@@ -195,7 +195,7 @@ impl Archiver {
             match archive.get_segment(&entry.object.key).await {
                 Ok(segment) => return self.continue_after(entry, segment).await.map(|()| true),
                 Err(error) if error.is_damage() => {
-                    tracing::warn!(%error, doc = "docs/OPERATIONS.md#archive-gap", "archived segment damaged");
+                    tracing::warn!(%error, doc = "docs/runbooks/archive-gap.md", "archived segment damaged");
                 }
                 Err(error) => return Err(error),
             }
@@ -265,7 +265,7 @@ impl Archiver {
             event = "archive",
             first,
             last,
-            doc = "docs/OPERATIONS.md#archive-gap",
+            doc = "docs/runbooks/archive-gap.md",
             "log entries not archived"
         );
         let detail = format!("entries {first} to {last} were purged before they were archived");

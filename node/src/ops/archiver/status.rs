@@ -65,11 +65,11 @@ impl Archiver {
         if self.ops().replica().live_leader().is_none() {
             let warning =
                 "no leader: the cluster may have lost its quorum, and the lag covers only this member's writes";
-            warnings.push(format!("{warning}; see docs/OPERATIONS.md#quorum-loss"));
+            warnings.push(format!("{warning}; see docs/runbooks/quorum-loss.md"));
         }
         if status.lag_ms > LAG_MS_MAX {
             let lag_s = status.lag_ms / 1000;
-            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/OPERATIONS.md#archive-lag"));
+            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/runbooks/archive-lag.md"));
         }
         if let Some(text) = self.separate_stores() {
             warnings.push(Problem::new(text, Remedy::ARCHIVE_NOT_SHARED).warning());
@@ -92,7 +92,7 @@ impl Archiver {
         }
         if let Some(drill) = &status.last_drill {
             if !drill.has_passed {
-                warnings.push("the last restore drill failed; see docs/OPERATIONS.md#drill-failed".to_owned());
+                warnings.push("the last restore drill failed; see docs/runbooks/drill-failed.md".to_owned());
             } else if rt::wall_unix_ms().saturating_sub(drill.started_unix_ms) > DRILL_AGE_MS_MAX {
                 warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
             }

@@ -195,7 +195,7 @@ impl Ops {
         if has_difference(&result.members) && verified.is_empty() {
             tracing::error!(
                 event = "damage",
-                doc = "docs/OPERATIONS.md#members-differ",
+                doc = "docs/runbooks/members-differ.md",
                 "members differ without a verified majority"
             );
         }

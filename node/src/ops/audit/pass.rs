@@ -271,7 +271,7 @@ fn report_difference(range: &AuditedRange) {
         end_key = %range.end.escape_ascii(),
         revision = range.revision,
         metadata = range.is_metadata,
-        doc = "docs/OPERATIONS.md#members-differ",
+        doc = "docs/runbooks/members-differ.md",
         "members differ"
     );
 }

@@ -329,7 +329,7 @@ impl Ops {
         let metrics = &self.inner.space_metrics;
         let counter = if cause.is_some() { &metrics.raised } else { &metrics.cleared };
         counter.inc();
-        let doc = "docs/OPERATIONS.md#nospace-alarm";
+        let doc = "docs/runbooks/nospace-alarm.md";
         match cause {
             Some(AlarmCause::Disk(SpaceStatus { dir, free_bytes, missing_bytes, .. })) => {
                 let dir = dir.display();

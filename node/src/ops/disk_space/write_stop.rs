@@ -13,7 +13,7 @@ impl DiskSpace {
                 tracing::error!(
                     event = "alarm",
                     disks,
-                    doc = "docs/OPERATIONS.md#disk-full",
+                    doc = "docs/runbooks/disk-full.md",
                     "writes stopped, quorum has full disks"
                 );
             }

@@ -23,7 +23,7 @@ use crate::types::MemberId;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SHORT_DISK: &str = "little free space";
-const DOC: &str = "docs/OPERATIONS.md#raft-log-size";
+const DOC: &str = "docs/runbooks/raft-log-size.md";
 
 #[derive(Default)]
 pub(super) struct RetentionState {

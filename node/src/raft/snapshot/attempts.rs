@@ -28,7 +28,7 @@ impl Attempts {
     /// Logs why the last attempt failed, unless the one before had the same reason, and waits for the next one.
     pub async fn wait(&mut self, error: String) {
         if error != self.reported {
-            tracing::warn!(error, doc = "docs/OPERATIONS.md#state-corrupt", "state repair failed, retrying");
+            tracing::warn!(error, doc = "docs/runbooks/state-corrupt.md", "state repair failed, retrying");
             self.reported = error;
         }
         rt::sleep(self.retry_interval).await;

@@ -126,7 +126,7 @@ impl SnapshotFiles {
                 event = "damage",
                 file,
                 %error,
-                doc = "docs/OPERATIONS.md#state-corrupt",
+                doc = "docs/runbooks/state-corrupt.md",
                 "checkpoint corrupt"
             );
         }

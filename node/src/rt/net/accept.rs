@@ -124,7 +124,7 @@ fn accept_failed(error: &io::Error, connections: &Connections, failures: &LogLim
             port = metrics.port,
             %error,
             suppressed,
-            doc = "docs/OPERATIONS.md#file-descriptor-limit",
+            doc = "docs/runbooks/file-descriptor-limit.md",
             "accept failed"
         );
     }
@@ -210,7 +210,7 @@ impl RejectionLog {
                 remote_addr = %from,
                 error = why,
                 suppressed,
-                doc = "docs/OPERATIONS.md#tls-errors",
+                doc = "docs/runbooks/tls-errors.md",
                 "rejected connection"
             );
         }

@@ -238,7 +238,7 @@ impl Connections {
                 remote_addr = %from,
                 action,
                 suppressed,
-                doc = "docs/OPERATIONS.md#file-descriptor-limit",
+                doc = "docs/runbooks/file-descriptor-limit.md",
                 "connection limit reached"
             );
         }

@@ -159,7 +159,7 @@ impl Connector {
                     tracing::warn!(
                         peer = member,
                         error = why,
-                        doc = "docs/OPERATIONS.md#tls-errors",
+                        doc = "docs/runbooks/tls-errors.md",
                         "peer tls handshake failed"
                     );
                 }

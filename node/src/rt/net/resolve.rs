@@ -131,7 +131,7 @@ impl Inner {
                 host = name,
                 %error,
                 ?addresses,
-                doc = "docs/OPERATIONS.md#name-lookup-failed",
+                doc = "docs/runbooks/name-lookup-failed.md",
                 "name lookup failed, using cache"
             );
         }

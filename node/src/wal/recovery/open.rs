@@ -420,7 +420,7 @@ impl WalOpener<'_> {
                 }
                 EntryRecovery::Corrupt => {
                     sometimes!(CorruptEntryFound);
-                    tracing::warn!(%first, %last, doc = "docs/OPERATIONS.md#raft-log-corrupt", "log entries corrupt");
+                    tracing::warn!(%first, %last, doc = "docs/runbooks/raft-log-corrupt.md", "log entries corrupt");
                 }
             }
         }

@@ -63,6 +63,16 @@ fn every_command_is_run_by_a_test_with_authentication_on() {
 }
 
 #[test]
+fn every_command_has_a_valid_example() {
+    let mut all = BTreeSet::new();
+    all_commands(&Cli::command(), "", &mut all);
+    // A quoted argument becomes one word.
+    let words = |example: &str| example.split('\'').step_by(2).collect::<Vec<_>>().join("{host}");
+    let shown = crate::help::examples().map(|example| command_in(&words(example))).collect();
+    assert_eq!(all.difference(&shown).collect::<Vec<_>>(), ["man"], "missing in help.rs");
+}
+
+#[test]
 fn clap_definition_is_valid() {
-    Cli::command().debug_assert();
+    crate::help::command().debug_assert();
 }

@@ -36,7 +36,7 @@ fn list<M: ToJson>(messages: &[M]) -> Vec<Json> {
 impl Simple for BackupStatusResponse {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
         if self.url.is_empty() {
-            return b"No archive: this member has no --archive-url. See docs/BACKUP.md.\n".to_vec();
+            return b"No archive: this member has no --archive-url. See docs/operate/backup.md.\n".to_vec();
         }
         let restorable =
             if self.is_restorable { format!("yes, up to revision {}", self.revision) } else { "NO".to_owned() };

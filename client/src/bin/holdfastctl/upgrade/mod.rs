@@ -27,13 +27,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// One status that comes late must not stop an upgrade.
 const RECHECK_TIME: Duration = Duration::from_secs(5);
 const JOURNAL_EXCHANGE_TIME: Duration = Duration::from_millis(2200);
-const STOPPED_HINT: &str = "Hint: run `holdfastctl status`, and see docs/UPGRADES.md#if-it-stops";
+const STOPPED_HINT: &str = "Hint: run `holdfastctl status`, and see docs/operate/upgrades.md#if-it-stops";
 const HELP: &str = "\
 The commands run in sh, on this machine. {member}, {host} and {zone} become the member's name, the host of its first
-peer URL, and its zone:
-
-  holdfastctl upgrade run --restart-command 'ssh {host} ./install new.deb' \\
-      --rollback-command 'ssh {host} ./install old.deb'";
+peer URL, and its zone.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {

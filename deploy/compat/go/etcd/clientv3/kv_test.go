@@ -102,7 +102,7 @@ func TestTxn(t *testing.T) {
 	).Then(
 		clientv3.OpPut("k", "2", clientv3.WithPrevKV()), clientv3.OpGet("k"), clientv3.OpPut("l", "3"),
 		clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.Value("k"), "=", "2")},
-			[]clientv3.Op{clientv3.OpDelete("k", clientv3.WithPrevKV())}, []clientv3.Op{clientv3.OpGet("l")}),
+			[]clientv3.Op{clientv3.OpDelete("m", clientv3.WithPrevKV())}, []clientv3.Op{clientv3.OpGet("l")}),
 	).Commit())
 	a.to("one key twice")(c.Txn(ctx).Then(clientv3.OpPut("k", "1"), clientv3.OpPut("k", "2")).Commit())
 	a.to("put and delete")(c.Txn(ctx).Then(clientv3.OpPut("k", "1"), clientv3.OpDelete("k")).Commit())

@@ -30,7 +30,7 @@ const (
 // target is a server that the data is migrated to: its binary, and the tool that restores a snapshot for it.
 type target struct{ name, binary, tool string }
 
-// migrate migrates the objects of an API server from etcd to Holdfast and back, as described in docs/KUBERNETES.md.
+// migrate migrates the objects of an API server from etcd to Holdfast and back, as described in docs/operate/kubernetes.md.
 // After each migration the history must be readable, the API server must return all objects with their resource
 // versions, and a client that has followed them since the beginning must still see every change.
 func migrate(ctx context.Context, folder, binaries string) error {

@@ -99,7 +99,7 @@ impl Table {
                     streams,
                     limit_bytes = self.call_bytes_max,
                     suppressed,
-                    doc = "docs/OVERLOAD.md#open-calls-and-watchers",
+                    doc = "docs/operate/overload.md#open-calls-and-watchers",
                     "call memory limit reached, client disconnected"
                 );
             }

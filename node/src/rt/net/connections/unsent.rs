@@ -94,7 +94,7 @@ impl Table {
             self.metrics.closed_unread.inc();
             slowest.close();
             if let Some(suppressed) = self.unsent_log.admit(rt::now()) {
-                let (remote_addr, doc) = (slowest.remote, "docs/OVERLOAD.md#memory");
+                let (remote_addr, doc) = (slowest.remote, "docs/operate/overload.md#memory");
                 tracing::warn!(%remote_addr, unsent_bytes, suppressed, doc, "slow client disconnected");
             }
         }

@@ -1,0 +1,47 @@
+"""Writes under a lock, and shows that the cluster rejects the writes of a holder that has lost it.
+
+    pip install -r requirements.txt
+    python fenced_lock.py 127.0.0.1:2379
+"""
+
+import asyncio
+import sys
+
+import aetcd
+
+TTL_S = 10
+
+
+async def acquire(client):
+    lock = client.lock(b"locks/export", ttl=TTL_S)
+    await lock.acquire(timeout=None)
+    return lock
+
+
+async def fenced_put(client, lock, key, value):
+    """Returns False, and writes nothing, if the lock is lost. `lock.revision` is the fencing token."""
+    is_held = client.transactions.create(lock.key) == lock.revision
+    is_written, _ = await client.transaction([is_held], [client.transactions.put(key, value)], [])
+    return is_written
+
+
+async def main(endpoint):
+    host, port = endpoint.rsplit(":", 1)
+    async with aetcd.Client(host, int(port), timeout=5) as client:
+        first = await acquire(client)
+        await fenced_put(client, first, b"export", b"by the first holder")
+
+        # The same happens when the first holder is paused for longer than the TTL.
+        await first.lease.revoke()
+        second = await acquire(client)
+        await fenced_put(client, second, b"export", b"by the second holder")
+        print(f"fencing tokens: {first.revision}, then {second.revision}")
+
+        is_written = await fenced_put(client, first, b"export", b"too late")
+        assert not is_written and (await client.get(b"export")).value == b"by the second holder"
+        print("late write rejected")
+        await second.release()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:2379"))

@@ -1,0 +1,95 @@
+//! What an earlier cluster has left: its revisions, its log, its directories and its archive.
+
+use futures::StreamExt as _;
+use holdfast_client::Error;
+use holdfast_jepsen::testbed::process::{
+    CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run,
+};
+
+use super::fixture::{Store, archived, expect, started};
+
+/// Above the revision of any clock in this century.
+const FAR: i64 = 1_000_000_000_000_000;
+
+async fn put(cluster: &ProcessCluster, value: &str) -> i64 {
+    cluster.client().put("key", value).await.unwrap().header.unwrap().revision
+}
+
+/// Runs the only member, which must exit.
+fn serve(cluster: &ProcessCluster, flags: &[String]) -> CommandOutput {
+    let args = [&cluster.args(0), flags].concat();
+    tokio::task::block_in_place(|| run(&holdfast_bin(), &args, "", WAIT_TIMEOUT))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_repeats_no_revision_and_no_old_log() {
+    let store = Store::directory();
+    let wal_dir = store.folder.path().join("wal");
+    let mut cluster = started(&store.spec(1).flag("--wal-dir", wal_dir.display())).await;
+    put(&cluster, "good").await;
+    let timeline = archived(&cluster).await.timeline;
+    let (url, dir) = (cluster.peer_url(0), cluster.data_dir(0).display().to_string());
+    let member = format!("--name n1 --initial-advertise-peer-urls {url} --data-dir {dir}");
+    let restore = |more: &str| store.restore(&format!("--timeline {timeline} --to latest {member}{more}"));
+
+    let mut lost = put(&cluster, "good").await;
+    archived(&cluster).await;
+    for flags in ["", " --bump-revision 5", &format!(" --bump-revision {FAR}")] {
+        cluster.kill9(0);
+        cluster.wipe(0);
+        expect(&restore(&format!(" --wal-dir {}", wal_dir.display())), 1, &["old wal found"]);
+        expect(&restore(flags), 0, &[]);
+        expect(&serve(&cluster, &[]), 1, &["old wal found"]);
+        std::fs::remove_dir_all(&wal_dir).unwrap();
+        cluster.restart(0).await;
+
+        let client = cluster.client();
+        let read = client.get("key").await.unwrap();
+        let first = read.header.unwrap().revision;
+        assert_eq!(read.kvs[0].value, "good");
+        assert!(first > lost, "{first} after {lost}");
+        let resumed = async { client.watch("key").start_revision(lost + 1).await?.next().await.unwrap() };
+        assert!(matches!(resumed.await, Err(Error::Compacted { .. })));
+        lost = put(&cluster, "bad").await;
+        assert_eq!(lost, first + 1);
+    }
+
+    // Only the timeline of the last restore shows that the clock is behind.
+    assert!(lost > FAR);
+    archived(&cluster).await;
+    cluster.kill9(0);
+    cluster.wipe(0);
+    expect(&restore(""), 1, &["clock behind the backup", &format!("{lost} was issued"), "--bump-revision"]);
+    expect(&restore(&format!(" --bump-revision {lost}")), 0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
+    let store = Store::directory();
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    cluster.kill9(0);
+    let dir = cluster.data_dir(0).to_owned();
+    let found = format!("{} is a data directory", dir.display());
+    for nested in [dir.join("data"), cluster.folder().to_owned()] {
+        expect(&serve(&cluster, &[format!("--data-dir={}", nested.display())]), 1, &["earlier data found", &found]);
+    }
+    std::fs::rename(&dir, dir.with_extension("old")).unwrap();
+    expect(&serve(&cluster, &[]), 1, &["earlier data found", ".old is a data directory"]);
+
+    let mut cluster = started(&store.spec(1)).await;
+    cluster.kill9(0);
+    cluster.wipe(0);
+    let rejected = serve(&cluster, &[]);
+    expect(&rejected, 1, &["earlier data found", "has the archive of"]);
+    let code: String = rejected.err().split_once("--confirm-new-cluster ").unwrap().1.chars().take(12).collect();
+    cluster.add_flag(0, &format!("--confirm-new-cluster={code}"));
+    cluster.restart(0).await;
+    archived(&cluster).await;
+
+    // The confirmation does not cover the next loss, nor an archive that is away.
+    cluster.kill9(0);
+    cluster.wipe(0);
+    expect(&serve(&cluster, &[]), 1, &["has the archive of"]);
+    std::fs::remove_dir_all(store.dir()).unwrap();
+    expect(&serve(&cluster, &[]), 1, &["cannot be read"]);
+}

@@ -1,0 +1,12 @@
+//! The archive, restores and drills, with real processes and a directory or a real object store.
+//!
+//! HOLDFAST_TEST_ARCHIVE_URL and HOLDFAST_TEST_ARCHIVE_OPTIONS name an object store and its options file.
+//! `make archive` starts one, and also runs the measurements.
+
+mod earlier_data;
+mod faults;
+mod fixture;
+mod measurements;
+mod restores;
+mod runbooks;
+mod targets;

@@ -1,0 +1,63 @@
+//! Short runs of the benchmarks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use holdfast_jepsen::testbed::process::{holdfast_bin, run};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns the results of a successful run.
+fn bench(options: &str, folder: &Path) -> serde_json::Value {
+    let json = folder.join("results.json");
+    let text = |path: &Path| path.to_str().expect("a path in UTF-8").to_owned();
+    let paths = [("--holdfast", text(&holdfast_bin())), ("--folder", text(folder)), ("--json", text(&json))];
+    let paths = paths.into_iter().flat_map(|(name, path)| [name.to_owned(), path]);
+    let args: Vec<_> = options.split_whitespace().map(str::to_owned).chain(paths).collect();
+    let output = run(Path::new(env!("CARGO_BIN_EXE_bench")), &args, "", TIMEOUT);
+    assert_eq!(output.code, Some(0), "{}", output.combined_output());
+
+    let record = std::fs::read(&json).expect("a file of results");
+    serde_json::from_slice(&record).expect("JSON")
+}
+
+/// The generator checks revisions, lists and watch events, and exits with 2 after an error.
+#[test]
+fn small_kubernetes_load_has_no_errors() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let options = "kubernetes --only holdfast --nodes 100 --renew-seconds 2 --pods-per-second 5 --pods 250 \
+                   --watches 20 --list-seconds 1 --page 100 --seconds 2 --warm-up 2 --rounds 1 --no-maximum";
+    let record = bench(options, folder);
+    let measured = &record["runs"][0]["measured"];
+    let operations = measured["operations"].as_array().expect("operations");
+    let count = |name: &str| {
+        let found = operations.iter().find(|one| one["operation"] == name);
+        found.and_then(|one| one["count"].as_u64()).unwrap_or(0)
+    };
+    assert_eq!(count("renew node lease"), 100, "each node renews once in the window: {measured}");
+    for operation in ["create pod", "update pod", "delete pod", "create event", "watch event"] {
+        assert!(count(operation) > 0, "{operation}: {measured}");
+    }
+    let lists = ["list, all pages", "list, one page", "list, streamed"].map(count);
+    assert_eq!(lists, [1, 3, 1], "{measured}");
+}
+
+#[test]
+fn overload_is_served_in_part_and_rejected_in_part() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let options = "overload --only holdfast --load writes --factors 10 --rounds 1 --seconds 2 --keys 100 \
+                   --scan-delay-ms 10 --sync-delay-ms 5";
+    let phase = &bench(options, folder.path())[0];
+    assert!(["served", "rejected"].iter().all(|name| phase["counts"][name].as_u64() > Some(0)), "{phase}");
+    assert!(phase["baseline"]["capacity"].as_f64() <= Some(100.0), "each write waits for 10 ms: {phase}");
+    assert!(phase["baseline"]["unloaded"]["locks"]["p50_us"].as_u64() >= Some(10_000), "two syncs: {phase}");
+}
+
+#[test]
+fn history_is_compacted_under_load() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let options = "--only holdfast --no-ceiling --workload put --clients 4 --value-bytes 256 --keys 10 --rounds 1 \
+                   --warm-up 0 --seconds 4 --compact-seconds 1";
+    let run = &bench(options, folder.path())["runs"][0];
+    assert!(matches!(run["compactions"].as_u64(), Some(1..=3)), "{run}");
+}

@@ -1,0 +1,20 @@
+//! Tests that start real processes, one module for each subject. They share one binary, because each binary would link
+//! the server's library again. `.config/nextest.toml` selects those of `make test`.
+
+#![cfg(not(madsim))]
+
+mod archive;
+mod bench;
+mod connections;
+mod differential;
+mod dropin;
+mod etcdctl;
+mod histories;
+mod jepsen;
+mod kill;
+mod locks;
+mod membership;
+mod operator;
+mod overload;
+mod scans;
+mod tls;

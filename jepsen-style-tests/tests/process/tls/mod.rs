@@ -1,0 +1,16 @@
+//! TLS with real processes: accepted and rejected certificates, and reloading under load.
+
+mod access_table;
+mod authority;
+mod clients;
+mod expiry;
+mod fixture;
+mod forms;
+mod invalid_start;
+mod peer_port;
+mod peers;
+mod raw_grpc;
+mod reload;
+mod tools;
+mod users;
+mod wire;

@@ -1,0 +1,133 @@
+//! Campaigns: random faults and a workload, both drawn from the seed.
+
+use std::path::Path;
+use std::time::Duration;
+
+use holdfast_jepsen::nemesis::{FaultClass, FaultPlan, Scope};
+use holdfast_jepsen::report::Report;
+use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
+use holdfast_jepsen::workload::WorkloadKind;
+
+use crate::number;
+
+/// Of fault injection in a campaign.
+pub const FAULTS: Duration = Duration::from_secs(20);
+/// From the end of a timeline, when one of several seeds fails.
+const SHOWN_LINES: usize = 60;
+
+/// Locks expire while their holders still write: nodes, links and clocks fail, and some clients are slow.
+fn lock_campaign(seed: u64, kind: WorkloadKind) -> Report {
+    let classes = vec![
+        FaultClass::PowerLoss,
+        FaultClass::Isolate,
+        FaultClass::Pause,
+        FaultClass::ClockRate,
+        FaultClass::ClockJump,
+    ];
+    let zones = Some(["a", "b", "c"].map(str::to_owned).to_vec());
+    let plan = FaultPlan::draw(seed, &Scope { classes, faults: FAULTS, zones });
+    let outcome = sim::campaign(&plan, kind, ActiveMutant::default());
+    if !outcome.violations.is_empty() {
+        show(seed, &outcome, false);
+        panic!("seed {seed}, {}: {:?}", kind.name(), outcome.violations);
+    }
+    outcome.report.expect("a run without a violation has a report")
+}
+
+#[test]
+fn guarded_writes_under_a_lock_lose_no_update() {
+    let first = number("HOLDFAST_SIM_SEED", 1);
+    let seeds = number("HOLDFAST_SIM_SEEDS", 5);
+    let (mut updates, mut fenced) = (0, 0);
+    for seed in first..first + seeds {
+        let report = lock_campaign(seed, WorkloadKind::Lock);
+        println!("{report}");
+        assert_eq!(report.count("lost updates"), 0, "seed {seed}");
+        updates += report.count("updates under the lock");
+        fenced += report.count("fenced updates");
+    }
+    println!("{seeds} seeds: {updates} updates, {fenced} fenced, none lost");
+    // A single seed may have no conflict.
+    assert!(updates > 0 && (fenced > 0 || seeds < 5), "no write was fenced, so nothing was tested");
+}
+
+/// Proves that the test above can fail.
+#[test]
+fn plain_writes_under_a_lock_lose_updates() {
+    let first = number("HOLDFAST_SIM_SEED", 1);
+    let loses = |seed: &u64| lock_campaign(*seed, WorkloadKind::PlainLock).count("lost updates") > 0;
+    assert!((first..first + 20).any(|seed| loses(&seed)), "20 seeds without fencing tokens lost no update");
+}
+
+pub fn kind_of(seed: u64) -> WorkloadKind {
+    WorkloadKind::ALL[usize::try_from(seed).expect("small") % WorkloadKind::ALL.len()]
+}
+
+pub fn plan_of(seed: u64) -> FaultPlan {
+    FaultPlan::draw(seed, &Scope { faults: FAULTS, ..Scope::default() })
+}
+
+#[test]
+fn campaigns_under_many_seeds() {
+    run_campaigns("campaigns", plan_of);
+}
+
+#[test]
+fn catch_up_faults_under_many_seeds() {
+    run_campaigns("catch_up_faults", |seed| FaultPlan::draw_for_catch_up(seed, FAULTS));
+}
+
+/// `test` selects the caller in `make sim`.
+fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
+    let first = number("HOLDFAST_SIM_SEED", 1);
+    let seeds: Vec<u64> = (first..first + number("HOLDFAST_SIM_SEEDS", 5)).collect();
+    let alone = seeds.len() == 1;
+    let summary = sim::sweep_seeds(
+        &seeds,
+        |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
+        |seed, outcome| {
+            match &outcome.report {
+                Some(report) => println!("{report}"),
+                None => println!("seed {seed}, {}: it did not come to its end", kind_of(seed).name()),
+            }
+            if alone || !outcome.violations.is_empty() {
+                show(seed, outcome, alone);
+            }
+            true
+        },
+    );
+    println!("\n{summary}");
+    assert!(summary.operations.ok > 0, "nothing was done, so nothing was tested");
+    let replays: Vec<String> =
+        summary.failed_seeds.iter().map(|seed| format!("make sim TEST={test} SEED={seed}")).collect();
+    assert!(
+        replays.is_empty(),
+        "{} of {} seeds are wrong; replay:\n{}",
+        replays.len(),
+        seeds.len(),
+        replays.join("\n")
+    );
+}
+
+/// The end of the timeline, or everything for a replay.
+fn show(seed: u64, outcome: &sim::CampaignResult, whole: bool) {
+    let trace = &outcome.run.trace;
+    if whole {
+        println!("{}", trace.text());
+    }
+    if let Some(report) = &outcome.report {
+        let timeline = report.timeline.text();
+        let from = if whole { 0 } else { timeline.lines().count().saturating_sub(SHOWN_LINES) };
+        timeline.lines().skip(from).for_each(|line| println!("{line}"));
+    } else if !whole {
+        println!("{}", trace.tail(SHOWN_LINES));
+    }
+    for trouble in &outcome.violations {
+        println!("seed {seed}: {trouble}");
+    }
+    if let Some(report) = outcome.report.as_ref().filter(|report| !report.has_passed()) {
+        let written = report.write_to(Path::new(env!("CARGO_TARGET_TMPDIR")), &format!("make sim SEED={seed}"));
+        println!("report: {written:?}");
+    }
+    println!("replay: make sim SEED={seed}");
+}

@@ -1,0 +1,149 @@
+//! Scenarios of the Rust client against simulated members.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use holdfast_client::{Channel, Client, Connector, Limit, Options, Tenant};
+use holdfast_jepsen::testbed::sim::{self, ActiveMutant, SimCluster, Trace};
+use holdfast_node::rt::{self, nemesis};
+use madsim::net::NetSim;
+use madsim::rand::{Rng, thread_rng};
+use madsim::time::{Instant, sleep};
+use tonic::Status;
+
+use super::overload::start;
+use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};
+
+const CALLERS: usize = 6;
+const PHASE: Duration = Duration::from_secs(4);
+
+/// Whether the planted bug is on: the client's tokens for retries never run out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Budget {
+    Kept,
+    Ignored,
+}
+
+/// The address of a member is its index.
+struct SimConnector;
+
+impl Connector for SimConnector {
+    fn connect(&self, address: &str) -> BoxFuture<'static, Result<Channel, Status>> {
+        let index = address.parse().expect("an index");
+        Box::pin(async move { Ok(SimCluster::channel(index)) })
+    }
+}
+
+fn client_of(cluster: &SimCluster, request_timeout: Duration) -> Client {
+    let addresses = (0..cluster.len()).map(|index| index.to_string());
+    let options = Options { request_timeout, ..Options::default() };
+    Client::with_connector(addresses, options, Arc::new(SimConnector)).expect("valid options")
+}
+
+async fn on_client<T: Send + 'static>(cluster: &SimCluster, call: impl Future<Output = T> + Send + 'static) -> T {
+    cluster.client().spawn(call).await.expect("the client runs")
+}
+
+#[track_caller]
+fn assert_within_budget(client: &Client, begun: Instant) {
+    let stats = client.stats();
+    let budget = stats.requests / 10 + 200 + 10 * (begun.elapsed().as_secs() + 1);
+    assert!(stats.attempts <= stats.requests + budget, "retries exceed the budget: {stats:?}");
+}
+
+async fn degrade(cluster: &SimCluster, trace: &Trace) {
+    let member = async || {
+        let leader = cluster.wait_leader(None).await;
+        if thread_rng().gen_bool(0.7) { leader } else { (leader + 1) % cluster.len() }
+    };
+    let (slow, latency) = (member().await, Duration::from_millis(thread_rng().gen_range(20..300)));
+    trace.log(format!("member {slow} has a disk latency of {latency:?}"));
+    nemesis::set_disk_latency(cluster.machine_id(slow), latency);
+    sleep(PHASE).await;
+    nemesis::set_disk_latency(cluster.machine_id(slow), Duration::ZERO);
+
+    let (net, flapping, own) = (NetSim::current(), cluster.machine_id(member().await), cluster.client().id());
+    trace.log("the client's link to a member flaps");
+    for _ in 0..5 {
+        // In one direction, so that also responses are lost.
+        let (from, to) = if thread_rng().gen_bool(0.5) { (own, flapping) } else { (flapping, own) };
+        net.clog_link(from, to);
+        sleep(Duration::from_millis(thread_rng().gen_range(0..3000))).await;
+        net.unclog_link(from, to);
+        sleep(Duration::from_millis(thread_rng().gen_range(0..600))).await;
+    }
+
+    // A dead zone closes no connection.
+    let dead = member().await;
+    cluster.isolate(dead);
+    cluster.pause(dead);
+    sleep(2 * PHASE).await;
+    cluster.reconnect(dead);
+    cluster.resume(dead);
+}
+
+/// A slow member, a flapping link and a dead zone: every request succeeds, and every write is executed once.
+pub async fn client_copes(trace: Trace) {
+    let (cluster, is_over) = (start(&trace).await, Cell::new(false));
+    let (client, begun) = (client_of(&cluster, Duration::from_secs(10)), Instant::now());
+    let increment = async |caller: usize| {
+        let (key, mut version) = (format!("counter/{caller}"), 0);
+        while !is_over.get() {
+            version += 1;
+            on_client(&cluster, client.put(key.clone(), "").into_future()).await.expect("a write");
+            let read = on_client(&cluster, client.get(key.clone()).into_future()).await.expect("a read");
+            assert_eq!(read.kvs[0].version, version, "{key} was counted twice");
+            sleep(Duration::from_millis(thread_rng().gen_range(0..400))).await;
+        }
+    };
+    let faults = async {
+        sleep(Duration::from_millis(500)).await;
+        degrade(&cluster, &trace).await;
+        is_over.set(true);
+    };
+    futures::join!(join_all((0..CALLERS).map(increment)), faults);
+    assert_within_budget(&client, begun);
+    let stats = client.stats();
+    trace.log(format!("{} requests, {} retries, {} hedges", stats.requests, stats.retries, stats.hedges));
+}
+
+/// The members reject nearly all requests, and the retries stay within the budget.
+pub async fn retry_storm(trace: Trace, budget: Budget) {
+    const REQUESTS: u32 = 200;
+    let cluster = start(&trace).await;
+    let (client, begun) = (client_of(&cluster, Duration::from_secs(2)), Instant::now());
+    if budget == Budget::Ignored {
+        client.ignore_retry_budget();
+    }
+    let (admin, limit) = (client.clone(), Limit { requests_per_s: 10, ..Limit::default() });
+    let set_limit = async move { admin.set_limit(Tenant::Prefix("batch/".into()), limit).await };
+    on_client(&cluster, set_limit).await.expect("a limit");
+    let write = async |number: u32| {
+        rt::sleep(Duration::from_millis(5) * number).await;
+        on_client(&cluster, client.put(format!("batch/{number}"), "").into_future()).await.is_err()
+    };
+    let failed = join_all((0..REQUESTS).map(write)).await.into_iter().filter(|has_failed| *has_failed).count();
+    assert!(failed > REQUESTS as usize / 2, "only {failed} requests were rejected");
+    assert_within_budget(&client, begun);
+    trace.log(format!("{} attempts for {REQUESTS} requests", client.stats().attempts));
+}
+
+#[test]
+fn client_copes_under_many_seeds() {
+    under_many_seeds(client_copes);
+}
+
+#[test]
+fn retry_storm_under_many_seeds() {
+    under_many_seeds(|trace| retry_storm(trace, Budget::Kept));
+}
+
+/// Proves that the test above can fail.
+#[test]
+fn ignored_retry_budget_is_found() {
+    let scenario = |trace| retry_storm(trace, Budget::Ignored);
+    let run = sim::try_run(number("HOLDFAST_SIM_SEED", 1), SCENARIO_TIMEOUT, ActiveMutant::default(), scenario);
+    assert!(run.panic.as_ref().is_some_and(|message| message.contains("exceed the budget")), "{:?}", run.panic);
+}

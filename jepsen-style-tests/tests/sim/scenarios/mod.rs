@@ -1,0 +1,23 @@
+//! Scenarios: fixed sequences of faults and requests that must pass with every seed. Each file ends with its tests.
+
+pub mod archive;
+pub mod basic;
+pub mod bootstrap;
+pub mod changes;
+pub mod client;
+pub mod commit_piggyback;
+pub mod corruption;
+pub mod disks;
+pub mod floods;
+pub mod follower_reads;
+pub mod gc;
+pub mod leaders;
+pub mod log_size;
+pub mod overload;
+pub mod policy;
+pub mod proxied_reads;
+pub mod replacement;
+pub mod snapshots;
+pub mod upgrade;
+pub mod watches;
+pub mod zones;
