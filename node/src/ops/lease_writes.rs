@@ -10,11 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_proto::log::Batch;
 use holdfast_proto::log::command::Request;
 use parking_lot::Mutex;
-use prost::Message as _;
 
+use crate::codec::message::decode_batch;
 use crate::types::LeaseId;
 
 #[derive(Clone, Debug, Default)]
@@ -69,9 +68,9 @@ pub(super) struct LeaseWrite {
     commands: Vec<LeaseCommand>,
 }
 
-/// The leases that an encoded [`Batch`] grants or ends. Apply stops at a batch that cannot be decoded.
+/// The leases that an encoded batch grants or ends. Apply stops at a batch that cannot be decoded.
 pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseCommand> {
-    let commands = Batch::decode(encoded).unwrap_or_default().commands;
+    let commands = decode_batch(encoded).unwrap_or_default().commands;
     let changes = commands.into_iter().filter_map(|command| command.request).flat_map(|request| match request {
         Request::LeaseGrant(grant) => vec![LeaseCommand::Grant(LeaseId(grant.id))],
         Request::LeaseRevoke(revoke) => vec![LeaseCommand::End(LeaseId(revoke.id))],

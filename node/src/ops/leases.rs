@@ -35,7 +35,7 @@ const EXPIRE_BATCH_MAX: usize = 1000;
 const EXPIRE_KEYS_MAX: u64 = 4096;
 /// Leases with so few keys join any expiry command, so that a lock does not wait for a backlog of large leases.
 const SMALL_LEASE_KEYS_MAX: u64 = 4;
-/// Leases in a checkpoint command. With one command in each tick, this bounds the work of apply.
+/// Leases in a checkpoint command, because all writes wait for its apply.
 const CHECKPOINT_BATCH_MAX: usize = 1000;
 /// Polling interval for expired leases and for checkpoints.
 const EXPIRY_TICK: Duration = Duration::from_millis(100);
@@ -57,6 +57,8 @@ pub struct LeasePromotion {
     /// Notified when pending expiries are applied or failed, when checkpoints are committed, and when leadership
     /// changes.
     commands_finished: Notify,
+    /// Notified when a renewal waits for the log. A client that renews leases one by one cannot wait a tick for each.
+    renewal_waits: Notify,
 }
 
 impl Ops {
@@ -115,6 +117,7 @@ impl Ops {
                 self.inner.state_metrics.leases_renewed.inc_by(renewed.iter().filter(|left| **left > 0).count() as u64);
                 return Ok(renewed);
             }
+            self.inner.lease_promotion.renewal_waits.notify_one();
             rt::timeout(deadline.remaining(), finished).await.map_err(|_elapsed| OpsError::DeadlineExceeded)?;
         }
     }
@@ -258,7 +261,7 @@ pub async fn run(ops: Ops) {
 async fn run_checkpoints(ops: &Ops) {
     let mut has_level = false;
     loop {
-        rt::sleep(EXPIRY_TICK).await;
+        let _tick = rt::timeout(EXPIRY_TICK, ops.inner.lease_promotion.renewal_waits.notified()).await;
         let Some(term) = *ops.inner.lease_promotion.promoted_in.lock() else { continue };
         if !ops.inner.leases.lock().has_checkpoints_due(ops.lease_now()) {
             continue;
@@ -287,7 +290,7 @@ async fn checkpoint(ops: &Ops, term: u64) -> Result<(), OpsError> {
         return Ok(());
     }
     let commands = vec![command::lease_checkpoint(&taken)];
-    let batch = Batch { leader_unix_ms: rt::wall_unix_ms(), commands, ..Batch::default() };
+    let batch = Batch { leader_unix_ms: ops.peers().wall_clocks().cluster_unix_ms(), commands, ..Batch::default() };
     let committed = ops.replica().submit(EncodedBatch(batch.encode_to_vec().into()), term).await?;
     drop(turn);
     committed.await?;
@@ -381,7 +384,8 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
     match result {
         _ if expired.is_empty() => {}
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
-            tracing::warn!(leases = expired.len(), doc = "docs/runbooks/not-ready.md", "lease expiry blocked by alarm");
+            let doc = "docs/runbooks/corrupt-alarm.md";
+            tracing::warn!(leases = expired.len(), doc, "lease expiry blocked by alarm");
             let restore = if is_applied_here { LeaseTable::restore_rejected } else { LeaseTable::restore_revoking };
             restore(&mut ops.inner.leases.lock(), &expired);
         }

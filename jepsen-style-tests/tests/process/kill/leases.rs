@@ -98,3 +98,17 @@ async fn remaining_time_of_a_lease_survives_changes_of_leader() {
         assert!(id == renewed || left_s <= LONG_TTL_S - 3, "the lease was restarted: {left_s} s");
     }
 }
+
+/// Each of these renewals waits for the log, because its lease has a checkpoint.
+#[tokio::test(flavor = "multi_thread")]
+async fn leases_that_are_renewed_one_by_one_do_not_expire() {
+    const LONG_TTL_S: i64 = 20;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    cluster.wait_feature_level().await;
+    let client = cluster.client();
+    let leases = futures::future::try_join_all((0..300).map(|_| client.lease_grant(LONG_TTL_S))).await.expect("leases");
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    for lease in leases {
+        assert_eq!(client.lease_keep_alive_once(lease.id).await.expect("the lease is alive").ttl, LONG_TTL_S);
+    }
+}
