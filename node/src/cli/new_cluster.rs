@@ -129,6 +129,12 @@ async fn raise_to_archived(store: &Arc<dyn ObjectStore>, highest: &mut Revision)
 pub fn describe(revisions: NewRevisions) -> &'static str {
     match revisions {
         NewRevisions::Kept => "Revisions and history are kept. Any revision issued after this backup will repeat.",
-        NewRevisions::Jump { .. } => "At the first start the revision jumps above all earlier ones, without history.",
+        NewRevisions::Jump { bump: 0, .. } => {
+            "At the first start the revision jumps above all earlier ones, without history."
+        }
+        NewRevisions::Jump { .. } => {
+            "At the first start the revision jumps, without history. Another restore of this backup needs a larger \
+             --bump-revision, or revisions may repeat."
+        }
     }
 }

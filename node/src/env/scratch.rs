@@ -115,9 +115,15 @@ impl Disk for ScratchDisk {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Arc<dyn DiskLock>> {
-        self.below.lock(path)
+        // Without the file no process holds the lock. One created by root would keep the member from starting.
+        if self.below.exists(path)? { self.below.lock(path) } else { Ok(Arc::new(NoLock)) }
     }
 }
+
+#[derive(Debug)]
+struct NoLock;
+
+impl DiskLock for NoLock {}
 
 #[derive(Debug, Default)]
 struct ScratchFile {

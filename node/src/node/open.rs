@@ -128,10 +128,16 @@ pub async fn resolve_identity(
             // Zero means none.
             let drawn = Incarnation(rt::random_u64().max(1));
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
-            router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
+            let answer_peers =
+                || router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
+            // A member that will not bootstrap must not count for the bootstrap quorum of the others.
+            if earlier_data.is_none() {
+                answer_peers();
+            }
             let initial_member = InitialMember::new(settings, &bootstrap_record, &identity);
             let bootstraps_cluster =
                 wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, earlier_data, status).await?;
+            answer_peers();
             status.clear();
             ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }
         }
@@ -357,6 +363,20 @@ fn open_state(settings: &Settings, io: &Io) -> Result<(Store, Option<LogId>, Rev
     Ok((store, applied, revision))
 }
 
+/// Returns whether this is the first start after a restore. Then, as after a snapshot, the entry that the state covers
+/// was never in the log.
+fn begin_restored_log(settings: &Settings, io: &Io, log: &Wal, found: &wal::WalOpenReport) -> Result<bool, StartError> {
+    let (disk, dir) = (io.disk.as_ref(), &settings.data_dir);
+    let begins = !NodeIdentity::has_created_log(disk, dir)?
+        && (found.last, found.purged) == (None, None)
+        && marker::is_restored(disk, dir).map_err(|source| StartError::Directory { path: dir.clone(), source })?;
+    if begins {
+        let in_purge = |source| StartError::Restored { dir: settings.wal_dir.clone(), source };
+        log.purge(marker::BOOTSTRAP_LOG_ID).map_err(in_purge)?;
+    }
+    Ok(begins)
+}
+
 async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) -> Result<OpenedData, StartError> {
     let (settings, io) = (settings.clone(), io.clone());
     let identity = wal::WalIdentity { cluster: resolved.identity.cluster, member: resolved.identity.member };
@@ -371,27 +391,20 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         };
         // An error of the log comes first, because the repair of a state needs the log.
         let (log, found) = open_log(&settings, &io, identity, covered)?;
+        // Also if the state is damaged, or an empty log would rebuild it as an empty one.
+        let has_run = matches!(&opened_state, Ok((_, Some(applied), _)) if *applied != marker::BOOTSTRAP_LOG_ID);
+        let begins_restored = !has_run && begin_restored_log(&settings, &io, &log, &found)?;
         let in_state = |source| StartError::State { dir: settings.data_dir.clone(), source };
         let (store, applied, revision) = opened_state?;
         // Recovery's repairs do not count: an old copy of a running member's disk has torn writes too.
         let is_log_damaged = !found.corrupt_entries.is_empty() || log.ends_before_committed();
         let engine = store.engine();
         let view = engine.view();
-        let had_log = NodeIdentity::has_created_log(io.disk.as_ref(), &settings.data_dir)?;
-        let begins_restored = !had_log
-            && applied == Some(marker::BOOTSTRAP_LOG_ID)
-            && (found.last, found.purged) == (None, None)
-            && marker::is_restored(io.disk.as_ref(), &settings.data_dir)
-                .map_err(|source| StartError::Directory { path: settings.data_dir.clone(), source })?;
-        if begins_restored {
-            // As after a snapshot: the entries covered by the state were never in this log.
-            let in_purge = |source| StartError::Restored { dir: settings.wal_dir.clone(), source };
-            log.purge(marker::BOOTSTRAP_LOG_ID).map_err(in_purge)?;
-        } else if found.origin == Origin::Created && applied.is_some() {
+        if found.origin == Origin::Created && applied.is_some() && !begins_restored {
             return Err(StartError::WalMissing { dir: settings.wal_dir.clone(), data_dir: settings.data_dir.clone() });
         }
         NodeIdentity::mark_log_created(io.disk.as_ref(), &settings.data_dir)?;
-        if let Some(purged) = found.purged
+        if let Some(purged) = log.purged()
             && applied.is_none_or(|applied| applied.index < purged.index)
         {
             return Err(StartError::WalGap { dir: settings.data_dir.clone(), purged, applied });

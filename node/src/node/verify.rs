@@ -11,6 +11,7 @@ use super::directories::check_log_exists;
 use super::identity::NodeIdentity;
 use super::offline::{self, ReplayStop, Replayed};
 use super::open::load_identity;
+use super::restore::marker;
 use super::{StartError, self_replacement};
 use crate::backup::{DigestCheck, SnapshotReader};
 use crate::env::{Disk, OpenMode, RealDisk, ScratchDisk};
@@ -152,7 +153,11 @@ fn verify_data_dir(dir: &Path, wal_dir: Option<&Path>, report: &mut impl FnMut(F
     match Store::current_dir(&disk, dir) {
         Ok(state) => {
             report(of_copied_file("CURRENT-GENERATION", &disk, &pointer, String::new()));
-            report(verify_state(&state));
+            let is_restored = matches!(marker::is_restored(&disk, dir), Ok(true));
+            report(match is_restored && is_without_entries(&state) {
+                true => Finding::lost("state", &"the restored state is incomplete; restore it again"),
+                false => verify_state(&state),
+            });
             log.and_then(|log| verify_apply(&state, &log)).into_iter().for_each(report);
         }
         Err(error) => report(Finding::repairable("CURRENT-GENERATION", format!("{error}: {REPLACED}"))),
@@ -208,6 +213,12 @@ fn verify_state(dir: &Path) -> Finding {
         },
         Err(error) => Finding::repairable("state", format!("{error}: {REPLACED}")),
     }
+}
+
+/// RocksDB opens a database whose manifest was cut as it was earlier, which may be empty.
+fn is_without_entries(state_dir: &Path) -> bool {
+    let engine = RocksEngineFactory::default().open_read_only(state_dir);
+    engine.is_ok_and(|engine| matches!(crate::state::applied(&*engine.view()), Ok(None)))
 }
 
 /// Applies the entries that the state lacks. `None` if the state does not open, which [`verify_state`] reports.

@@ -3,8 +3,9 @@
 use futures::StreamExt as _;
 use holdfast_client::Error;
 use holdfast_jepsen::testbed::process::{
-    CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, run,
+    CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
 };
+use holdfast_node::env::RealDisk;
 
 use super::fixture::{Store, archived, expect, started};
 
@@ -75,6 +76,11 @@ async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
     }
     std::fs::rename(&dir, dir.with_extension("old")).unwrap();
     expect(&serve(&cluster, &[]), 1, &["earlier data found", ".old is a data directory"]);
+    std::fs::rename(dir.with_extension("old"), format!("{}-old", dir.display())).unwrap();
+    expect(&serve(&cluster, &[]), 1, &["earlier data found", "-old is a data directory"]);
+    std::fs::remove_dir_all(&dir).unwrap();
+    std::fs::rename(format!("{}-old", dir.display()), &dir).unwrap();
+    expect(&serve(&cluster, &[format!("--data-dir={}", dir.with_file_name("data").display())]), 1, &[&found]);
 
     let mut cluster = started(&store.spec(1)).await;
     cluster.kill9(0);
@@ -92,4 +98,54 @@ async fn empty_cluster_beside_earlier_data_needs_a_confirmation() {
     expect(&serve(&cluster, &[]), 1, &["has the archive of"]);
     std::fs::remove_dir_all(store.dir()).unwrap();
     expect(&serve(&cluster, &[]), 1, &["cannot be read"]);
+}
+
+/// The others have begun a new cluster without it.
+#[tokio::test(flavor = "multi_thread")]
+async fn member_whose_directory_was_moved_away_joins_its_running_cluster() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    (0..3).for_each(|node| cluster.kill9(node));
+    for node in 1..3 {
+        cluster.wipe(node);
+        cluster.spawn(node);
+    }
+    cluster.wait_leader(None).await;
+    let dir = cluster.data_dir(0).to_owned();
+    std::fs::rename(&dir, dir.with_extension("old")).unwrap();
+    cluster.restart(0).await;
+}
+
+/// RocksDB opens the state with the cut manifest as an empty one, and rejects that with the empty manifest.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_member_with_a_damaged_state_never_serves_an_empty_one() {
+    let tool = |program: &std::path::Path, line: String| {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        tokio::task::block_in_place(|| run(program, &words, "", WAIT_TIMEOUT))
+    };
+    let source = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
+    put(&source, "precious").await;
+    let file = source.folder().join("backup.db").display().to_string();
+    expect(&tool(&holdfastctl_bin(), format!("--endpoints={} snapshot save {file}", source.endpoint(0))), 0, &[]);
+    for halves in [1, 0] {
+        let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
+        let members: Vec<_> = (0..3).map(|node| format!("n{}={}", node + 1, cluster.peer_url(node))).collect();
+        for node in 0..3 {
+            let (url, dir) = (cluster.peer_url(node), cluster.data_dir(node).display());
+            let member = format!("--name n{} --initial-advertise-peer-urls {url} --data-dir {dir}", node + 1);
+            let line = format!("snapshot restore {file} {member} --initial-cluster {}", members.join(","));
+            expect(&tool(&holdfast_bin(), line), 0, &[]);
+        }
+        let state = holdfast_node::storage::Store::current_dir(&RealDisk, cluster.data_dir(0)).unwrap();
+        let name = std::fs::read_to_string(state.join("CURRENT")).unwrap();
+        let manifest = std::fs::File::options().write(true).open(state.join(name.trim())).unwrap();
+        manifest.set_len(manifest.metadata().unwrap().len() * halves / 2).unwrap();
+        let verified = tool(&holdfast_bin(), format!("verify {}", cluster.data_dir(0).display()));
+        assert_ne!(verified.code, Some(0), "{}", verified.combined_output());
+        assert!(!cluster.data_dir(0).join("LOCK").exists(), "the member's user could not open a file of root");
+
+        (0..3).for_each(|node| cluster.spawn(node));
+        cluster.wait_formed().await;
+        let client = holdfast_client::Client::connect([cluster.endpoint(0)], Default::default()).unwrap();
+        assert_eq!(client.with_timeout(WAIT_TIMEOUT).get("key").await.unwrap().count, 1);
+    }
 }

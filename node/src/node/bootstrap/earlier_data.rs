@@ -3,7 +3,8 @@
 //! | sign | stops | ways on |
 //! |---|---|---|
 //! | a log in `--wal-dir` | every first start | move it away |
-//! | a data directory above, below or beside `--data-dir` | an initial member | correct the path, restore, or confirm |
+//! | a data directory above or below `--data-dir`, or a restored one beside it | an initial member | correct the path |
+//! | the member's old data directory beside `--data-dir` | a bootstrap | move it back, restore, or confirm |
 //! | a timeline at `--archive-url`, or no answer from there | a bootstrap | restore, or confirm |
 //!
 //! The confirmation is a checksum of the signs, so one that stays in a configuration file does not cover the next loss.
@@ -51,8 +52,8 @@ pub async fn reject_old_wal(settings: &Settings, io: &Io) -> Result<(), StartErr
     .await
 }
 
-/// For an initial member. Fails for a data directory. Returns the signs in the archive, which count only if no other
-/// member has started the cluster: call it before they are queried, because a new cluster soon has a timeline too.
+/// For an initial member. Fails if its path is wrong. Returns the other signs, which count only if no other member has
+/// started the cluster: call it before they are queried, because a new cluster soon has a timeline too.
 pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, StartError> {
     if settings.confirmed_new_cluster == CONFIRM_ALWAYS {
         return Ok(None);
@@ -63,8 +64,9 @@ pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, 
         let is_restored = marker::is_restored(&*disk, &own.data_dir).map_err(failed)?;
         Ok((!is_restored).then(|| data_dirs_near(&*disk, &own)))
     });
-    let Some(dirs) = finding.await? else { return Ok(None) };
-    let mut signs: Vec<String> = dirs.iter().map(|dir| format!("{} is a data directory", dir.display())).collect();
+    let Some((misplaced, moved)) = finding.await? else { return Ok(None) };
+    let dirs = misplaced.iter().chain(&moved);
+    let mut signs: Vec<String> = dirs.map(|dir| format!("{} is a data directory", dir.display())).collect();
     let (archive_sign, detail) = archive_sign(settings, io).await.unzip();
     signs.extend(archive_sign);
     let code = format!("new-{:08x}", crc32fast::hash(signs.join("\n").as_bytes()));
@@ -72,7 +74,7 @@ pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, 
         return Ok(None);
     }
     let found = EarlierData { signs: signs.join(", ") + &detail.unwrap_or_default(), code };
-    if dirs.is_empty() { Ok(Some(found)) } else { Err(found.into()) }
+    if misplaced.is_empty() { Ok(Some(found)) } else { Err(found.into()) }
 }
 
 /// Any timeline counts, because a restore or a change of members gives a cluster another id than its settings do. The
@@ -91,30 +93,42 @@ async fn archive_sign(settings: &Settings, io: &Io) -> Option<(String, String)> 
     Some((format!("{url} may have an archive, but cannot be read"), format!(" ({reason})")))
 }
 
-/// Passes over what this user cannot read.
-fn data_dirs_near(disk: &dyn Disk, settings: &Settings) -> Vec<PathBuf> {
+/// Returns the directories that show a wrong path, and those that were moved away. Passes over what cannot be read.
+fn data_dirs_near(disk: &dyn Disk, settings: &Settings) -> (Vec<PathBuf>, Vec<PathBuf>) {
     let dir = settings.data_dir.as_path();
     let entries = |dir: &Path| -> Vec<PathBuf> {
-        disk.list(dir).unwrap_or_default().iter().take(NAMES_MAX).map(|name| dir.join(name)).collect()
+        // The parent of a relative path may be empty.
+        let names = disk.list(if dir == Path::new("") { Path::new(".") } else { dir }).unwrap_or_default();
+        names.iter().take(NAMES_MAX).map(|name| dir.join(name)).collect()
     };
     let below = entries(dir).into_iter().flat_map(|child| entries(&child).into_iter().chain([child]));
     let is_etcds = |dir: &Path| disk.exists(&dir.join("member").join("snap")).unwrap_or(false);
     let nested = dir.ancestors().skip(1).map(Path::to_owned).chain(below);
-    let beside = dir.parent().map(entries).unwrap_or_default().into_iter();
     let nested = nested.filter(|other| has_data(disk, other) || is_etcds(other));
-    nested.chain(beside.filter(|other| other != dir && is_of_this_member(disk, other, settings))).collect()
+    let beside = dir.parent().map(entries).unwrap_or_default().into_iter().filter(|other| other != dir);
+    let (started, unstarted): (Vec<_>, Vec<_>) =
+        beside.partition(|other| NodeIdentity::exists(disk, other).unwrap_or(true));
+    let restored = unstarted.into_iter().filter(|other| is_restored_for(disk, other, settings));
+    (nested.chain(restored).collect(), started.into_iter().filter(|other| is_moved(disk, other, settings)).collect())
 }
 
-/// Other members and clusters may have their directories beside this one. So only two kinds count: this one under a
-/// name like `data.old`, and one that was restored for this member and has never been started.
-fn is_of_this_member(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
-    let is_moved = other.to_string_lossy().starts_with(&format!("{}.", settings.data_dir.display()));
-    match NodeIdentity::exists(disk, other) {
-        Ok(true) => is_moved && matches!(NodeIdentity::load(disk, other), Ok(Some(it)) if it.name == settings.name),
-        Ok(false) => RestoreMarker::read(disk, other).ok().flatten().is_some_and(|restored| {
-            restored.name == settings.name
-                && restored.members.get(&restored.name) == Some(&settings.advertise_peer_urls)
-        }),
-        Err(_) => false,
-    }
+fn is_restored_for(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
+    RestoreMarker::read(disk, other).ok().flatten().is_some_and(|restored| {
+        restored.name == settings.name && restored.members.get(&restored.name) == Some(&settings.advertise_peer_urls)
+    })
+}
+
+/// Whether `other` was this member's directory. The name must show it, because tests start one cluster after another
+/// with the same settings, in directories with random names.
+///
+/// For `data` and the member `n1`, `data.old` counts in any cluster, as a restore changes the cluster's id. `data-old`
+/// and `n1` count in the cluster of these settings.
+fn is_moved(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
+    let Ok(Some(found)) = NodeIdentity::load(disk, other) else { return false };
+    let path = other.to_string_lossy();
+    let suffix = path.strip_prefix(&*settings.data_dir.to_string_lossy());
+    let is_same_cluster = found.cluster == super::initial_member_identity(settings).cluster;
+    found.name == settings.name
+        && (suffix.is_some_and(|suffix| suffix.starts_with('.'))
+            || (is_same_cluster && (suffix.is_some() || other.ends_with(&settings.name))))
 }

@@ -75,7 +75,7 @@ pub enum RestoreError {
     Import(#[from] ImportError),
     #[error("data directory not empty: {dir}; move it away, or use another --data-dir")]
     NotEmpty { dir: PathBuf },
-    #[error("old wal found: {dir}; move it away, because a restored member begins a new log")]
+    #[error("old wal found: {dir}; move its files away, because a restored member begins a new log")]
     OldWal { dir: PathBuf },
     #[error("{behind}; correct the clock, or restore all members with --bump-revision {bump} --mark-compacted")]
     Clock { behind: ClockBehind, bump: i64 },
