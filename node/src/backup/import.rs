@@ -12,9 +12,9 @@ use super::snapshot_reader::{SnapshotError, SnapshotEvent, SnapshotReader};
 use super::snapshot_writer::{IDEMPOTENCY_BUCKET, POLICY_BUCKET, SAVED_AT};
 use crate::auth::{self, User};
 use crate::mvcc::{self, EventKind, Overlay, ReadError, RevisionBounds};
-use crate::storage::{Batch, Column, Engine, EngineError, feature_level_row};
+use crate::storage::{Batch, Column, Engine, EngineError, Scan, feature_level_row};
 use crate::types::{FeatureLevel, KeyRange, LeaseId, RangeEnd, Revision};
-use crate::{lease, policy};
+use crate::{lease, policy, state};
 
 /// Maximum events or bytes per write.
 const STEP_EVENTS: usize = 5_000;
@@ -28,6 +28,8 @@ pub enum ImportError {
     Engine(#[from] EngineError),
     #[error("state write failed: {0}")]
     Reading(#[from] ReadError),
+    #[error("snapshot invalid: {0}; use another snapshot")]
+    InvalidRow(EngineError),
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,7 +129,20 @@ fn import_own_rows(file: &SnapshotReader, engine: &dyn Engine, newest: Revision)
         batch.put(Column::Meta, key, row);
         engine.write(batch)?;
     }
-    Ok(())
+    // An invalid row would stop apply on all members at the first write that reads it.
+    policy::load_with_usage(&*engine.view()).map_err(ImportError::InvalidRow)?;
+    let checked = state::check_records(&*engine.view());
+    if let Err(error @ EngineError::Corrupt { .. }) = checked {
+        // They only serve repetitions in the next minutes, which is no reason to give up the keys.
+        tracing::warn!(%error, bucket = IDEMPOTENCY_BUCKET, "invalid bucket ignored");
+        let mut batch = Batch::default();
+        engine.view().scan(Column::Idempotency, Scan { from: &[], to: None, backwards: false }, &mut |key, _| {
+            batch.delete(Column::Idempotency, key.to_vec());
+            ControlFlow::Continue(())
+        })?;
+        return Ok(engine.write(batch)?);
+    }
+    Ok(checked?)
 }
 
 fn import_auth(file: &SnapshotReader, overlay: &mut Overlay<'_>) -> Result<(), ImportError> {

@@ -216,3 +216,28 @@ fn counters_that_a_write_would_overflow_are_rejected() {
     };
     assert_eq!([is_read(1 << 50, 1 << 50), is_read(i64::MAX, 1), is_read(2, i64::MAX)], [true, false, false]);
 }
+
+#[test]
+fn invalid_idempotency_records_are_not_restored() {
+    let mut state = State::new();
+    let key = holdfast_proto::log::Idempotency { key: "a".into(), ttl_s: 60, ..Default::default() };
+    let put = command::put(holdfast_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() });
+    state.command(holdfast_proto::log::Command { idempotency: Some(key), ..put });
+    let records = |state: &State| {
+        let (engine, imported) = restored(&with_digest(state.file().1));
+        assert_eq!(imported.unwrap().keys, 1);
+        rows(&*engine, Column::Idempotency)
+    };
+    let valid = records(&state);
+    assert_eq!(valid.len(), 4, "the totals, the record, its session and its expiry");
+    for (key, row) in valid.into_iter().filter(|(_, row)| !row.is_empty()) {
+        let write = |row: &[u8]| {
+            let mut batch = crate::storage::Batch::default();
+            batch.put(Column::Idempotency, key.clone(), row.to_vec());
+            state.engine.write(batch).unwrap();
+        };
+        write(&row[1..]);
+        assert_eq!(records(&state), [], "{}", key.escape_ascii());
+        write(&row);
+    }
+}

@@ -49,7 +49,7 @@ pub use crate::mvcc::RevisionEvents;
 pub use alarm::{RaisedBy, alarms, alarms_raised, rejection_by_alarm};
 pub use deferred::read_deferred;
 pub use effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
-pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, is_repetition, record_usage};
+pub use idempotency::{RECORDS_BYTES_MAX, RecordUsage, check_records, is_repetition, record_usage};
 pub use machine::StateMachine;
 pub use meta::{applied, leader_unix_ms, membership, parent_timeline};
 pub use metadata_hash::hash_metadata;

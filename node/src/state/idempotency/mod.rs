@@ -16,6 +16,7 @@ use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Idempotency, IdempotencyRecord, Outcome, Replay};
 
+pub use self::rows::check_all as check_records;
 use self::rows::{Scope, Session, Totals};
 use super::command_error::CommandError;
 use crate::env::{mutant_active, sometimes};

@@ -15,6 +15,7 @@
 //!
 //! Times are milliseconds on the clock of row `c`.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use holdfast_proto::log::{Idempotency, IdempotencyRecord};
@@ -246,6 +247,43 @@ pub fn due_expiries(view: &dyn View, totals: &mut Totals, rows_max: usize) -> Re
         ControlFlow::Break(())
     })?;
     invalid.map_or(Ok(due), Err)
+}
+
+/// Fails if apply would find a row corrupt: for rows from a file, whose checksum anyone can compute.
+pub fn check_all(view: &dyn View) -> Result<(), EngineError> {
+    // What the sessions and records count, by kind and user.
+    let (mut counted, mut expiring, mut invalid) = (BTreeMap::<Vec<u8>, u64>::new(), Vec::new(), None);
+    view.scan(COLUMN, Scan { from: &[], to: None, backwards: false }, &mut |key, row| {
+        let is_record = || decode_record(row.to_vec().into()).is_ok_and(|record| record.outcome.is_some());
+        let bytes = match key {
+            [b'r', rest @ ..] if rest.len() == SCOPE_BYTES + 8 && is_record() => record_bytes(row),
+            [b's', rest @ ..] if rest.len() == SCOPE_BYTES && decode_numbers::<2>(row).is_some() => SESSION_BYTES,
+            [b'u', ..] if decode_numbers::<1>(row).is_some() => 0,
+            [b'x', ..] if decode_expiry(key).map(|(_, scope)| expiring.push(scope)).is_some() => 0,
+            TOTALS => 0,
+            _ => {
+                invalid = Some(corrupt_row(key));
+                return ControlFlow::Break(());
+            }
+        };
+        if bytes > 0 {
+            *counted.entry(key[1..=OWNER_BYTES].to_vec()).or_default() += bytes.unsigned_abs();
+        }
+        ControlFlow::Continue(())
+    })?;
+    invalid.map_or(Ok(()), Err)?;
+    for scope in expiring {
+        Session::load(view, &scope)?.ok_or_else(|| scope.missing())?;
+    }
+    let mut totals = [0; 2];
+    for (owner, bytes) in counted {
+        totals[usize::from(owner[0] != 0)] += bytes;
+        let key = [b"u", &owner[..]].concat();
+        if owner[1..] != [0; OWNER_BYTES - 1] && numbers(view, &key)? != Some([bytes]) {
+            return Err(corrupt_row(&key));
+        }
+    }
+    if Totals::load(view)?.unwrap_or_default().bytes == totals { Ok(()) } else { Err(corrupt_row(TOTALS)) }
 }
 
 fn decode_expiry(key: &[u8]) -> Option<(u64, Scope)> {

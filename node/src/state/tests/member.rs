@@ -30,6 +30,7 @@ impl Member {
         let applied = StateMachine::default().apply_first(&*self.engine.view(), &entries, &|_| self.is_awaited);
         let mut effects = applied.unwrap();
         self.engine.write(effects.batch).unwrap();
+        crate::state::check_records(&*self.engine.view()).expect("a restore would accept the records");
         effects.outcomes.remove(0)
     }
 

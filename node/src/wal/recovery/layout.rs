@@ -10,6 +10,9 @@ use crate::wal::index_record::{INDEX_RECORD_BYTES, IndexRecord, IndexSlot};
 use crate::wal::meta::Meta;
 use crate::wal::segment::{Geometry, HEADER_BYTES, SegmentHeader};
 
+/// Four times what a member writes.
+const SLOTS_OF_SHORT_FILE_MAX: u64 = 64 * 1024;
+
 /// A layout, and how certain it is.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentLayout {
@@ -28,7 +31,7 @@ pub(super) fn of(
     let decoded = match image.get(0, HEADER_BYTES.min(image.len())).map(SegmentHeader::decode) {
         Some(Err(newer @ RecordError::UnsupportedVersion { .. })) => return Err(newer),
         // Another segment's header counts as missing.
-        Some(Ok(header)) if header.first == first => Some(header),
+        Some(Ok(header)) if header.first == first && can_have(image, header.geometry.slots) => Some(header),
         Some(Ok(_) | Err(RecordError::Corrupt)) | None => None,
     };
     let layout = match decoded {
@@ -43,8 +46,14 @@ pub(super) fn of(
     Ok(SegmentLayout { file, ..layout })
 }
 
+/// Recovery takes memory for each slot, so it believes a large number only if the file is long enough for it.
+fn can_have(image: &SegmentImage, slots: u32) -> bool {
+    u64::from(slots) <= (image.len() / INDEX_RECORD_BYTES).max(SLOTS_OF_SHORT_FILE_MAX)
+}
+
 fn derive_layout(image: &SegmentImage, first: u64, meta: &Meta, configured: Geometry) -> SegmentLayout {
-    let layouts = [meta.slots, configured.slots].map(|slots| {
+    let recorded = if can_have(image, meta.slots) { meta.slots } else { configured.slots };
+    let layouts = [recorded, configured.slots].map(|slots| {
         let bare = Geometry { slots, data_bytes: 0 };
         let data_bytes = image.len().saturating_sub(bare.data_start());
         Geometry { slots, data_bytes }
