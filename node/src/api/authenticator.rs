@@ -219,6 +219,14 @@ impl Authenticator {
         self.authorize_locally(&self.inner.ops.auth_cache().caller_of_open_call(caller), needs)
     }
 
+    /// Whether a copy of the data is enough to make a token.
+    pub fn has_forgeable_tokens(&self) -> bool {
+        let ops = &self.inner.ops;
+        ops.auth_cache().is_enabled()
+            && !matches!(self.inner.tokens, TokenProvider::Jwt(_))
+            && ops.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS)
+    }
+
     /// Whether the local state accepts the token. This call counts as a use.
     pub fn is_valid_token(&self, text: &str) -> bool {
         matches!(self.check_token(text), Ok(TokenCheck::Valid(_)))
@@ -246,8 +254,12 @@ impl Authenticator {
         let id = TokenId::of(text);
         // The signature is checked at the first use only, because it costs more than a read.
         let is_in_use = self.inner.used_tokens.lock().by_id.contains_key(&id);
-        if is_in_use || storage::feature_level(view)? < FeatureLevel::MEMBER_KEYS {
+        if is_in_use {
             return Ok(Some((id, token)));
+        }
+        // Under another id, so that this use does not count as a check once the level is raised.
+        if storage::feature_level(view)? < FeatureLevel::MEMBER_KEYS {
+            return Ok(Some((TokenId::of(&format!("unchecked {text}")), token)));
         }
         let Some(signer) = TokenKey::signer_of(text) else { return Ok(None) };
         let is_of_member = TokenKeys::load(view)?.contains(&signer) || self.own_key(state).public_key() == signer;

@@ -116,6 +116,9 @@ use authenticator::Authenticator;
 use leader_monitor::LeaderMonitor;
 use rpc::RpcContext;
 
+/// Requests are decoded before their caller is known, and a million empty URLs would take most of a second.
+const MEMBER_REQUEST_BYTES_MAX: usize = 64 * 1024;
+
 /// The newest etcd release that the tests compare with. Clients parse it and reject old ones, so it has no suffix
 /// (docs/decisions/0017-reported-version.md).
 pub const ETCD_VERSION: &str = "3.7.5";
@@ -204,7 +207,7 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(lock))
         .add_service(configured!(election))
         .add_service(configured!(lease))
-        .add_service(configured!(cluster))
+        .add_service(configured!(cluster).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(maintenance))
         .add_service(configured!(auth))
         .add_service(configured!(TokensServer::new(tokens::TokensService::new(&context))))

@@ -361,13 +361,14 @@ impl RpcMethod {
         let source = CallSource::of(extensions);
         let mut call_record = self.start(Subject::None, source);
         let credentials = Credentials::from_request(metadata, extensions);
+        let rotations = self.context.ops().auth_cache().rotations();
         let admitted = self.check_stream_policy(metadata).await;
         let identified = match admitted {
             Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, rt::now(), 0), &mut call_record).await,
             Err(status) => Err(status),
         };
         match identified {
-            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, source })),
+            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, source, rotations })),
             Err(status) => {
                 call_record.finish(Some(&status));
                 Err(status)

@@ -73,6 +73,13 @@ impl TopologyService {
         Some(ops::Problem { member: Some(ops.member_id()), ..ops::Problem::new(text, Remedy::OPEN_PEER_PORT) })
     }
 
+    /// It concerns the whole cluster, so only the leader reports it.
+    fn token_problem(&self) -> Option<ops::Problem> {
+        let text = "tokens can be forged from a backup, because the feature level is below 5".to_owned();
+        let is_found = self.context.ops().replica().is_leader() && self.context.authenticator().has_forgeable_tokens();
+        is_found.then(|| ops::Problem::new(text, Remedy::TOKENS))
+    }
+
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
@@ -87,7 +94,7 @@ impl TopologyService {
         let found = ops.topology(deadline).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
-        local.extend(self.peer_port_problem());
+        local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.
         let to_wire = |it: ops::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);

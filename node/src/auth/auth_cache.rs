@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::check::Caller;
@@ -17,6 +18,9 @@ pub struct AuthCache {
     is_enabled: AtomicBool,
     changes: AtomicU64,
     deletions: Mutex<UserDeletions>,
+    /// The last token secret that was not empty.
+    token_secret: Mutex<Bytes>,
+    rotations: AtomicU64,
 }
 
 /// The rows do not show whether a user has a new password, or was deleted and added again.
@@ -38,7 +42,8 @@ impl AuthCache {
     pub fn new(state: &AuthState) -> Self {
         // Another member may hand over a stream that is older than this process.
         let deletions = Mutex::new(UserDeletions::until(state));
-        Self { is_enabled: state.is_enabled.into(), changes: AtomicU64::new(0), deletions }
+        let token_secret = Mutex::new(state.token_secret.clone());
+        Self { is_enabled: state.is_enabled.into(), deletions, token_secret, ..Self::default() }
     }
 
     /// For applied entries, which have deleted these users.
@@ -65,7 +70,16 @@ impl AuthCache {
         if identity.auth_revision < deleted_at { caller.clone() } else { caller.at_any_revision() }
     }
 
+    /// Grows whenever a new token secret revokes all tokens.
+    pub fn rotations(&self) -> u64 {
+        self.rotations.load(Ordering::Acquire)
+    }
+
     fn publish(&self, state: &AuthState) {
+        if !state.token_secret.is_empty() {
+            let old = std::mem::replace(&mut *self.token_secret.lock(), state.token_secret.clone());
+            self.rotations.fetch_add(u64::from(!old.is_empty() && old != state.token_secret), Ordering::AcqRel);
+        }
         self.is_enabled.store(state.is_enabled, Ordering::Release);
         self.changes.fetch_add(1, Ordering::AcqRel);
     }

@@ -215,3 +215,21 @@ async fn metadata_and_responses_of_json_streams_count() {
     tokio::task::block_in_place(|| json.read_exact(&mut vec![0; MIB])).unwrap();
     assert!(member.metric(COUNTED) > MIB);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compressed_request_that_does_not_end_is_not_kept_decompressed() {
+    let member = Member::start().await;
+    // Field 1 with a text of 2,000,000 bytes, in 2 kB.
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+    gzip.write_all(&[&[0x0a, 0x80, 0x89, 0x7a][..], &vec![b'a'; 2_000_000]].concat()).unwrap();
+    let message = gzip.finish().unwrap();
+    let frame = [&[1][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let with_second = [&frame[..], &[0; 5]].concat();
+    let (before, mut open) = (member.metric(RESIDENT), Vec::new());
+    for (path, body) in [("grpc.health.v1.Health/Check", frame), ("etcdserverpb.Auth/Authenticate", with_second)] {
+        for _ in 0..100 {
+            open.push(super::begin_grpc(format!("{}/{path}", member.0.endpoint(0)), body.clone().into()).await);
+        }
+    }
+    assert!(member.metric(RESIDENT) < before + 100 * MIB, "400 MiB would be decompressed");
+}

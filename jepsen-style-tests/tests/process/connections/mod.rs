@@ -33,11 +33,15 @@ fn metric(endpoint: &str, series: &str) -> Result<f64, String> {
 
 /// Sends the start of a gRPC put on a new connection. The call stays open as long as the result, unless it is rejected.
 async fn begin_grpc_put(endpoint: &str, start: bytes::Bytes) -> impl Sized + use<> {
-    let stream = tokio::net::TcpStream::connect(endpoint.trim_start_matches("http://")).await.unwrap();
+    begin_grpc(format!("{endpoint}/etcdserverpb.KV/Put"), start).await
+}
+
+async fn begin_grpc(url: String, start: bytes::Bytes) -> impl Sized {
+    let url: http::Uri = url.parse().unwrap();
+    let stream = tokio::net::TcpStream::connect(url.authority().unwrap().as_str()).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
-    let head =
-        http::Request::post(format!("{endpoint}/etcdserverpb.KV/Put")).header("content-type", "application/grpc");
+    let head = http::Request::post(url).header("content-type", "application/grpc").header("grpc-encoding", "gzip");
     let (response, mut body) = client.send_request(head.body(()).unwrap(), false).unwrap();
     body.send_data(start, false).unwrap();
     // Granted once the rest is sent.

@@ -10,10 +10,14 @@ use holdfast_jepsen::testbed::process::{
 };
 use holdfast_node::auth::{SIMPLE_SECRET_BYTES, SimpleToken, TokenKey};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
+use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
+use holdfast_proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, RangeRequest,
+    AuthRoleAddRequest, AuthUserAddRequest, AuthenticateRequest, LeaseKeepAliveRequest, MemberAddRequest, RangeRequest,
+    WatchCreateRequest, WatchRequest,
 };
 use holdfast_proto::v3electionpb::CampaignRequest;
 use holdfast_proto::v3electionpb::election_client::ElectionClient;
@@ -23,7 +27,7 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
 use super::auth::{
-    ANNS_PASSWORD, channel, error_message, get, login_of_root, set_up, token, token_of_root, with_token,
+    ANNS_PASSWORD, ROOTS_PASSWORD, channel, error_message, get, login_of_root, set_up, token, token_of_root, with_token,
 };
 use super::start_with_all_features;
 
@@ -106,7 +110,17 @@ async fn archive_gives_no_token_and_rotation_revokes_all() {
     for _ in 0..2 {
         kept.renewed().await.expect("a renewal on an open stream");
     }
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "later".into(), ..Default::default() });
+    let requests =
+        futures::stream::iter([WatchRequest { request_union: Some(create) }]).chain(futures::stream::pending());
+    let stolen = WatchClient::new(channel(&cluster, 0).await).watch(with_token(requests, Some(&genuine))).await;
+    let mut stolen = stolen.expect("a stream").into_inner();
+    assert!(stolen.message().await.expect("a response").is_some_and(|response| response.created && !response.canceled));
+    let mut honest = root.watch("later").await.expect("a watch");
     root.auth_rotate().await.expect("root may");
+    root.put("later", "secret").await.expect("root may");
+    assert_eq!(stolen.message().await.expect_err("the stream ends").code(), Code::Unavailable);
+    honest.next().await.expect("goes on").expect("the client logs in again, and gets the event");
     kept.renewed().await.expect("the client logs in again");
     let new = token_of_root(&cluster, 0).await.expect("its password");
     for node in 0..cluster.len() {
@@ -256,4 +270,36 @@ async fn large_compressed_request_of_an_unknown_caller_waits_for_nothing() {
     let get = RangeRequest { key: vec![0; 1_000_000].into(), ..RangeRequest::default() };
     let mut kv = KvClient::new(channel(&cluster, 0).await).send_compressed(Gzip);
     assert_eq!(error_message(kv.range(with_token(get, Some(&claims.to_text(b"guess")))).await), INVALID_TOKEN);
+}
+
+/// The feature level of a new cluster stays low until all of its members have started.
+#[tokio::test(flavor = "multi_thread")]
+async fn unsigned_tokens_are_reported_and_end_when_the_feature_level_is_raised() {
+    let mut cluster = ProcessCluster::prepare(&spec(3));
+    (0..2).for_each(|node| cluster.spawn(node));
+    let client = holdfast_client::Client::connect([cluster.endpoint(0)], Default::default()).expect("options");
+    until(WAIT_TIMEOUT, "a write", || async { client.put("key", "value").await.map_err(|error| error.to_string()) })
+        .await;
+    client.user_add("root", Some(ROOTS_PASSWORD)).await.expect("added");
+    client.user_grant_role("root", "root").await.expect("granted");
+    client.auth_enable().await.expect("enabled");
+    let unsigned = token_of_root(&cluster, 0).await.expect("its password");
+    get(&cluster, 0, "key", Some(&unsigned)).await.expect("root may");
+    let status = super::ctl(&cluster, &[&format!("--user=root:{ROOTS_PASSWORD}"), "status"], 10).await;
+    assert!(status.contains("tokens can be forged"), "{status}");
+
+    cluster.spawn(2);
+    until(WAIT_TIMEOUT, "rejection of the token", || async {
+        let error = get(&cluster, 0, "key", Some(&unsigned)).await.err();
+        error.filter(|error| error.message() == INVALID_TOKEN).ok_or_else(|| "it is valid".to_owned())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_request_with_a_million_urls_is_not_decoded() {
+    let cluster = ProcessCluster::start(&spec(1)).await;
+    let request = MemberAddRequest { peer_ur_ls: vec![String::new(); 1_000_000], is_learner: true };
+    let rejected = ClusterClient::new(channel(&cluster, 0).await).send_compressed(Gzip).member_add(request).await;
+    assert_eq!(rejected.expect_err("too large").code(), Code::ResourceExhausted);
 }

@@ -13,7 +13,7 @@ use holdfast_proto::etcdserverpb::{AlarmType, AuthStatusRequest, AuthenticateReq
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-const ROOTS_PASSWORD: &str = "roots-own-secret";
+pub const ROOTS_PASSWORD: &str = "roots-own-secret";
 pub const ANNS_PASSWORD: &str = "anns-own-secret";
 pub const ANNS_NEXT_PASSWORD: &str = "anns-other-secret";
 

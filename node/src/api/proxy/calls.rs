@@ -97,14 +97,19 @@ impl Proxy {
             if matches!(request.uri().path(), KEEP_ALIVE | WATCH) {
                 return Box::pin(Arc::clone(&self).open_stream(request, local.router.clone()).map(Ok));
             }
-            let Some(kind) = methods::kind_of(request.uri().path()) else { return local.router.handle(request) };
+            let kind = methods::kind_of(request.uri().path());
+            // A compressed request is read to its end first, so that no call waits for its client with it decompressed.
+            if kind.is_none() && !methods::is_one_compressed_message(&request) {
+                return local.router.handle(request);
+            }
             let (needs_keys, client) = (methods::needs_keys(request.uri().path()), ClientKind::of(request.headers()));
             let (proxy, local) = (Arc::clone(&self), Arc::clone(&local));
             Box::pin(async move {
-                let call = match ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await
-                {
-                    Ok(request) => UnaryCall { kind, needs_keys, client, request },
-                    Err(invalid) => return local.router.handle(invalid).await,
+                let read = ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await;
+                let call = match (read, kind) {
+                    (Ok(request), Some(kind)) => UnaryCall { kind, needs_keys, client, request },
+                    (Ok(request), None) => return local.router.handle(request.to_request()).await,
+                    (Err(invalid), _) => return local.router.handle(invalid).await,
                 };
                 let (path, parts_max) = (call.request.uri.path(), proxy.context.ops().limits().request_parts_max());
                 if let Some(Err(status)) = call.request.message().map(|it| txn_shape::check(path, &it, parts_max)) {

@@ -1,5 +1,7 @@
 //! Which methods are passed on, and when they may be repeated.
 
+use crate::api::transport::REQUEST_ENCODING;
+
 /// What a method does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MethodKind {
@@ -42,6 +44,11 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
         ) => MethodKind::Compound,
         _ => return None,
     })
+}
+
+/// Not for watches and renewals. Reflection is the only other stream of requests.
+pub(super) fn is_one_compressed_message<B>(request: &http::Request<B>) -> bool {
+    request.headers().contains_key(REQUEST_ENCODING) && !request.uri().path().starts_with("/grpc.reflection.")
 }
 
 /// False for the methods that an operator needs to log in and to look at the cluster.

@@ -1,10 +1,11 @@
 //! A request with one message, read completely so that it can be sent more than once.
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt as _, stream};
+use futures::stream;
 use http::{Method, Request, Uri, Version};
 use http_body::Frame;
-use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
@@ -24,7 +25,10 @@ pub(super) struct ReplayableRequest {
 }
 
 impl ReplayableRequest {
-    /// If the body fails or its message is over `bytes_max`, returns an equal request, which its service will reject.
+    /// If the body fails or its message is over `bytes_max`, returns a request that its service will reject.
+    ///
+    /// That request ends with an error. A service would otherwise keep the decompressed message, which no limit counts
+    /// yet, for as long as the client keeps the body open.
     pub async fn read(request: Request<Body>, bytes_max: usize) -> Result<Self, Request<Body>> {
         let received_at = rt::now();
         let (head, mut rest) = request.into_parts();
@@ -38,14 +42,14 @@ impl ReplayableRequest {
                     return Ok(Self { uri, head, method, version, body: read.freeze() });
                 }
                 Some(Ok(frame)) => read.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                Some(Err(error)) => break Some(Err(error)),
+                Some(Err(error)) => break error,
             }
             if message_bytes(&read).is_some_and(|bytes| bytes > bytes_max || read.len() > PREFIX_BYTES + bytes) {
-                break None;
+                break Status::invalid_argument("holdfast: more than one request message");
             }
         };
-        let frames = std::iter::once(Ok(Frame::data(read.freeze()))).chain(error);
-        Err(Request::from_parts(head, Body::new(StreamBody::new(stream::iter(frames).chain(BodyStream::new(rest))))))
+        let frames = [Ok(Frame::data(read.freeze())), Err(error)];
+        Err(Request::from_parts(head, Body::new(StreamBody::new(stream::iter(frames)))))
     }
 
     /// The encoded message, unless it is compressed or incomplete.
@@ -114,10 +118,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oversized_body_is_left_to_the_service() {
+    async fn oversized_body_ends_with_an_error() {
         for body in [&b"\0\0\0\0\x03abc"[..], b"\0\0\0\0\x01abc"] {
-            let Err(same) = ReplayableRequest::read(request(body), 2).await else { panic!("{body:?} was buffered") };
-            assert_eq!(same.collect().await.unwrap().to_bytes(), body);
+            let Err(mut same) = ReplayableRequest::read(request(body), 2).await else {
+                panic!("{body:?} was buffered")
+            };
+            assert!(body.starts_with(same.frame().await.unwrap().unwrap().data_ref().unwrap()));
+            same.frame().await.unwrap().unwrap_err();
         }
     }
 }

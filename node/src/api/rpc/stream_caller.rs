@@ -13,6 +13,8 @@ pub struct StreamCaller {
     pub(super) rpc: RpcMethod,
     pub(super) credentials: Credentials,
     pub(super) source: CallSource,
+    /// Of the token secret, before the caller was identified.
+    pub(super) rotations: u64,
 }
 
 impl StreamCaller {
@@ -44,7 +46,12 @@ impl StreamCaller {
     }
 
     /// Checks that a caller authorized earlier still has access.
+    ///
+    /// Fails with `Unavailable` after `auth rotate`, as the token may be a stolen one. Clients then log in and resume.
     pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
+        if self.rpc.context.ops().auth_cache().rotations() != self.rotations {
+            return Err(Status::unavailable("holdfast: all tokens were revoked; open the stream again"));
+        }
         let permitted = self.rpc.context.inner.authenticator.reauthorize(caller, needs);
         if let Err(status) = &permitted {
             let mut call_record = self.rpc.start(super::Subject::None, self.source);
