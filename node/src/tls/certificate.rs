@@ -37,10 +37,10 @@ fn parse<'d>(file: &Path, der: &'d CertificateDer<'_>) -> Result<X509Certificate
     parsed.map(|(_, certificate)| certificate).map_err(|error| bad(error.to_string()))
 }
 
-/// Empty if there is none.
+/// Empty if there is none. Of several the last, as in etcd and in the CAs that are written in Go.
 pub fn common_name(der: &CertificateDer<'_>) -> String {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else { return String::new() };
-    let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    let name = certificate.subject().iter_common_name().last().and_then(|name| name.as_str().ok());
     name.unwrap_or_default().to_owned()
 }
 

@@ -24,6 +24,8 @@ pub enum Unsupported {
          constraints, or issue an ordinary certificate"
     )]
     Form(&'static str),
+    #[error("trusted certificate cannot issue others: {subject}, {reason}")]
+    Issuer { subject: String, reason: &'static str },
 }
 
 impl From<Unsupported> for Error {

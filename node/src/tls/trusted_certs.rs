@@ -4,6 +4,8 @@
 //!   certificate and CA. The owner of its key could sign any other certificate.
 //! - *Version 1, `CA:TRUE`, or `anyExtendedKeyUsage`*, if a trusted CA without name constraints has signed it directly.
 //!   Then there is no path to build, which remains webpki's work: one signature is checked.
+//!
+//! Also rejects what webpki accepts and etcd does not: to webpki, any trusted certificate is a CA for ever.
 
 use std::sync::Arc;
 
@@ -11,9 +13,10 @@ use rustls::client::verify_server_name;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, RootCertStore};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, ParsedExtension, X509Certificate, X509Version};
 
+use super::certificate::Roots;
 use super::signatures::{self, Unsupported};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +78,56 @@ impl TrustedCerts {
         wrong.map_or(Ok(()), |wrong| Err(wrong.into()))
     }
 
+    /// Called after verification succeeded. Returns an error if the path may end at a trusted certificate that must not
+    /// issue others, such as an expired CA or the certificate of one client. It counts unless the certificate is also
+    /// valid with [`Self::fit_issuers`] alone, because a bundle may have the old and the new CA under one name.
+    pub fn find_unfit_issuer(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        by: CertificateRole,
+        now: UnixTime,
+    ) -> Option<Error> {
+        if self.certificates.iter().any(|trusted| trusted == end_entity) {
+            return None;
+        }
+        std::iter::once(end_entity).chain(intermediates).find_map(|der| {
+            let Ok((_, certificate)) = X509Certificate::from_der(der) else {
+                return Some(CertificateError::BadEncoding.into());
+            };
+            let reason =
+                self.issuers_named_by(&certificate).find_map(|issuer| reason_not_to_issue(&issuer, by, now))?;
+            Some(Unsupported::Issuer { subject: certificate.issuer().to_string(), reason }.into())
+        })
+    }
+
+    /// The trusted certificates that may issue others now, and the revocation lists. `None` if all may.
+    pub fn fit_issuers(
+        &self,
+        by: CertificateRole,
+        now: UnixTime,
+    ) -> Option<(Roots, Vec<CertificateRevocationListDer<'static>>)> {
+        let is_fit = |der: &&CertificateDer<'_>| {
+            X509Certificate::from_der(der).is_ok_and(|(_, trusted)| reason_not_to_issue(&trusted, by, now).is_none())
+        };
+        let certificates: Vec<_> = self.certificates.iter().filter(is_fit).cloned().collect();
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(certificates.iter().cloned());
+        (certificates.len() < self.certificates.len()).then(|| (Roots { store, certificates }, self.revoked.to_vec()))
+    }
+
+    fn issuers_named_by<'a>(
+        &'a self,
+        certificate: &'a X509Certificate<'_>,
+    ) -> impl Iterator<Item = X509Certificate<'a>> {
+        let trusted = self.certificates.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
+        let name = certificate.issuer().as_raw();
+        trusted.filter(move |issuer| issuer.subject().as_raw() == name)
+    }
+
     fn has_issued(&self, certificate: &X509Certificate<'_>) -> bool {
-        let mut trusted = self.certificates.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
-        trusted.any(|issuer| {
-            issuer.subject().as_raw() == certificate.issuer().as_raw()
-                && (issuer.is_ca() || issuer.version() == X509Version::V1)
+        self.issuers_named_by(certificate).any(|issuer| {
+            is_ca(&issuer)
                 && matches!(issuer.name_constraints(), Ok(None))
                 && signatures::is_signed_by(certificate, issuer.public_key(), &self.algorithms)
         })
@@ -95,6 +143,26 @@ impl TrustedCerts {
     ) -> Result<(), Error> {
         self.accept_if_trusted(certificate, CertificateRole::Server, now, error)?;
         verify_server_name(&ParsedCertificate::try_from(certificate)?, name)
+    }
+}
+
+/// Version 1 has no extensions to show it.
+fn is_ca(trusted: &X509Certificate<'_>) -> bool {
+    trusted.is_ca() || trusted.version() == X509Version::V1
+}
+
+fn reason_not_to_issue(trusted: &X509Certificate<'_>, by: CertificateRole, now: UnixTime) -> Option<&'static str> {
+    let validity = trusted.validity().not_before.timestamp()..=trusted.validity().not_after.timestamp();
+    if !is_ca(trusted) {
+        Some("it lacks CA:TRUE")
+    } else if !trusted.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())) {
+        Some("its key usage lacks keyCertSign")
+    } else if !is_for(trusted, by) {
+        Some("its extended key usage excludes this use")
+    } else if !validity.contains(&i64::try_from(now.as_secs()).unwrap_or(i64::MAX)) {
+        Some("it has expired or is not valid yet")
+    } else {
+        None
     }
 }
 
@@ -267,6 +335,42 @@ mod tests {
             leaf.custom_extensions[0].set_criticality(true);
         });
         assert_eq!(wrong(with_critical), CertificateError::UnhandledCriticalExtension);
+    }
+
+    #[test]
+    fn only_a_valid_ca_for_the_role_issues_certificates() {
+        let check = |change: fn(&mut CertificateParams), is_renewed: bool| {
+            let (mut issuer, mut leaf) = (made(&[]), made(&[]));
+            leaf.params.is_ca = IsCa::NoCa;
+            issuer.params.key_usages.push(KeyUsagePurpose::KeyCertSign);
+            let renewed = is_renewed.then(|| issuer.der());
+            change(&mut issuer.params);
+            let leaf = leaf.params.signed_by(&leaf.key, &Issuer::from_params(&issuer.params, &issuer.key)).unwrap();
+            let (certificates, mut store) =
+                (Vec::from_iter(renewed.into_iter().chain([issuer.der()])), RootCertStore::empty());
+            store.add_parsable_certificates(certificates.clone());
+            let (all, provider) =
+                (crate::types::AllowedCertNames::All, rustls::crypto::ring::default_provider().into());
+            let verifier =
+                crate::tls::verifiers::client_verifier(Roots { store, certificates }, Vec::new(), &all, &provider);
+            verifier.unwrap().verify_client_cert(leaf.der(), &[], at(2026)).is_ok()
+        };
+        assert!(check(|_| {}, false));
+        let unfit: [fn(&mut CertificateParams); 4] = [
+            |issuer| issuer.is_ca = IsCa::ExplicitNoCa,
+            |issuer| issuer.not_after = date_time_ymd(2026, 2, 1),
+            |issuer| issuer.key_usages = vec![KeyUsagePurpose::DigitalSignature],
+            |issuer| issuer.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
+        ];
+        assert_eq!(unfit.map(|change| (check(change, false), check(change, true))), [(false, true); 4]);
+    }
+
+    #[test]
+    fn last_common_name_counts() {
+        let mut certificate = made(&[]);
+        // rcgen keeps one value for each type, but does not recognize the OID.
+        certificate.params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "app");
+        assert_eq!(crate::tls::certificate::common_name(&certificate.der()), "app");
     }
 
     #[test]

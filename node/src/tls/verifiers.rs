@@ -40,6 +40,7 @@ pub fn client_verifier(
         trusted_certs,
         allowed: allowed.clone(),
         algorithms: provider.signature_verification_algorithms,
+        provider: Arc::clone(provider),
     }))
 }
 
@@ -55,7 +56,7 @@ pub fn server_verifier(
         .with_crls(revoked)
         .allow_unknown_revocation_status()
         .build()?;
-    let known = Some(KnownServers { signed, trusted_certs });
+    let known = Some(KnownServers { signed, trusted_certs, provider: Arc::clone(provider) });
     Ok(Arc::new(ServerVerifier { known, algorithms: provider.signature_verification_algorithms }))
 }
 
@@ -79,6 +80,7 @@ struct ClientVerifier {
     trusted_certs: TrustedCerts,
     allowed: AllowedCertNames,
     algorithms: WebPkiSupportedAlgorithms,
+    provider: Arc<CryptoProvider>,
 }
 
 impl ClientVerifier {
@@ -116,6 +118,15 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, rustls::Error> {
         if let Err(error) = self.signed.verify_client_cert(end_entity, intermediates, now) {
             self.trusted_certs.accept_if_trusted(end_entity, CertificateRole::Client, now, error)?;
+        }
+        if let Some(error) =
+            self.trusted_certs.find_unfit_issuer(end_entity, intermediates, CertificateRole::Client, now)
+        {
+            let fit = self.trusted_certs.fit_issuers(CertificateRole::Client, now);
+            let strict = fit.and_then(|(roots, revoked)| {
+                client_verifier(roots, revoked, &AllowedCertNames::All, &self.provider).ok()
+            });
+            strict.and_then(|strict| strict.verify_client_cert(end_entity, intermediates, now).ok()).ok_or(error)?;
         }
         if self.is_allowed(end_entity) {
             return Ok(ClientCertVerified::assertion());
@@ -166,6 +177,7 @@ struct ServerVerifier {
 struct KnownServers {
     signed: Arc<WebPkiServerVerifier>,
     trusted_certs: TrustedCerts,
+    provider: Arc<CryptoProvider>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -177,10 +189,20 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(KnownServers { signed, trusted_certs }) = &self.known
-            && let Err(error) = signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        {
-            trusted_certs.accept_server_if_trusted(end_entity, server_name, now, error)?;
+        if let Some(KnownServers { signed, trusted_certs, provider }) = &self.known {
+            if let Err(error) = signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+                trusted_certs.accept_server_if_trusted(end_entity, server_name, now, error)?;
+            }
+            if let Some(error) =
+                trusted_certs.find_unfit_issuer(end_entity, intermediates, CertificateRole::Server, now)
+            {
+                let fit = trusted_certs.fit_issuers(CertificateRole::Server, now);
+                let strict = fit.and_then(|(roots, revoked)| server_verifier(roots, revoked, provider).ok());
+                let verify = |strict: Arc<dyn ServerCertVerifier>| {
+                    strict.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).ok()
+                };
+                strict.and_then(verify).ok_or(error)?;
+            }
         }
         Ok(ServerCertVerified::assertion())
     }
