@@ -42,7 +42,7 @@ else
     deploy/pgo.sh "${static[@]}"
     add target/pgo holdfast
 fi
-build holdfast-client holdfastctl
+build holdfast-ctl holdfastctl
 
 rm -f "$dist"/*.{deb,tar.gz} "$dist/SHA256SUMS"
 cargo deb --quiet --package holdfast-node --no-build --no-strip --output "$dist/"

@@ -3,7 +3,7 @@ FROM rust:1-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev ccache && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked -p holdfast-node -p holdfast-client --bins
+RUN cargo build --release --locked -p holdfast-node -p holdfast-ctl --bins
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 2379 --home-dir /var/lib/holdfast --create-home holdfast

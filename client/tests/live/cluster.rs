@@ -42,12 +42,6 @@ pub fn built(program: &str) -> Option<PathBuf> {
     this_test.ancestors().nth(2).map(|folder| folder.join(program)).filter(|file| file.is_file())
 }
 
-/// The path of a program, if it is installed.
-pub fn installed(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
-}
-
 /// On a loopback address of this process, so that parallel tests do not take the port before the server binds it.
 fn bind_free_port() -> TcpListener {
     let [_, a, b, c] = std::process::id().to_be_bytes();

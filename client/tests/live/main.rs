@@ -1,4 +1,4 @@
-//! The client and `holdfastctl` against real servers.
+//! The client against real servers.
 //!
 //! The server is the binary in `HOLDFAST_TEST_SERVER`, else the built Holdfast. Every server runs on free loopback
 //! ports in a folder of its own and is killed with its test.
@@ -6,14 +6,11 @@
 mod cluster;
 #[path = "../../../jepsen-style-tests/src/testbed/process/command.rs"]
 mod command;
-mod ctl;
-mod every_command;
 mod examples;
 mod failover;
 mod kv;
 mod lease;
 mod outbox;
-mod policy;
 #[path = "../../../jepsen-style-tests/src/testbed/process/skip.rs"]
 mod skip;
 mod watch;

@@ -46,7 +46,7 @@ pub fn names(source: &Source) -> Vec<Finding> {
 
 /// Whether panics are banned in the file: test code may panic, released code may not.
 fn ships(source: &Source) -> bool {
-    ["node/src/", "client/src/", "proto/src/"].iter().any(|folder| source.path.starts_with(folder))
+    ["node/src/", "client/src/", "client/ctl/src/", "proto/src/"].iter().any(|folder| source.path.starts_with(folder))
 }
 
 pub fn panics(source: &Source) -> Vec<Finding> {

@@ -14,14 +14,20 @@ struct Crate {
     why: &'static str,
 }
 
-const OURS: [&str; 4] = ["holdfast_proto", "holdfast_node", "holdfast_client", "holdfast_jepsen"];
+const OURS: [&str; 5] = ["holdfast_proto", "holdfast_node", "holdfast_client", "holdfast_ctl", "holdfast_jepsen"];
 
-const CRATES: [Crate; 4] = [
+/// A crate inside the folder of another one comes before it.
+const CRATES: [Crate; 5] = [
     Crate { folder: "proto/", knows: &["holdfast_proto"], why: "the protocol must not depend on its users" },
     Crate {
         folder: "node/",
         knows: &["holdfast_proto", "holdfast_node"],
         why: "if the server used its own client, tests could not separate their errors",
+    },
+    Crate {
+        folder: "client/ctl/",
+        knows: &["holdfast_proto", "holdfast_client", "holdfast_ctl"],
+        why: "the command line must use only what applications can use",
     },
     Crate {
         folder: "client/",

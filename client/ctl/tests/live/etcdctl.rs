@@ -1,11 +1,12 @@
 //! Compares `holdfastctl` with etcdctl: the same command on a cluster in the same state must print the same bytes.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use holdfast_client::Options;
 
-use crate::cluster::{Cluster, installed};
+use crate::cluster::Cluster;
 use crate::command::command;
 
 /// Commands run by both tools, in order. Only reads, because both use the same store.
@@ -57,8 +58,14 @@ const TXNS: &[&str] = &[
     "create(\"k\") = \"0\"\n\nput k no\n\nget k\nget nothing\nput k \"with \\\"quotes\\\"\" --prev-kv\n\n",
 ];
 
+/// The path of a program, if it is installed.
+fn installed(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
+}
+
 struct Tool {
-    program: std::path::PathBuf,
+    program: PathBuf,
     endpoint: String,
 }
 

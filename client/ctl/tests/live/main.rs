@@ -1,0 +1,13 @@
+//! `holdfastctl` against real servers, which are started as in the tests of the library.
+
+#[allow(dead_code, reason = "the tests of the library use the rest")]
+#[path = "../../../tests/live/cluster.rs"]
+mod cluster;
+#[path = "../../../../jepsen-style-tests/src/testbed/process/command.rs"]
+mod command;
+mod etcdctl;
+mod every_command;
+mod outbox;
+mod policy;
+#[path = "../../../../jepsen-style-tests/src/testbed/process/skip.rs"]
+mod skip;
