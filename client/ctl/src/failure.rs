@@ -6,8 +6,6 @@ use std::process::ExitCode;
 use holdfast_client::proto::status_text::{START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER};
 use holdfast_client::{Code, Error};
 
-use crate::advice::Advice;
-
 /// The request failed.
 const ERROR: u8 = 1;
 /// No server could be reached.
@@ -37,6 +35,15 @@ const READER_GONE: u8 = 128 + 13;
 /// Part of the errors of servers and of the client's own.
 const NO_LEADER: &str = "no leader";
 const SLOW: &str = "the cluster is slow or lacks a quorum; `topology` shows which voters are up";
+
+/// What to do after a failed request. `cli/advice.rs` has it for each command.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Advice {
+    /// How to find out whether the request was executed. Empty for commands that change nothing.
+    pub(crate) after_unknown_outcome: &'static str,
+    /// Whether the same command also works without a quorum, with other flags.
+    pub(crate) may_read_locally: bool,
+}
 
 #[derive(Debug)]
 pub(crate) struct Failure {
@@ -230,7 +237,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::Cli;
+    use crate::cli::Cli;
 
     fn hints_after(command: &str, error: &Error) -> String {
         let words = std::iter::once("holdfastctl").chain(command.split(' '));

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use holdfast_client::proto::utc_text;
 
 /// The time, and how long ago that was.
-pub(super) fn when(unix_ms: u64) -> String {
+pub(crate) fn when(unix_ms: u64) -> String {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let age = match now_s.saturating_sub(unix_ms / 1000) {
         age_s @ 0..120 => format!("{age_s} s"),

@@ -6,47 +6,28 @@
 //! table    for people; not available for every response
 //! ```
 //!
-//! A response implements [`Simple`], [`ToJson`] and [`Tabular`], each in the file of that name.
+//! A response implements [`Simple`], [`ToJson`] and [`Tabular`], in the module of the command that prints it. Only
+//! what several commands print is here. Scripts parse the simple and JSON formats, so they must stay stable.
 
-mod age;
-mod audit;
-mod auth;
-mod backup;
-mod events;
-mod gameday;
+pub(crate) mod age;
 pub(crate) mod go;
-mod incident;
-mod json;
-mod outbox;
-mod policy;
-mod restore;
-mod simple;
-mod status;
+pub(crate) mod json;
+pub(crate) mod keys;
 mod table;
 
-use std::collections::BTreeMap;
 use std::io::Write;
 
 use clap::ValueEnum;
-use holdfast_client::AttachedKeys;
-use holdfast_client::proto::etcdserverpb::{
-    AlarmResponse, HashKvResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse, Member, MemberAddResponse,
-    RangeResponse, ResponseHeader, StatusResponse,
-};
 use holdfast_client::proto::v1::{MemberRole, TopologyMember};
 
+pub(crate) use self::json::{Json, Object, ToJson, to_json};
+pub(crate) use self::table::{Table, Tabular};
 use crate::failure::Failure;
-pub(crate) use audit::AuditOutcome;
-pub(crate) use auth::TextAnswer;
-pub(crate) use events::Timeline;
-pub(crate) use gameday::GamedayReport;
-pub(crate) use incident::Incident;
-pub(crate) use json::ToJson;
-pub(crate) use outbox::OutboxEntries;
-pub(crate) use policy::{Limits, Switches};
-pub(crate) use restore::{RestoreTotals, RestoredKey};
-pub(crate) use simple::Simple;
-pub(crate) use table::Tabular;
+
+/// A response as lines of text: byte for byte those of etcdctl, if it has the command.
+pub(crate) trait Simple {
+    fn simple(&self, bytes: ByteStyle) -> Vec<u8>;
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -71,7 +52,7 @@ impl ByteStyle {
     }
 
     /// On one line, for a cell of a table.
-    fn escaped(self, bytes: &[u8]) -> String {
+    pub(crate) fn escaped(self, bytes: &[u8]) -> String {
         let text = String::from_utf8_lossy(&self.show(bytes)).into_owned();
         if self == Self::Hex { text } else { text.escape_debug().to_string() }
     }
@@ -93,7 +74,7 @@ impl Printer {
             Format::Simple => write(&answer.simple(self.bytes)),
             Format::Json => write(&json::text(&answer.json())),
             Format::Table => match answer.table(self.bytes) {
-                Some(tables) => write(tables.iter().map(table::Table::text).collect::<Vec<_>>().join("\n").as_bytes()),
+                Some(tables) => write(tables.iter().map(Table::text).collect::<Vec<_>>().join("\n").as_bytes()),
                 None => Err(no_table()),
             },
         }
@@ -116,14 +97,14 @@ impl Printer {
 }
 
 /// `1 key`, `2 keys`.
-fn counted(count: impl Into<u64>, noun: &str) -> String {
+pub(crate) fn counted(count: impl Into<u64>, noun: &str) -> String {
     match count.into() {
         1 => format!("1 {noun}"),
         count => format!("{count} {noun}s"),
     }
 }
 
-fn lines(lines: impl Iterator<Item = String>) -> Vec<u8> {
+pub(crate) fn lines(lines: impl Iterator<Item = String>) -> Vec<u8> {
     lines.flat_map(|line| (line + "\n").into_bytes()).collect()
 }
 
@@ -141,93 +122,6 @@ fn write(text: &[u8]) -> Result<(), Failure> {
     out.write_all(text).and_then(|()| out.flush()).map_err(|error| Failure::answer(&error))
 }
 
-// ---- responses that need more than the server's message to be shown ----
-
-/// What `get` prints for each key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ValueStyle {
-    Pairs,
-    Values,
-    Count,
-}
-
-pub(crate) struct Listing {
-    pub(crate) answer: RangeResponse,
-    pub(crate) style: ValueStyle,
-}
-
-/// A watch that ended because its next revision was compacted.
-pub(crate) struct WatchEnded {
-    pub(crate) compact_revision: i64,
-}
-
-pub(crate) struct Revoked {
-    pub(crate) id: i64,
-    pub(crate) answer: LeaseRevokeResponse,
-}
-
-pub(crate) struct TimeToLive {
-    pub(crate) answer: LeaseTimeToLiveResponse,
-    pub(crate) keys: AttachedKeys,
-}
-
-pub(crate) struct MemberAdded {
-    /// The name given on the command line; the server learns it when the member starts.
-    pub(crate) name: String,
-    pub(crate) answer: MemberAddResponse,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MemberChange {
-    Removed,
-    Updated,
-    Promoted,
-}
-
-pub(crate) struct MemberChanged {
-    pub(crate) id: u64,
-    pub(crate) change: MemberChange,
-    pub(crate) header: Option<ResponseHeader>,
-    pub(crate) members: Vec<Member>,
-}
-
-pub(crate) struct EndpointStatus {
-    pub(crate) endpoint: String,
-    pub(crate) status: StatusResponse,
-}
-
-impl EndpointStatus {
-    fn member(&self) -> u64 {
-        self.status.header.as_ref().map_or(0, |header| header.member_id)
-    }
-
-    fn leads(&self) -> bool {
-        self.status.leader != 0 && self.status.leader == self.member()
-    }
-}
-
-pub(crate) struct EndpointHealth {
-    pub(crate) endpoint: String,
-    pub(crate) took: String,
-    pub(crate) error: Option<String>,
-}
-
-pub(crate) struct EndpointHash {
-    pub(crate) endpoint: String,
-    pub(crate) hash: HashKvResponse,
-}
-
-pub(crate) struct Alarms {
-    pub(crate) answer: AlarmResponse,
-    pub(crate) names: BTreeMap<u64, String>,
-}
-
-impl Alarms {
-    fn name_of(&self, member: u64) -> &str {
-        self.names.get(&member).map_or("", String::as_str)
-    }
-}
-
 /// Its part in Raft, and its `--role` unless that is the usual one.
 pub(crate) fn role_text(member: &TopologyMember) -> String {
     match (member.role().as_str_name().to_lowercase(), member.member_role()) {
@@ -242,11 +136,6 @@ pub(crate) fn name_or_id(name: &str, id: u64) -> String {
 }
 
 /// Whether the other members reach this one. If not, its applied index is unknown.
-fn is_reachable(member: &TopologyMember) -> bool {
+pub(crate) fn is_reachable(member: &TopologyMember) -> bool {
     member.health != "unreachable"
-}
-
-/// A member that never started has no name.
-fn has_started(member: &Member) -> bool {
-    !member.name.is_empty()
 }

@@ -1,0 +1,57 @@
+//! `status`: whether the cluster works, how many more failures it survives, and what to do about each problem.
+//!
+//! Exit codes: 0 no problem; 10 writes work, but there is a problem, or the loss of one zone would stop them; 11 no
+//! writes; 2 no member answered.
+
+mod output;
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use clap::Args;
+use holdfast_client::Diagnosis;
+use holdfast_client::proto::v1::Availability;
+
+use crate::failure::Failure;
+use crate::output::{Format, line};
+use crate::session::Session;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[2J\x1b[H";
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Repeat every two seconds
+    #[arg(long)]
+    watch: bool,
+}
+
+pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Failure> {
+    let mut ticks = tokio::time::interval(WATCH_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut client = session.client.clone();
+    loop {
+        ticks.tick().await;
+        let diagnosis = client.diagnose().await?;
+        if args.watch && session.globals.write_out != Format::Json {
+            line(if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" })?;
+        }
+        session.printer.show(&diagnosis)?;
+        if !args.watch {
+            return outcome(&diagnosis);
+        }
+        // The given members may be the next to fail.
+        if let Some(topology) = &diagnosis.topology {
+            client = session.add_members(client, topology).await?;
+        }
+    }
+}
+
+fn outcome(diagnosis: &Diagnosis) -> Result<(), Failure> {
+    let topology = diagnosis.topology.as_ref().ok_or_else(Failure::no_answer)?;
+    match topology.availability() {
+        Availability::ReadOnly | Availability::NoLeader | Availability::NoQuorum => Err(Failure::unavailable()),
+        _ if topology.tolerates_any_zone_loss && diagnosis.problems.is_empty() => Ok(()),
+        _ => Err(Failure::at_risk()),
+    }
+}

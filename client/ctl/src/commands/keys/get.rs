@@ -1,0 +1,103 @@
+//! `get`. Transactions use the same arguments.
+
+use clap::Args;
+use holdfast_client::{Get, Order, SortBy};
+
+use crate::failure::Failure;
+use crate::flags::values::{RangeArgs, bytes, check_range};
+use crate::output::Format;
+use crate::output::keys::{Listing, ValueStyle};
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    range: RangeArgs,
+    /// l: linearizable, confirmed by a quorum; s: serializable, from the member's own state
+    #[arg(long, default_value = "l")]
+    pub(crate) consistency: String,
+    /// Read at this revision
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// Maximum number of keys; 0 is no limit
+    #[arg(long, default_value_t = 0)]
+    limit: i64,
+    /// ASCEND or DESCEND
+    #[arg(long, default_value = "")]
+    order: String,
+    /// CREATE, KEY, MODIFY, VALUE or VERSION
+    #[arg(long, default_value = "")]
+    sort_by: String,
+    /// Omit the keys (simple output)
+    #[arg(long)]
+    print_value_only: bool,
+    /// Omit the values
+    #[arg(long)]
+    keys_only: bool,
+    /// Show only the number of keys
+    #[arg(long)]
+    count_only: bool,
+}
+
+pub(crate) async fn get(session: &Session, args: GetArgs) -> Result<(), Failure> {
+    if args.print_value_only && args.keys_only {
+        return Err(Failure::args("cannot set both `--print-value-only` and `--keys-only`, choose one"));
+    }
+    if args.print_value_only && session.globals.write_out != Format::Simple {
+        return Err(Failure::args("print-value-only is only for `--write-out=simple`"));
+    }
+    let style = match (args.print_value_only, args.count_only) {
+        (_, true) => ValueStyle::Count,
+        (true, false) => ValueStyle::Values,
+        (false, false) => ValueStyle::Pairs,
+    };
+    let answer = get_of(args)?.with(&session.client).await?;
+    session.printer.show(&Listing { answer, style })
+}
+
+pub(crate) fn get_of(args: GetArgs) -> Result<Get, Failure> {
+    let range = args.range;
+    check_range(&range)?;
+    let mut get = Get::new(bytes(range.key)).revision(args.rev).limit(args.limit);
+    if range.prefix {
+        get = get.prefix();
+    } else if range.from_key {
+        get = get.from_key();
+    } else if let Some(end) = range.range_end {
+        get = get.range(bytes(end));
+    }
+    get = match args.consistency.as_str() {
+        "l" => get,
+        "s" => get.serializable(),
+        other => return Err(Failure::feature(format!("unknown consistency flag {other:?}; give l or s"))),
+    };
+    if !args.order.is_empty() || !args.sort_by.is_empty() {
+        get = get.sort(sort_by(&args.sort_by)?, order(&args.order)?);
+    }
+    if args.keys_only {
+        get = get.keys_only();
+    }
+    if args.count_only {
+        get = get.count_only();
+    }
+    Ok(get)
+}
+
+fn order(typed: &str) -> Result<Order, Failure> {
+    match typed.to_ascii_uppercase().as_str() {
+        "" | "ASCEND" => Ok(Order::Ascending),
+        "DESCEND" => Ok(Order::Descending),
+        _ => Err(Failure::feature(format!("bad sort order {typed}; give ASCEND or DESCEND"))),
+    }
+}
+
+fn sort_by(typed: &str) -> Result<SortBy, Failure> {
+    match typed.to_ascii_uppercase().as_str() {
+        "" | "KEY" => Ok(SortBy::Key),
+        "CREATE" => Ok(SortBy::CreateRevision),
+        "MODIFY" => Ok(SortBy::ModRevision),
+        "VALUE" => Ok(SortBy::Value),
+        "VERSION" => Ok(SortBy::Version),
+        _ => Err(Failure::feature(format!("bad sort target {typed}; give CREATE, KEY, MODIFY, VALUE or VERSION"))),
+    }
+}

@@ -1,0 +1,118 @@
+//! `watch`: prints changes until interrupted, or until its next revision is compacted.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use futures::StreamExt;
+use holdfast_client::proto::etcdserverpb::ResponseHeader;
+use holdfast_client::proto::mvccpb::Event;
+use holdfast_client::proto::mvccpb::event::EventType;
+use holdfast_client::{Error, Update};
+
+use crate::failure::Failure;
+use crate::flags::values::bytes;
+use crate::output::json::list;
+use crate::output::keys::pairs;
+use crate::output::{ByteStyle, Object, Simple, Tabular, ToJson, to_json};
+use crate::session::Session;
+
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    key: OsString,
+    /// End of the range, exclusive
+    range_end: Option<OsString>,
+    /// All keys with the key as prefix
+    #[arg(long)]
+    prefix: bool,
+    /// First revision to show
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+    /// Show the previous key-value pairs
+    #[arg(long)]
+    prev_kv: bool,
+    /// Show periodic progress while nothing changes
+    #[arg(long)]
+    progress_notify: bool,
+}
+
+pub(crate) async fn watch(session: &Session, args: WatchArgs) -> Result<(), Failure> {
+    if args.prefix && args.range_end.is_some() {
+        return Err(Failure::args("`range_end` and `--prefix` cannot be set at the same time, choose one"));
+    }
+    let mut watch = session.client.watch(bytes(args.key)).start_revision(args.rev);
+    if args.prefix {
+        watch = watch.prefix();
+    } else if let Some(end) = args.range_end {
+        watch = watch.range(bytes(end));
+    }
+    if args.prev_kv {
+        watch = watch.prev_kv();
+    }
+    if args.progress_notify {
+        watch = watch.progress_notify();
+    }
+    let mut updates = watch.await?;
+    while let Some(update) = updates.next().await {
+        match update {
+            Ok(update) => session.printer.show::<Update>(&update)?,
+            Err(Error::Compacted { compact_revision }) => {
+                session.printer.show_if_json(&WatchEnded { compact_revision })?;
+                return Err(Failure::interrupted(format!(
+                    "watch was canceled (etcdserver: mvcc: required revision has been compacted); \
+                     watch from revision {compact_revision} or later"
+                )));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Failure::interrupted("watch is canceled by the server"))
+}
+
+/// A watch that ended because its next revision was compacted.
+struct WatchEnded {
+    compact_revision: i64,
+}
+
+impl Simple for Update {
+    fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
+        match self {
+            Update::Progress { header } => format!("progress notify: {}\n", header.revision).into_bytes(),
+            Update::Events { events, .. } => events.iter().flat_map(|event| event_lines(event, bytes)).collect(),
+        }
+    }
+}
+
+impl Tabular for Update {}
+
+fn event_lines(event: &Event, bytes: ByteStyle) -> Vec<u8> {
+    let mut out = match event.r#type() {
+        EventType::Put => b"PUT\n".to_vec(),
+        EventType::Delete => b"DELETE\n".to_vec(),
+    };
+    out.extend(pairs(&event.prev_kv, bytes));
+    out.extend(pairs(&event.kv, bytes));
+    out
+}
+
+to_json!(
+    Event: event => Object::default()
+        .unless_zero("type", event.r#type)
+        .message("kv", event.kv.as_ref())
+        .message("prev_kv", event.prev_kv.as_ref()),
+
+    WatchEnded: ended => response_json(&ResponseHeader::default(), &[], ended.compact_revision, true),
+
+    Update: update => match update {
+        Update::Events { header, events } => response_json(header, events, 0, false),
+        Update::Progress { header } => response_json(header, &[], 0, false),
+    },
+);
+
+fn response_json(header: &ResponseHeader, events: &[Event], compact_revision: i64, canceled: bool) -> Object {
+    Object::default()
+        .always("Header", header.json())
+        .always("Events", list(events))
+        .always("CompactRevision", compact_revision)
+        .always("Canceled", canceled)
+        .always("Created", false)
+}

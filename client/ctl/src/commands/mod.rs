@@ -1,0 +1,161 @@
+//! The commands, in the groups of `--help`.
+//!
+//! A command's module has its arguments, its execution, and the output that only it prints. Commands do not import from
+//! other groups: what they share is in `flags`, `session` and `output`. Names are those of etcdctl where it has the
+//! same feature.
+//!
+//! A new command needs a variant of [`Command`], an arm in [`execute`] and in `cli/advice.rs`, an example in
+//! `cli/help.rs`, and a line in `tests/live/commands.txt`.
+
+pub(crate) mod access;
+pub(crate) mod coordination;
+pub(crate) mod health;
+pub(crate) mod keys;
+mod manual;
+pub(crate) mod members;
+mod outbox;
+pub(crate) mod storage;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+
+use self::access::{auth, policy};
+use self::coordination::{lease, lock};
+use self::health::{alarm, audit, endpoint, events, probe, status, topology};
+use self::keys::{del, get, put, txn, watch};
+use self::members::{gameday, member, move_leader, upgrade};
+use self::storage::{backup, compaction, defrag, restore, snapshot};
+use crate::failure::Failure;
+use crate::output;
+use crate::session::Session;
+use crate::session::endpoints::ClusterArgs;
+
+/// Output of `version` and `--version` after the program's name. The API version is etcd's.
+pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Puts a key; without a value, reads it from standard input
+    Put(put::PutArgs),
+    /// Gets a key or a range of keys
+    Get(get::GetArgs),
+    /// Deletes a key or a range of keys
+    Del(del::DelArgs),
+    /// Reads a transaction from standard input and executes it
+    #[command(after_help = txn::HELP)]
+    Txn(txn::TxnArgs),
+    /// Watches a key or a range of keys until interrupted
+    Watch(watch::WatchArgs),
+    /// Leases: grant, revoke, timetolive, list, keep-alive
+    #[command(subcommand)]
+    Lease(lease::LeaseCommand),
+    /// Holds a lock until interrupted, or while a command runs
+    #[command(after_help = lock::HELP)]
+    Lock(lock::LockArgs),
+    /// Campaigns in an election and leads until interrupted, or shows the leader
+    Elect(lock::ElectArgs),
+    /// Membership: list, add, remove, update, promote
+    #[command(subcommand)]
+    Member(member::MemberCommand),
+    /// Single members: status, health, hashkv
+    Endpoint(endpoint::EndpointArgs),
+    /// Authentication: enable, disable, status, rotate
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
+    /// Users: add, get, list, delete, passwd, grant-role, revoke-role
+    #[command(subcommand)]
+    User(auth::UserCommand),
+    /// Roles: add, get, list, delete, grant-permission, revoke-permission
+    #[command(subcommand)]
+    Role(auth::RoleCommand),
+    /// Shows whether the cluster works, which failures it survives, and what to do about each problem
+    Status(status::StatusArgs),
+    /// Shows members by zone, the leader, replication lag, and whether the cluster survives the loss of any zone
+    Topology,
+    /// Compares the data of all members, value by value; exit code 10 if any differs
+    Audit(audit::AuditArgs),
+    /// Limits of tenants: set, get, list, remove
+    #[command(subcommand)]
+    Limits(policy::LimitsCommand),
+    /// Switches for incidents: off, on, list
+    #[command(subcommand)]
+    Switch(policy::SwitchCommand),
+    /// The outbox in an application's directory: list, retry, drop
+    Outbox(outbox::OutboxArgs),
+    /// Shows what has happened in the cluster: leaders, members, alarms, damage, repairs, changes
+    Events(events::EventsArgs),
+    /// Writes a post-incident report in Markdown: impact, duration, timeline, graphs
+    Incident(events::IncidentArgs),
+    /// Writes, reads, watches and locks like an application until interrupted, and serves the results as metrics
+    Probe(probe::ProbeArgs),
+    /// Injects a fault into members that allow it, and checks that clients do not suffer
+    Gameday(gameday::GamedayArgs),
+    /// Rolling upgrades: plan, run, finish
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
+    /// Compacts the history before a revision
+    Compaction(compaction::CompactionArgs),
+    /// Defragments members: returns free space to the file system
+    Defrag(ClusterArgs),
+    /// Alarms: list, disarm
+    #[command(subcommand)]
+    Alarm(alarm::AlarmCommand),
+    /// Snapshots: save
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
+    /// The archive: status, list, verify, now, prune, doctor, drill
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// Brings the keys of a prefix back to an earlier time or revision, in the running cluster
+    #[command(after_help = restore::HELP)]
+    Restore(restore::RestoreArgs),
+    /// Transfers leadership to another member
+    MoveLeader(move_leader::MoveLeaderArgs),
+    /// Prints the completion script for a shell
+    Completion { shell: clap_complete::Shell },
+    /// Writes the manual pages into a directory
+    #[command(hide = true)]
+    Man { dir: PathBuf },
+    /// Shows the version
+    Version,
+}
+
+pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Put(args) => put::put(session, args).await,
+        Command::Get(args) => get::get(session, args).await,
+        Command::Del(args) => del::del(session, args).await,
+        Command::Compaction(args) => compaction::compaction(session, args).await,
+        Command::Txn(args) => txn::txn(session, args).await,
+        Command::Watch(args) => watch::watch(session, args).await,
+        Command::Lease(command) => lease::lease(session, command).await,
+        Command::Lock(args) => lock::lock(session, args).await,
+        Command::Elect(args) => lock::elect(session, args).await,
+        Command::Member(command) => member::member(session, command).await,
+        Command::Endpoint(args) => endpoint::endpoint(session, args).await,
+        Command::Auth(command) => auth::auth(session, command).await,
+        Command::User(command) => auth::user(session, command).await,
+        Command::Role(command) => auth::role(session, command).await,
+        Command::Status(args) => status::status(session, args).await,
+        Command::Topology => topology::topology(session).await,
+        Command::Audit(args) => audit::audit(session, args).await,
+        Command::Limits(command) => policy::limits(session, command).await,
+        Command::Switch(command) => policy::switch(session, command).await,
+        Command::Outbox(args) => outbox::outbox(session, args).await,
+        Command::Events(args) => events::events(session, args).await,
+        Command::Incident(args) => events::incident(session, args).await,
+        Command::Probe(args) => probe::probe(session, args).await,
+        Command::Gameday(args) => gameday::gameday(session, args).await,
+        Command::Upgrade(command) => upgrade::upgrade(session, command).await,
+        Command::Completion { shell } => manual::completion(shell),
+        Command::Man { dir } => manual::man(&dir),
+        Command::Alarm(command) => alarm::alarm(session, command).await,
+        Command::Defrag(args) => defrag::defrag(session, args).await,
+        Command::Snapshot(command) => snapshot::snapshot(session, command).await,
+        Command::Backup(command) => backup::backup(session, command).await,
+        Command::Restore(args) => restore::restore(session, args).await,
+        Command::MoveLeader(args) => move_leader::move_leader(session, args).await,
+        Command::Version => output::line(&format!("holdfastctl {VERSION}")),
+    }
+}

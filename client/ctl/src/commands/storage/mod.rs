@@ -1,0 +1,9 @@
+//! Commands for backup and space: `backup`, `restore`, `snapshot`, `compaction` and `defrag`.
+//!
+//! `backup` concerns the continuous archive, and `snapshot` a file in etcd's format.
+
+pub(crate) mod backup;
+pub(crate) mod compaction;
+pub(crate) mod defrag;
+pub(crate) mod restore;
+pub(crate) mod snapshot;

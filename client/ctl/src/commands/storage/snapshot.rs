@@ -1,0 +1,155 @@
+//! `snapshot save`. The file gets its name only when it is complete, verified and synced.
+//!
+//! ```text
+//!   FILE.part      the bytes so far
+//!   FILE.part.id   which snapshot they belong to; Holdfast keeps that for ten minutes after an interruption
+//! ```
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Subcommand;
+use holdfast_client::proto::ProgressLine;
+use holdfast_client::proto::v1::BackupProgress;
+use holdfast_client::{Code, Error, SnapshotDownload};
+use tokio::fs::{File, OpenOptions};
+use tokio::io::AsyncReadExt as _;
+
+use crate::failure::{Failure, warn};
+use crate::output::{self, go};
+use crate::session::Session;
+
+/// Attempts in a row that bring no byte, before an interrupted download is left to the next command.
+const IDLE_ATTEMPTS_MAX: u32 = 3;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// Saves a snapshot of one member to a file and verifies it
+    Save { path: PathBuf },
+}
+
+pub(crate) async fn snapshot(session: &Session, command: SnapshotCommand) -> Result<(), Failure> {
+    let SnapshotCommand::Save { path } = command;
+    let [endpoint] = session.endpoints.as_slice() else {
+        let message = "snapshot must be requested to one selected node, not multiple; give one --endpoints";
+        return Err(Failure::args(format!("{message} {:?}", session.endpoints)));
+    };
+    let begun = Instant::now();
+    let mut part = Part::open(&path).await?;
+    let saved = part.download(session, endpoint).await;
+    if saved.is_err() && part.download.is_resumable() {
+        warn(&format!(
+            "{} are in {}; repeat the command to resume",
+            go::size(part.download.bytes()),
+            part.path.display()
+        ));
+        return saved;
+    }
+    let finished = match saved {
+        Ok(()) => part
+            .finish(&path)
+            .await
+            .map_err(|error| Failure::file(&format!("cannot finish {}", path.display()), &error)),
+        Err(failure) => Err(failure),
+    };
+    Part::remove(&part.path);
+    finished?;
+    let size = go::size(part.download.bytes());
+    warn(&format!("fetched {size} from {endpoint} in {}; checksum verified", go::duration(begun.elapsed())));
+    output::line(&format!("Snapshot saved at {}", path.display()))
+}
+
+struct Part {
+    path: PathBuf,
+    file: File,
+    download: SnapshotDownload,
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+impl Part {
+    async fn open(target: &Path) -> Result<Self, Failure> {
+        let path = with_suffix(target, ".part");
+        match Self::reopen(&path).await {
+            Some(part) => Ok(part),
+            None => Self::create(&path).await,
+        }
+    }
+
+    async fn reopen(path: &Path) -> Option<Self> {
+        let id = tokio::fs::read_to_string(with_suffix(path, ".id")).await.ok()?.parse().ok()?;
+        let mut file = OpenOptions::new().read(true).append(true).open(path).await.ok()?;
+        let (mut download, mut buffer) = (SnapshotDownload::with_id(id), vec![0; 1024 * 1024]);
+        loop {
+            match file.read(&mut buffer).await.ok()? {
+                0 => return (download.bytes() > 0).then(|| Self { path: path.to_owned(), file, download }),
+                read => download.add_saved(&buffer[..read]),
+            }
+        }
+    }
+
+    async fn create(path: &Path) -> Result<Self, Failure> {
+        let creating = |error| Failure::file(&format!("cannot create {}", path.display()), &error);
+        // A leftover file may be readable by other users.
+        Self::remove(path);
+        let download = SnapshotDownload::new();
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).await.map_err(creating)?;
+        // Without it, only the next command cannot resume.
+        let _ = tokio::fs::write(with_suffix(path, ".id"), download.id().to_string()).await;
+        Ok(Self { path: path.to_owned(), file, download })
+    }
+
+    /// The files need not exist.
+    fn remove(path: &Path) {
+        let _ = (std::fs::remove_file(path), std::fs::remove_file(with_suffix(path, ".id")));
+    }
+
+    async fn download(&mut self, session: &Session, endpoint: &str) -> Result<(), Failure> {
+        let (mut line, mut idle_attempts, mut has_restarted) = (ProgressLine::new(), 0, false);
+        loop {
+            let (begun, before) = (Instant::now(), self.download.bytes());
+            if before > 0 {
+                warn(&format!("resuming after {}", go::size(before)));
+            }
+            let on_progress = |bytes: u64, total: u64| {
+                let (step, step_elapsed_ms) = ("saving".to_owned(), begun.elapsed().as_millis() as u64);
+                line.show(&BackupProgress {
+                    step,
+                    done_bytes: bytes - before,
+                    total_bytes: total.saturating_sub(before),
+                    step_elapsed_ms,
+                });
+            };
+            let saved =
+                session.client.download_snapshot(endpoint, &mut self.download, &mut self.file, on_progress).await;
+            line.clear();
+            let Err(error) = saved else { return Ok(()) };
+            idle_attempts = if self.download.bytes() > before { 0 } else { idle_attempts + 1 };
+            if error.code() == Some(Code::NotFound) && !std::mem::replace(&mut has_restarted, true) {
+                warn("the member no longer has that snapshot; starting again");
+                *self = Self::create(&self.path).await?;
+            } else if matches!(error, Error::Write(_)) {
+                // Gives the download up, so that the part is removed: it may have filled the disk.
+                self.download = SnapshotDownload::new();
+                return Err(error.into());
+            } else if self.download.is_resumable() && idle_attempts < IDLE_ATTEMPTS_MAX {
+                warn(&format!("interrupted: {error}"));
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            } else {
+                return Err(error.into());
+            }
+        }
+    }
+
+    async fn finish(&mut self, target: &Path) -> std::io::Result<()> {
+        self.file.sync_all().await?;
+        tokio::fs::rename(&self.path, target).await?;
+        let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(folder).await?.sync_all().await
+    }
+}

@@ -1,0 +1,49 @@
+//! Arguments that several commands take: keys, ranges of keys, and IDs.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use clap::Args;
+
+use crate::failure::Failure;
+
+/// The keys of a read or a deletion.
+#[derive(Debug, Args)]
+pub(crate) struct RangeArgs {
+    pub(crate) key: OsString,
+    /// End of the range, exclusive
+    pub(crate) range_end: Option<OsString>,
+    /// All keys with the key as prefix
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    /// All keys from the key on
+    #[arg(long)]
+    pub(crate) from_key: bool,
+}
+
+pub(crate) fn check_range(range: &RangeArgs) -> Result<(), Failure> {
+    if range.prefix && range.from_key {
+        return Err(Failure::args("`--prefix` and `--from-key` cannot be set at the same time, choose one"));
+    }
+    if (range.prefix || range.from_key) && range.range_end.is_some() {
+        let message = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
+        return Err(Failure::args(message));
+    }
+    Ok(())
+}
+
+/// The bytes of an argument.
+pub(crate) fn bytes(argument: OsString) -> Vec<u8> {
+    argument.into_vec()
+}
+
+/// Parses a lease ID in hexadecimal.
+pub(crate) fn lease_id(typed: &str) -> Result<i64, Failure> {
+    i64::from_str_radix(typed, 16).map_err(|_| Failure::args(format!("bad lease ID {typed:?}, expecting ID in Hex")))
+}
+
+/// Parses a member ID in hexadecimal.
+pub(crate) fn member_id(typed: &str) -> Result<u64, Failure> {
+    u64::from_str_radix(typed, 16)
+        .map_err(|_| Failure::args(format!("bad member ID arg {typed:?}, expecting ID in Hex; see `member list`")))
+}
