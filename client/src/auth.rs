@@ -15,8 +15,8 @@ use tonic::Status;
 use tower::ServiceExt;
 
 use crate::call::Route;
-use crate::connect::Channel;
-use crate::range::prefix_end;
+use crate::connection::connect::Channel;
+use crate::keys::range::prefix_end;
 use crate::{Client, Error, rt};
 
 /// Metadata key of the token.

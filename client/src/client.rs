@@ -3,10 +3,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crate::call::idempotency::CallerKey;
 use crate::client_core::ClientCore;
-use crate::connect::{Connector, TcpConnector};
-use crate::endpoints::Endpoints;
-use crate::idempotency::CallerKey;
+use crate::connection::connect::{Connector, TcpConnector};
+use crate::connection::endpoints::Endpoints;
 use crate::{Error, Options, Priority, rt};
 
 /// Longer timeouts are cut to this, so that clocks and `grpc-timeout` can represent them.
@@ -48,7 +48,7 @@ impl Client {
     {
         let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
         for endpoint in &endpoints {
-            crate::connect::url_for(endpoint.trim(), &options).map_err(Error::InvalidArgument)?;
+            crate::connection::connect::url_for(endpoint.trim(), &options).map_err(Error::InvalidArgument)?;
         }
         let connector = Arc::new(TcpConnector::new(options.clone()));
         Self::with_connector(endpoints, options, connector)

@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::auth::Identity;
-use crate::budget::RetryBudget;
 use crate::call::ReadLatency;
-use crate::connect::{Connector, NO_LOGIN, not_connected};
-use crate::discovery::Discovery;
-use crate::endpoints::{Connection, Endpoint, Endpoints, TermChange};
-use crate::idempotency::KeySource;
-use crate::leader_search::LeaderSearch;
-use crate::priority::InFlightLimits;
+use crate::call::budget::RetryBudget;
+use crate::call::idempotency::KeySource;
+use crate::call::priority::InFlightLimits;
+use crate::connection::connect::{Connector, NO_LOGIN, not_connected};
+use crate::connection::discovery::Discovery;
+use crate::connection::endpoints::{Connection, Endpoint, Endpoints, TermChange};
+use crate::connection::leader_search::LeaderSearch;
 use crate::retry::{self, FailureKind};
 use crate::stats::Counters;
 use crate::{Options, rt};
@@ -107,7 +107,7 @@ impl ClientCore {
             return self.connection(slot, deadline).await;
         }
         let late = |status| {
-            let is_late = crate::connect::is_connect_deadline_exceeded(&status);
+            let is_late = crate::connection::connect::is_connect_deadline_exceeded(&status);
             if is_late { not_connected(format_args!("no response: {}, {wait:.0?}", slot.address)) } else { status }
         };
         let connection = self.open(slot, rt::Instant::now() + wait).await.map_err(late)?;
@@ -120,8 +120,10 @@ impl ClientCore {
         let connect = slot.connection(self.connector.as_ref(), self.options.connect_timeout);
         let connected = match rt::timeout(left, connect).await {
             Ok(connected) => connected,
-            Err(_) if left < WAIT_MIN => return Err(crate::connect::connect_deadline_exceeded(&slot.address)),
-            Err(_) => Err(crate::connect::connect_deadline_exceeded(&slot.address)),
+            Err(_) if left < WAIT_MIN => {
+                return Err(crate::connection::connect::connect_deadline_exceeded(&slot.address));
+            }
+            Err(_) => Err(crate::connection::connect::connect_deadline_exceeded(&slot.address)),
         };
         connected.inspect_err(|status| slot.record_failure(status))
     }

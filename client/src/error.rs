@@ -6,7 +6,7 @@
 use holdfast_proto::status_text::WAITING_STARTS;
 use tonic::Code;
 
-use crate::connect::{NO_CONNECTION, NO_LOGIN};
+use crate::connection::connect::{NO_CONNECTION, NO_LOGIN};
 
 /// Why a request, a watch or a lease ended without success.
 #[derive(Clone, Debug, thiserror::Error)]

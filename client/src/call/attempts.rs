@@ -10,10 +10,10 @@ use tonic::{Code, Response, Status};
 
 use super::overdue::Overdue;
 use super::{HasHeader, Reply, Route};
+use crate::call::idempotency::{KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL, WriteKey, keys_unsupported};
 use crate::client_core::ClientCore;
-use crate::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
-use crate::endpoints::{Endpoint, Target};
-use crate::idempotency::{KEYS_UNSUPPORTED, OUTCOME_FORGOTTEN, RECORDS_FULL, WriteKey, keys_unsupported};
+use crate::connection::connect::{Channel, is_connect_deadline_exceeded, is_not_connected};
+use crate::connection::endpoints::{Endpoint, Target};
 use crate::retry::{self, Backoff, FailureKind, RequestKind};
 use crate::stats::Count;
 use crate::telemetry::RequestSpan;

@@ -10,10 +10,10 @@ use tonic::{Code, Response, Status};
 use super::attempts::Call;
 use super::overdue::Overdue;
 use super::{HasHeader, Reply};
+use crate::call::idempotency::WriteKey;
 use crate::client_core::{ATTEMPT_SHARE, WAIT_MIN};
-use crate::connect::{Channel, request_timeout_text};
-use crate::endpoints::{Connection, Endpoint, Target};
-use crate::idempotency::WriteKey;
+use crate::connection::connect::{Channel, request_timeout_text};
+use crate::connection::endpoints::{Connection, Endpoint, Target};
 use crate::retry::{self, RequestKind};
 use crate::rt;
 use crate::stats::Count;
@@ -43,7 +43,7 @@ where
         let (left, wait) = (rt::time_until(self.deadline), self.attempt_wait());
         // The process may have been paused since the attempt was admitted.
         if wait.is_zero() {
-            return Err(crate::connect::connect_deadline_exceeded(&slot.address));
+            return Err(crate::connection::connect::connect_deadline_exceeded(&slot.address));
         }
         let repeat_time_left = self.key.as_ref().map_or(left, WriteKey::repeat_time_left);
         if self.doubt.is_some() && repeat_time_left.is_zero() {

@@ -15,8 +15,8 @@ use tonic::{Response, Status};
 use super::attempts::Call;
 use super::overdue::Overdue;
 use super::{HasHeader, Reply};
-use crate::connect::Channel;
-use crate::endpoints::Endpoint;
+use crate::connection::connect::Channel;
+use crate::connection::endpoints::Endpoint;
 use crate::stats::Count;
 use crate::{Priority, rt};
 

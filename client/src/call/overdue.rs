@@ -12,7 +12,7 @@ use futures::future::Either;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use crate::endpoints::Endpoint;
+use crate::connection::endpoints::Endpoint;
 
 type Attempt<F> = (Arc<Endpoint>, Pin<Box<F>>);
 

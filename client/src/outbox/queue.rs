@@ -8,7 +8,7 @@ use holdfast_proto::etcdserverpb::request_op::Request;
 
 use super::store::Record;
 use super::{Entry, OutboxStats, Write, now_unix_ms};
-use crate::range::RANGE_END_UNBOUNDED;
+use crate::keys::range::RANGE_END_UNBOUNDED;
 use crate::retry::Backoff;
 use crate::rt::Instant;
 

@@ -10,7 +10,7 @@ use tonic::Code;
 
 use super::store::{Record, Store};
 use super::{DeadLetter, OutboxError, OutboxState, Write, now_unix_ms};
-use crate::idempotency::{KEYS_UNSUPPORTED, RECORDS_FULL};
+use crate::call::idempotency::{KEYS_UNSUPPORTED, RECORDS_FULL};
 use crate::{Client, Delete, Error, ExecutionStatus, Put, Txn, rt};
 
 const KEY_TTL: Duration = Duration::from_secs(IDEMPOTENCY_TTL_S_MAX as u64);

@@ -337,7 +337,7 @@ async fn support_needs_one_member_at_the_level() {
 
 #[test]
 fn retry_after_a_probe_that_was_sent_needs_the_budget() {
-    let failures = [Status::deadline_exceeded("timeout"), crate::connect::not_connected("refused")];
+    let failures = [Status::deadline_exceeded("timeout"), crate::connection::connect::not_connected("refused")];
     let statuses = failures.each_ref().map(retry::after_failed_probe);
     assert_eq!(statuses.each_ref().map(retry::is_unsent), [false, true]);
     assert!(statuses.iter().all(|status| retry::classify(status) == retry::FailureKind::NotExecuted));

@@ -1,0 +1,57 @@
+//! Audits: the data of all members is compared. Holdfast only.
+
+use std::time::Duration;
+
+use holdfast_proto::v1::audit_client::AuditClient;
+use holdfast_proto::v1::audit_update::Update;
+use holdfast_proto::v1::{AuditResult, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest};
+
+use crate::admin::long_operation::{interrupted, next_message};
+use crate::call::Route;
+use crate::connection::endpoints::Target;
+use crate::keys::kv::bytes;
+use crate::{Client, Error};
+
+/// Longest wait for the next range. The whole audit has no time limit.
+const RANGE_TIMEOUT: Duration = Duration::from_secs(900);
+
+/// How much of the members' time an audit takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditPace {
+    /// As fast as possible. Reads of clients become slower meanwhile.
+    Full,
+    /// 2 % of a thread, like the regular audit.
+    Background,
+}
+
+impl Client {
+    /// Compares the data of all members now. Calls `on_range` with each range of keys, in order. An empty prefix means
+    /// all keys; only then a member that differs from the majority is repaired at once.
+    ///
+    /// # Errors
+    /// [`Error::Interrupted`] if the audit has not finished: start it again.
+    pub async fn audit(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        pace: AuditPace,
+        mut on_range: impl FnMut(AuditedRange),
+    ) -> Result<AuditResult, Error> {
+        let request = &RunAuditRequest { prefix: bytes(prefix), paced: pace == AuditPace::Background };
+        let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
+        let mut updates = self.open_stream(&Target::Leader, send).await?;
+        loop {
+            match next_message(&mut updates, RANGE_TIMEOUT).await?.update {
+                Some(Update::Range(range)) => on_range(range),
+                Some(Update::Result(result)) => return Ok(result),
+                None => return Err(interrupted("no result")),
+            }
+        }
+    }
+
+    /// The last complete audit that any member knows of, except the `silent_members`. Members forget it at a restart.
+    pub async fn last_audit(&self) -> Result<LastAuditResponse, Error> {
+        let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
+        let route = Route { target: Target::Leader, ..Route::read() };
+        self.unary(route, LastAuditRequest {}, send).await
+    }
+}

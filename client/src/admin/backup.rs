@@ -1,0 +1,120 @@
+//! The archive: its status, and long operations on it. Holdfast only.
+
+use std::time::Duration;
+
+use holdfast_proto::v1::backup_client::BackupClient;
+use holdfast_proto::v1::backup_update::Update;
+use holdfast_proto::v1::verify_archive_request::Level;
+use holdfast_proto::v1::{
+    ArchiveListing, ArchivedBase, BackupProgress, BackupStatusRequest, BackupStatusResponse, BackupUpdate,
+    CreateBaseRequest, DoctorReport, DoctorRequest, DrillReport, DrillRequest, FindRevisionRequest, ListArchiveRequest,
+    PruneArchiveRequest, PruneReport, VerifyArchiveRequest, VerifyReport,
+};
+use tonic::{Response, Status, Streaming};
+
+use crate::admin::long_operation::{interrupted, next_message};
+use crate::call::Route;
+use crate::connection::connect::Channel;
+use crate::connection::endpoints::Target;
+use crate::{Client, Error};
+
+/// A member sends its progress several times a second. The whole operation has no time limit.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The messages of one operation.
+pub(crate) struct Updates(Streaming<BackupUpdate>);
+
+impl Updates {
+    /// The next message that is not progress.
+    pub(crate) async fn next(&mut self, on_progress: &mut impl FnMut(&BackupProgress)) -> Result<Update, Error> {
+        loop {
+            match next_message(&mut self.0, UPDATE_TIMEOUT).await?.update {
+                Some(Update::Progress(progress)) => on_progress(&progress),
+                Some(update) => return Ok(update),
+                None => return Err(interrupted("no result")),
+            }
+        }
+    }
+}
+
+/// Defines a method that starts an operation, reports its progress, and returns its result.
+macro_rules! operation {
+    (
+        $(#[$doc:meta])*
+        $name:ident($($argument:ident: $type:ty),*) = $rpc:ident($request:expr) -> $variant:ident($result:ty)
+    ) => {
+        $(#[$doc])*
+        ///
+        /// Calls `on_progress` meanwhile. Dropping the future cancels the operation.
+        ///
+        /// # Errors
+        /// Rejected without an archive, or if the object store fails.
+        pub async fn $name(
+            &self,
+            $($argument: $type,)*
+            mut on_progress: impl FnMut(&BackupProgress),
+        ) -> Result<$result, Error> {
+            let mut updates = self.start_backup(|mut stub| async move { stub.$rpc($request).await }).await?;
+            match updates.next(&mut on_progress).await? {
+                Update::$variant(result) => Ok(result),
+                _ => Err(interrupted("unexpected result")),
+            }
+        }
+    };
+}
+
+impl Client {
+    /// The state of the archive, as one member knows it. Needs neither a quorum nor the object store.
+    pub async fn backup_status(&self) -> Result<BackupStatusResponse, Error> {
+        let send = |channel, request| async move { BackupClient::new(channel).status(request).await };
+        self.unary(Route::read(), BackupStatusRequest {}, send).await
+    }
+
+    /// The revision when a second began, by the leader's clock. Needs no archive.
+    ///
+    /// # Errors
+    /// Rejected with [`tonic::Code::OutOfRange`] if the cluster's history does not reach back that far.
+    pub async fn revision_at(&self, unix_s: u64) -> Result<i64, Error> {
+        let send = |channel, request| async move { BackupClient::new(channel).find_revision(request).await };
+        Ok(self.unary(Route::read(), FindRevisionRequest { unix_s }, send).await?.revision)
+    }
+
+    operation! {
+        /// The bases of the archive, and what can be restored from them.
+        list_archive() = list(ListArchiveRequest {}) -> Listing(ArchiveListing)
+    }
+
+    operation! {
+        /// Verifies the archive. Damage is a part of the report, not an error.
+        verify_archive(level: Level) = verify(VerifyArchiveRequest { level: level.into() }) -> Verified(VerifyReport)
+    }
+
+    operation! {
+        /// Uploads the state of the member that gets the request.
+        create_base() = create_base(CreateBaseRequest {}) -> Base(ArchivedBase)
+    }
+
+    operation! {
+        /// Deletes what the retention settings no longer need, or only counts it.
+        prune_archive(dry_run: bool) = prune(PruneArchiveRequest { dry_run }) -> Pruned(PruneReport)
+    }
+
+    operation! {
+        /// Tests the object store from the member that gets the request.
+        check_object_store() = doctor(DoctorRequest {}) -> Doctor(DoctorReport)
+    }
+
+    operation! {
+        /// Restores the newest and a random revision on a member, and compares them with the cluster.
+        restore_drill() = drill(DrillRequest {}) -> Drill(DrillReport)
+    }
+
+    pub(crate) async fn start_backup<F>(&self, send: impl Fn(BackupClient<Channel>) -> F) -> Result<Updates, Error>
+    where
+        F: Future<Output = Result<Response<Streaming<BackupUpdate>>, Status>>,
+    {
+        let bytes_max = self.core.options.response_bytes_max;
+        let send = |channel| send(BackupClient::new(channel).max_decoding_message_size(bytes_max));
+        self.open_stream(&Target::Any, send).await.map(Updates)
+    }
+}

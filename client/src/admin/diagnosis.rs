@@ -1,0 +1,256 @@
+//! What is wrong with a cluster: the problems that its members report, and why others do not answer. Holdfast only.
+//!
+//! All endpoints are queried at once, and every other member as soon as an answer lists it. A member waits only briefly
+//! for its peers, so that both rounds fit into two seconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use holdfast_proto::status_text::{STALE_DISK, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER, STARTING};
+use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
+use tonic::{Code, Status};
+
+use crate::admin::topology::{
+    OTHER_CLUSTER, UNREACHABLE, best_view, cluster_of, removed, sees_working_leader, topology_at,
+};
+use crate::connection::connect::{NO_LOGIN, reason, url_of};
+use crate::retry::{self, FailureKind, RequestKind};
+use crate::{Client, Error, rt};
+
+const TIME_MAX: Duration = Duration::from_millis(1800);
+/// For one member, with connecting and logging in.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1200);
+const PEER_WAIT_MS: u32 = 600;
+
+/// A text in the error of a connection, its meaning, the first command, and the documentation. The first match counts.
+const CAUSES: [[&str; 4]; 16] = [
+    [OTHER_CLUSTER, "from here, its client URL leads to another cluster", "holdfastctl member list", STATUS],
+    // Before the errors of connections, which these three may quote.
+    [START_REPLACES_MEMBER, "it replaces itself", "journalctl -u holdfast -n 50", REJOIN],
+    [START_NEEDS_SPACE, "its start waits for space", "df -h <data directory>; df -i <data directory>", DISK_FULL],
+    [START_NEEDS_REPAIR, "its start waits for a repair", "journalctl -u holdfast -n 50", STATE_CORRUPT],
+    ["refused", "not running", "systemctl start holdfast", MEMBER_DOWN],
+    ["alert: ", "it rejects this client's certificate", "holdfastctl status --cert <file> --key <file>", TLS],
+    ["expired", "certificate expired", "openssl x509 -noout -enddate -in <--cert-file>", RENEWAL],
+    ["certificate", "its certificate is not trusted", "holdfastctl status --cacert <file>", TLS],
+    ["lookup", "name lookup failed", "getent hosts <host>", "docs/runbooks/name-lookup-failed.md"],
+    [
+        NO_LOGIN,
+        "it runs, but the login did not finish, as in an election or while a new leader waits for a lagging voter",
+        "journalctl -u holdfast -n 50",
+        LAGGING,
+    ],
+    [LEARNER, "it runs, but a learner accepts no login", "holdfastctl status --endpoints <a voter>", STATUS],
+    [JOINING, "it runs, and is catching up", "holdfastctl status --endpoints <another member>", LAGGING],
+    [REPLAYING, "it has restarted, and applies its log", "holdfastctl endpoint status", LAGGING],
+    ["etcdserver:", "not ready", "journalctl -u holdfast -n 50", "docs/runbooks/not-ready.md"],
+    ["no response", SILENT, "systemctl status holdfast", MEMBER_DOWN],
+    ["time", SILENT, "systemctl status holdfast", MEMBER_DOWN],
+];
+const OTHER_CAUSE: [&str; 4] =
+    ["", "connection failed; check the address, and http or https", "curl -v <address>/livez", MEMBER_DOWN];
+const SILENT: &str = "frozen, cut off, or its machine is down";
+const LEARNER: &str = "not supported for learner";
+const JOINING: &str = "this member is joining";
+const REPLAYING: &str = "this member is replaying";
+const CUT_OFF: [&str; 3] = [
+    "it answers this client, but not its peers",
+    "journalctl -u holdfast | grep 'peer '",
+    "docs/runbooks/peer-unreachable.md",
+];
+const DISK_FULL: &str = "docs/runbooks/disk-full.md";
+const STATE_CORRUPT: &str = "docs/runbooks/state-corrupt.md";
+const LAGGING: &str = "docs/runbooks/member-lagging.md";
+const MEMBER_DOWN: &str = "docs/runbooks/member-down.md";
+const STATUS: &str = "docs/operate/status.md#status-commands";
+const REJOIN: &str = "docs/runbooks/automatic-rejoin.md";
+const RENEWAL: &str = "docs/operate/tls.md#renewing-certificates";
+const TLS: &str = "docs/runbooks/tls-errors.md";
+
+/// The result of [`Client::diagnose`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// As [`Client::topology`] returns it. `None` if no member has answered.
+    pub topology: Option<TopologyResponse>,
+    /// Those that stop writes come first.
+    pub problems: Vec<Problem>,
+}
+
+/// The answers of members, and the failures by URL.
+#[derive(Default)]
+struct Replies {
+    answers: Vec<TopologyResponse>,
+    failures: BTreeMap<String, Status>,
+}
+
+impl Client {
+    /// Finds out what is wrong, in less than two seconds. Needs no quorum, and also explains why no member answers.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if members only reject the request: without a login, or on a server other than Holdfast.
+    pub async fn diagnose(&self) -> Result<Diagnosis, Error> {
+        let replies = self.query_all_members().await;
+        let best = best_view(&replies.answers);
+        // Members with a leader check the login, and those without one do not. The view of these may be wrong.
+        let is_decisive = |status: &&Status| {
+            retry::classify(status) == FailureKind::Rejected
+                && best.is_none_or(|best| !sees_working_leader(best) && status.code() != Code::Unimplemented)
+        };
+        if let Some(status) = replies.failures.values().find(is_decisive) {
+            return Err(retry::into_error(RequestKind::Read, status));
+        }
+        let Some(topology) = best else {
+            let problems = replies.failures.iter().map(|(url, status)| explain(&format!("no answer: {url}"), status));
+            return Ok(Diagnosis { topology: None, problems: problems.collect() });
+        };
+        let mut problems = topology.problems.clone();
+        for member in &topology.members {
+            replies.add_own_view(member, &mut problems);
+        }
+        problems.extend(replies.strangers(topology));
+        Ok(Diagnosis { topology: Some(topology.clone()), problems })
+    }
+
+    async fn query_all_members(&self) -> Replies {
+        let end = rt::Instant::now() + TIME_MAX;
+        let query = async |address: String, cluster_id: Option<u64>| {
+            let deadline = end.min(rt::Instant::now() + ANSWER_TIMEOUT);
+            let answer =
+                topology_at(&self.core, &address, cluster_id, TopologyRequest { peer_wait_ms: PEER_WAIT_MS }, deadline);
+            (url_of(&address), answer.await)
+        };
+        let mut queried: BTreeSet<String> = self.endpoints().iter().map(|address| url_of(address)).collect();
+        let mut queries: FuturesUnordered<_> = self.endpoints().into_iter().map(|given| query(given, None)).collect();
+        let mut replies = Replies::default();
+        while let Some((url, result)) = queries.next().await {
+            match result {
+                Ok(answer) => {
+                    let is_new = |member: &&TopologyMember| !member.client_urls.iter().any(|url| queried.contains(url));
+                    let new = answer.members.iter().filter(is_new).filter_map(|member| member.client_urls.first());
+                    let new: Vec<String> = new.cloned().collect();
+                    // A later query would take a slow member for a frozen one.
+                    if rt::time_until(end) > Duration::from_millis(PEER_WAIT_MS.into()) {
+                        queries.extend(new.iter().map(|url| query(url.clone(), cluster_of(&answer))));
+                        queried.extend(new);
+                    }
+                    replies.answers.push(answer);
+                }
+                Err(status) => drop(replies.failures.insert(url, status)),
+            }
+        }
+        replies
+    }
+}
+
+impl Replies {
+    /// Adds what only the member knows about itself, or why it did not answer this client.
+    fn add_own_view(&self, member: &TopologyMember, problems: &mut Vec<Problem>) {
+        let is_own = |answer: &&TopologyResponse| answer.header.is_some_and(|header| header.member_id == member.id);
+        let own = self.answers.iter().find(is_own);
+        let failure = member.client_urls.iter().find_map(|url| self.failures.get(url)).filter(|_| own.is_none());
+        let is_unreachable = member.health == UNREACHABLE;
+        let is_stale = member.health == STALE_DISK;
+        match (problems.iter_mut().find(|problem| problem.member_id == member.id), failure) {
+            (Some(reported), Some(status)) if is_unreachable || member.health == STARTING => {
+                *reported =
+                    Problem { member_id: member.id, age_ms: reported.age_ms, ..explain(&reported.text, status) };
+            }
+            // Its peers advise a removal, because they do not know yet that it needs none.
+            (Some(reported), Some(status)) if is_stale && status.message().contains(START_REPLACES_MEMBER) => {
+                let text = format!("member has lost data: {}", member.name);
+                *reported = Problem { member_id: member.id, ..explain(&text, status) };
+            }
+            (Some(reported), None) if is_unreachable && own.is_some() => {
+                let [cause, command, doc] = CUT_OFF.map(str::to_owned);
+                *reported = Problem { text: format!("{}: {cause}", reported.text), command, doc, ..reported.clone() };
+            }
+            (_, Some(status)) if !is_unreachable && !is_stale && is_connection_failure(status) => {
+                let text = format!("member unreachable for this client: {}", member.name);
+                problems.push(Problem { member_id: member.id, ..explain(&text, status) });
+            }
+            _ => {}
+        }
+        let local = own.iter().flat_map(|own| &own.problems).filter(|problem| problem.is_local);
+        let new: Vec<_> =
+            local.filter(|local| problems.iter().all(|known| known.text != local.text)).cloned().collect();
+        problems.extend(new);
+    }
+
+    /// Endpoints that answer, but are no members of the cluster.
+    fn strangers(&self, topology: &TopologyResponse) -> Vec<Problem> {
+        let own = cluster_of(topology).unwrap_or_default();
+        let foreign = self.answers.iter().filter_map(cluster_of).find(|cluster| *cluster != own);
+        let foreign = foreign.map(|other| format!("endpoints of two clusters: this is {own:x}, another is {other:x}"));
+        let problem = |text| Problem {
+            text,
+            command: "holdfastctl endpoint status".to_owned(),
+            doc: "docs/operate/members.md#replacing-a-member".to_owned(),
+            ..Problem::default()
+        };
+        foreign.into_iter().chain(removed(topology, &self.answers)).map(problem).collect()
+    }
+}
+
+/// Not a rejection, a login or a late answer, which a member that works may have too.
+fn is_connection_failure(status: &Status) -> bool {
+    let [words, cause, ..] = cause_of(status);
+    retry::classify(status) != FailureKind::Rejected
+        && ![NO_LOGIN, LEARNER, JOINING, REPLAYING].contains(&words)
+        && cause != SILENT
+}
+
+fn cause_of(status: &Status) -> [&'static str; 4] {
+    CAUSES.into_iter().find(|[words, ..]| status.message().contains(words)).unwrap_or(OTHER_CAUSE)
+}
+
+fn explain(what: &str, status: &Status) -> Problem {
+    let [_, cause, command, doc] = cause_of(status);
+    let detail = if cause == SILENT { String::new() } else { format!(" ({})", reason(status)) };
+    let (command, doc) = (command.to_owned(), doc.to_owned());
+    Problem { text: format!("{what}: {cause}{detail}"), command, doc, ..Problem::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::not_connected;
+
+    #[test]
+    fn only_silence_is_called_frozen() {
+        for (error, is_frozen) in [
+            ("connect timeout: a:1, 1s", true),
+            ("no time left to reach a:1", true),
+            ("login failed: a:1: authentication timeout", false),
+            ("a:1: failed to lookup address information", false),
+            ("a:1: received corrupt message of type InvalidContentType", false),
+        ] {
+            assert_eq!(explain("n1", &not_connected(error)).text.contains(SILENT), is_frozen, "{error}");
+        }
+    }
+
+    #[test]
+    fn start_that_waits_is_one_problem() {
+        let docs = |health: &str, error: &str| {
+            let member =
+                TopologyMember { id: 1, health: health.into(), client_urls: vec!["a".into()], ..Default::default() };
+            let replies = Replies { answers: Vec::new(), failures: [("a".into(), Status::unavailable(error))].into() };
+            let mut problems = vec![Problem { member_id: 1, doc: "of its peers".into(), ..Problem::default() }];
+            replies.add_own_view(&member, &mut problems);
+            problems.into_iter().map(|problem| problem.doc).collect::<Vec<_>>()
+        };
+        assert_eq!(docs(STARTING, START_NEEDS_SPACE), [DISK_FULL]);
+        assert_eq!(docs(STALE_DISK, START_REPLACES_MEMBER), [REJOIN]);
+        assert_eq!(docs(STALE_DISK, "connection refused"), ["of its peers"]);
+    }
+
+    #[test]
+    fn start_that_waits_is_linked_to_its_cause() {
+        let steps = ["disk full, startup waiting: no space", "state corrupt: waiting for n2: connection refused"];
+        let doc = |step| explain("n1", &Status::unavailable(format!("etcdserver: no leader: {step}"))).doc;
+        assert_eq!(steps.map(doc), [DISK_FULL, STATE_CORRUPT]);
+        assert_eq!(doc("state corrupt, waiting for n2: connection refused"), STATE_CORRUPT, "of earlier servers");
+    }
+}

@@ -1,0 +1,24 @@
+//! Administration: the calls of operators and their tools.
+//!
+//! | purpose | modules |
+//! |---|---|
+//! | observe a cluster | `diagnosis`, `topology`, `operations`, `audit` |
+//! | change members or settings | `cluster`, `maintenance`, `upgrade`, `policy` |
+//! | save and restore data | `backup`, `snapshot`, `restore` |
+//!
+//! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
+//! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
+//! `crate::auth`, with the login.
+
+pub(crate) mod audit;
+mod backup;
+pub(crate) mod cluster;
+pub(crate) mod diagnosis;
+mod long_operation;
+mod maintenance;
+mod operations;
+pub(crate) mod policy;
+pub(crate) mod restore;
+pub(crate) mod snapshot;
+mod topology;
+mod upgrade;

@@ -1,0 +1,184 @@
+//! The keys of a prefix at one revision, in order and in pages. A compaction may come at any page.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use holdfast_proto::mvccpb::KeyValue;
+use holdfast_proto::v1::backup_update::Update;
+use holdfast_proto::v1::restore_target::Point;
+use holdfast_proto::v1::{ReadArchivedKeysRequest, RestoreTarget};
+use tonic::Code;
+
+use super::{PrefixRestore, RestoreEvent};
+use crate::admin::backup::Updates;
+use crate::admin::long_operation::interrupted;
+use crate::keys::range::make_prefix;
+use crate::{Client, Error};
+
+/// Few, because each value may have megabytes.
+const PAGE_KEYS: i64 = 128;
+/// Of an earlier revision, read before the first write. So a compaction cannot end the restore of a smaller prefix
+/// halfway, even without an archive.
+const READ_AHEAD_BYTES: usize = 128 * 1024 * 1024;
+
+pub(super) struct Pages {
+    /// Of the first page.
+    pub revision: i64,
+    client: Client,
+    source: Source,
+    next_key: Bytes,
+    range_end: Bytes,
+    keys: VecDeque<KeyValue>,
+    has_more: bool,
+}
+
+enum Source {
+    /// The cluster's history. After a compaction, the archive has the rest.
+    History,
+    /// The cluster's keys at this revision. After a compaction it is 0, and the rest is read at the newest.
+    Present(i64),
+    /// With the timeline that was requested.
+    Archive(Box<Updates>, String),
+}
+
+impl Pages {
+    fn new(client: &Client, prefix: &Bytes, revision: i64, source: Source) -> Self {
+        let (mut next_key, mut range_end) = (prefix.clone(), Bytes::new());
+        make_prefix(&mut next_key, &mut range_end);
+        Self { revision, client: client.clone(), source, next_key, range_end, keys: VecDeque::new(), has_more: true }
+    }
+
+    /// Uses the archive only if the cluster's history does not have the target.
+    pub async fn of_target(
+        client: &Client,
+        restore: &PrefixRestore,
+        on_event: &mut impl FnMut(RestoreEvent<'_>),
+    ) -> Result<Self, Error> {
+        let mut pages = Self::new(client, &restore.prefix, 0, Source::History);
+        match (&restore.timeline, restore.target.point) {
+            (Some(timeline), _) => pages.open_archive(restore.target, timeline, on_event).await?,
+            (None, Some(Point::Revision(revision))) => pages.revision = revision,
+            (None, Some(Point::UnixS(unix_s))) => match client.revision_at(unix_s).await {
+                Ok(revision) => pages.revision = revision,
+                Err(Error::Rejected { code: Code::OutOfRange, message }) => {
+                    pages.open_archive(restore.target, "", on_event).await.map_err(|error| explain(&message, error))?;
+                }
+                Err(error) => return Err(error),
+            },
+            (None, None) => {
+                return Err(Error::InvalidArgument("the cluster is at `latest`; give a revision or a time".to_owned()));
+            }
+        }
+        pages.read_ahead(on_event).await
+    }
+
+    pub async fn of_revision(
+        client: &Client,
+        prefix: &Bytes,
+        revision: i64,
+        on_event: &mut impl FnMut(RestoreEvent<'_>),
+    ) -> Result<Self, Error> {
+        Self::new(client, prefix, revision, Source::History).read_ahead(on_event).await
+    }
+
+    /// After a compaction, keys may be newer than [`Pages::revision`].
+    pub async fn of_present(client: &Client, prefix: &Bytes) -> Result<Self, Error> {
+        let mut pages = Self::new(client, prefix, 0, Source::Present(0));
+        pages.revision = pages.read_cluster(0).await?;
+        pages.source = Source::Present(pages.revision);
+        Ok(pages)
+    }
+
+    async fn read_ahead(mut self, on_event: &mut impl FnMut(RestoreEvent<'_>)) -> Result<Self, Error> {
+        let mut bytes = 0;
+        while self.has_more && bytes < READ_AHEAD_BYTES && !self.is_from_archive() {
+            let read = self.keys.len();
+            self.read_page(on_event).await?;
+            bytes += self.keys.range(read..).map(|kv| size_of_val(kv) + kv.key.len() + kv.value.len()).sum::<usize>();
+        }
+        Ok(self)
+    }
+
+    pub fn is_from_archive(&self) -> bool {
+        matches!(self.source, Source::Archive(..))
+    }
+
+    pub async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
+        while self.keys.is_empty() && self.has_more {
+            self.read_page(&mut |_| {}).await?;
+        }
+        Ok(self.keys.front())
+    }
+
+    /// Takes what [`Pages::peek`] has returned.
+    pub fn pop(&mut self) -> Option<KeyValue> {
+        self.keys.pop_front()
+    }
+
+    async fn read_page(&mut self, on_event: &mut impl FnMut(RestoreEvent<'_>)) -> Result<(), Error> {
+        let revision = match self.source {
+            Source::History => self.revision,
+            Source::Present(revision) => revision,
+            Source::Archive(..) => return self.read_archive(on_event).await.map(drop),
+        };
+        match self.read_cluster(revision).await {
+            Err(Error::Rejected { code: Code::OutOfRange, message }) if message.contains("compacted") => {}
+            read => return read.map(drop),
+        }
+        if matches!(self.source, Source::Present(_)) {
+            self.source = Source::Present(0);
+            return self.read_cluster(0).await.map(drop);
+        }
+        let opened = self.open_archive(RestoreTarget::revision(revision), "", on_event).await;
+        opened.map_err(|error| explain(&format!("revision {revision} is compacted"), error))
+    }
+
+    /// `revision` 0 is the newest. Returns the newest.
+    async fn read_cluster(&mut self, revision: i64) -> Result<i64, Error> {
+        let get = self.client.get(self.next_key.to_vec()).range(self.range_end.to_vec());
+        let page = get.revision(revision).limit(PAGE_KEYS).await?;
+        if let Some(last) = page.kvs.last() {
+            self.next_key = [&last.key[..], &[0]].concat().into();
+        }
+        self.has_more = page.more;
+        self.keys.extend(page.kvs);
+        Ok(page.header.unwrap_or_default().revision)
+    }
+
+    /// Continues at the next key, and reads one page.
+    async fn open_archive(
+        &mut self,
+        target: RestoreTarget,
+        timeline: &str,
+        on_event: &mut impl FnMut(RestoreEvent<'_>),
+    ) -> Result<(), Error> {
+        let (key, range_end) = (self.next_key.clone(), self.range_end.clone());
+        let request = &ReadArchivedKeysRequest { target: Some(target), key, range_end, timeline: timeline.to_owned() };
+        let updates = self.client.start_backup(|mut stub| async move { stub.read_keys(request.clone()).await }).await?;
+        self.source = Source::Archive(Box::new(updates), timeline.to_owned());
+        self.read_archive(on_event).await?.iter().for_each(|warning| on_event(RestoreEvent::Warning(warning)));
+        Ok(())
+    }
+
+    /// Returns the warnings.
+    async fn read_archive(&mut self, on_event: &mut impl FnMut(RestoreEvent<'_>)) -> Result<Vec<String>, Error> {
+        let Source::Archive(updates, timeline) = &mut self.source else { return Ok(Vec::new()) };
+        let update = updates.next(&mut |progress| on_event(RestoreEvent::Progress(progress))).await?;
+        let Update::Keys(keys) = update else { return Err(interrupted("no keys")) };
+        if keys.timeline != *timeline {
+            let message = "this member cannot read another timeline; upgrade it".to_owned();
+            return Err(Error::Rejected { code: Code::Unimplemented, message });
+        }
+        (self.revision, self.has_more) = (keys.revision, keys.more);
+        self.keys.extend(keys.kvs);
+        Ok(keys.warnings)
+    }
+}
+
+/// Adds to an error of the archive why that was needed.
+fn explain(reason: &str, error: Error) -> Error {
+    let Error::Rejected { code, message } = error else { return error };
+    let [reason, message] = [reason, &message].map(|text| text.trim_start_matches("holdfast: "));
+    let message = if code == Code::PermissionDenied { "that needs the role root" } else { message };
+    Error::Rejected { code, message: format!("{reason}, and the archive cannot be used: {message}") }
+}

@@ -1,0 +1,224 @@
+//! The path of a request.
+//!
+//! ```text
+//!   +-> slot of its priority -> endpoint that its breaker admits -> connect -> key -> send (and hedge) -> response
+//!   |                                                                                   |
+//!   +------- token of the retry budget <- backoff <- may it be repeated? <- failure ----+
+//! ```
+//!
+//! `attempts` has the loop, `exchange` one attempt, `overdue` those that answer late, and `hedge` the second copy of a
+//! slow read. `retry` decides what may be repeated, `budget` how often, and `priority` how many requests are in flight.
+//!
+//! Every wait ends before the request's deadline. A write that may have been executed is repeated only with its key
+//! from `idempotency`.
+
+mod attempts;
+pub(crate) mod budget;
+mod exchange;
+mod hedge;
+pub(crate) mod idempotency;
+mod overdue;
+pub(crate) mod priority;
+pub mod retry;
+
+use std::future::Future;
+use std::time::Duration;
+
+use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
+use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastAuditResponse};
+use tonic::{Response, Status};
+
+use attempts::Call;
+pub(crate) use hedge::ReadLatency;
+
+use crate::call::idempotency::KeyedWrite;
+use crate::connection::connect::{Channel, request_timeout_text};
+use crate::connection::endpoints::Target;
+use crate::retry::RequestKind;
+use crate::{Client, Error, rt};
+
+/// A response with a header, which names the member that sent it.
+pub(crate) trait HasHeader {
+    fn header(&self) -> Option<&ResponseHeader>;
+}
+
+macro_rules! answers {
+    ($($answer:ty),* $(,)?) => {
+        $(impl HasHeader for $answer {
+            fn header(&self) -> Option<&ResponseHeader> {
+                self.header.as_ref()
+            }
+        })*
+    };
+}
+
+answers!(
+    pb::RangeResponse,
+    pb::PutResponse,
+    pb::DeleteRangeResponse,
+    pb::TxnResponse,
+    pb::CompactionResponse,
+    pb::LeaseGrantResponse,
+    pb::LeaseRevokeResponse,
+    pb::LeaseTimeToLiveResponse,
+    pb::LeaseLeasesResponse,
+    pb::MemberAddResponse,
+    pb::MemberRemoveResponse,
+    pb::MemberUpdateResponse,
+    pb::MemberListResponse,
+    pb::MemberPromoteResponse,
+    pb::AlarmResponse,
+    pb::StatusResponse,
+    pb::DefragmentResponse,
+    pb::HashKvResponse,
+    pb::HashResponse,
+    pb::MoveLeaderResponse,
+    pb::AuthEnableResponse,
+    pb::AuthDisableResponse,
+    pb::AuthStatusResponse,
+    pb::AuthUserAddResponse,
+    pb::AuthUserGetResponse,
+    pb::AuthUserListResponse,
+    pb::AuthUserDeleteResponse,
+    pb::AuthUserChangePasswordResponse,
+    pb::AuthUserGrantRoleResponse,
+    pb::AuthUserRevokeRoleResponse,
+    pb::AuthRoleAddResponse,
+    pb::AuthRoleGetResponse,
+    pb::AuthRoleListResponse,
+    pb::AuthRoleDeleteResponse,
+    pb::AuthRoleGrantPermissionResponse,
+    pb::AuthRoleRevokePermissionResponse,
+    FinishUpgradeResponse,
+    v1::RotateTokensResponse,
+    LastAuditResponse,
+    BackupStatusResponse,
+    FindRevisionResponse,
+    v1::EventsResponse,
+    v1::RecordEventResponse,
+    v1::TrafficResponse,
+    v1::InjectFaultResponse,
+);
+
+/// Where a request goes, what repeating it would mean, and how long it may take.
+#[derive(Clone, Debug)]
+pub(crate) struct Route {
+    pub(crate) request_kind: RequestKind,
+    pub(crate) target: Target,
+    /// Overrides the client's `request_timeout`: defragmentation can take much longer.
+    pub(crate) timeout: Option<Duration>,
+    /// Sent without a token. Tokens cannot be issued without a quorum, and such requests must still work.
+    pub(crate) is_anonymous: bool,
+    /// The method takes an idempotency key.
+    pub(crate) accepts_key: bool,
+    /// Reads one key, so a late response means a slow member and not a large result.
+    pub(crate) is_point_read: bool,
+    /// A member answers from its own state.
+    pub(crate) is_serializable: bool,
+    pub(crate) max_staleness: Option<Duration>,
+    /// The caller has another way to get a result, so the request does not wait for an endpoint to recover.
+    pub(crate) has_fallback: bool,
+}
+
+impl Route {
+    pub(crate) fn read() -> Self {
+        Self {
+            request_kind: RequestKind::Read,
+            target: Target::Any,
+            timeout: None,
+            is_anonymous: false,
+            accepts_key: false,
+            is_point_read: false,
+            is_serializable: false,
+            max_staleness: None,
+            has_fallback: false,
+        }
+    }
+
+    pub(crate) fn write() -> Self {
+        Self { request_kind: RequestKind::Write, target: Target::Leader, ..Self::read() }
+    }
+
+    pub(crate) fn at(request_kind: RequestKind, address: &str) -> Self {
+        Self { request_kind, target: Target::At(address.to_owned()), ..Self::read() }
+    }
+
+    /// Whether another endpoint could serve the request if one is slow.
+    fn has_choice(&self) -> bool {
+        self.timeout.is_none() && !matches!(self.target, Target::At(_))
+    }
+}
+
+/// A response with what its metadata reports.
+struct Reply<R> {
+    message: R,
+    /// The write was executed by an earlier attempt, and the server kept only the header of its response.
+    is_header_only: bool,
+}
+
+impl Client {
+    /// Sends `request`, and repeats it as `route` and the deadline allow.
+    pub(crate) async fn unary<Q, R, F>(
+        &self,
+        route: Route,
+        request: Q,
+        send: impl Fn(Channel, tonic::Request<Q>) -> F,
+    ) -> Result<R, Error>
+    where
+        Q: Clone,
+        R: HasHeader,
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
+        Ok(Call::new(self, route, &request, send).run().await?.message)
+    }
+
+    /// Like [`unary`](Self::unary), for a write that takes an idempotency key.
+    pub(crate) async fn keyed_write<Q, F>(
+        &self,
+        request: Q,
+        send: impl Fn(Channel, tonic::Request<Q>) -> F,
+    ) -> Result<Q::Response, Error>
+    where
+        Q: KeyedWrite,
+        F: Future<Output = Result<Response<Q::Response>, Status>>,
+    {
+        let route = if request.is_read_only() { Route::read() } else { Route { accepts_key: true, ..Route::write() } };
+        let Reply { message, is_header_only } = Call::new(self, route, &request, send).run().await?;
+        if is_header_only && request.needs_whole_response(&message) {
+            let revision = message.header().map_or(0, |header| header.revision);
+            return Err(Error::ResponseLost { revision, succeeded: Q::has_succeeded(&message) });
+        }
+        Ok(message)
+    }
+
+    /// Opens the response stream of a read. Tries one endpoint after the other.
+    pub(crate) async fn open_stream<S, F>(&self, target: &Target, send: impl Fn(Channel) -> F) -> Result<S, Error>
+    where
+        F: Future<Output = Result<Response<S>, Status>>,
+    {
+        let (core, deadline) = (&self.core, self.request_deadline());
+        let mut attempts_left = core.endpoints.addresses().len().max(1);
+        loop {
+            attempts_left -= 1;
+            let slot = core.endpoints.pick(target);
+            let status = match core.quick_connection(&slot, deadline).await {
+                Ok(connection) => {
+                    let late = || Err(Status::deadline_exceeded(request_timeout_text(&slot.address)));
+                    let opening = send(connection.channel.clone());
+                    match core.await_response(&slot, rt::time_until(deadline), opening).await.unwrap_or_else(late) {
+                        Ok(stream) => return Ok(stream.into_inner()),
+                        Err(status) => {
+                            core.record_failure(&slot, &connection, &status);
+                            status
+                        }
+                    }
+                }
+                Err(status) => status,
+            };
+            let can_retry = retry::can_retry(RequestKind::Read, retry::classify(&status));
+            if attempts_left == 0 || !can_retry || rt::Instant::now() >= deadline {
+                return Err(retry::into_error(RequestKind::Read, &status));
+            }
+        }
+    }
+}

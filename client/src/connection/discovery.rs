@@ -1,0 +1,224 @@
+//! Finds out whether the cluster accepts idempotency keys, and in which zone each endpoint is.
+//!
+//! A probe sends `Topology.Describe` to all endpoints, in a task of its own. At most one runs at a time. Callers wait
+//! only for the first response that decides their question, so a dead endpoint does not delay them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_proto::metadata::IDEMPOTENCY_FEATURE_LEVEL;
+use holdfast_proto::v1::DescribeRequest;
+use holdfast_proto::v1::topology_client::TopologyClient;
+use tokio::sync::watch;
+use tonic::{Code, Status};
+
+use crate::call::idempotency::keys_unsupported;
+use crate::client_core::ClientCore;
+use crate::connection::connect::request_timeout_text;
+use crate::connection::endpoints::{Connection, Endpoint};
+use crate::retry::{self, FailureKind};
+use crate::{Client, Error, rt};
+
+/// How long the zones, and at most a negative result, are used before the next probe.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The same after a probe without any response, and for callers that cannot go on without a key.
+const SHORT_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between probes while a caller waits for any member to respond.
+const PROBE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest wait for the first probe of a request that can go on without its result.
+const FIRST_PROBE_WAIT_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Discovery {
+    findings: watch::Sender<Findings>,
+}
+
+#[derive(Default)]
+struct Findings {
+    /// `None` until a member has responded to the latest probe. A positive result stays: feature levels only grow.
+    accepts_keys: Option<bool>,
+    is_probing: bool,
+    probes: u32,
+    finished_at: Option<rt::Instant>,
+    last_failure: Option<Status>,
+}
+
+impl Discovery {
+    /// Forgets a positive result, after a member has rejected a key.
+    pub(crate) fn forget(&self) {
+        self.findings.send_modify(|findings| (findings.accepts_keys, findings.finished_at) = (None, None));
+    }
+
+    fn accepts_keys(&self) -> Option<bool> {
+        self.findings.borrow().accepts_keys
+    }
+
+    /// Short at first: the members of a new cluster report a low level until they have applied the log.
+    fn negative_result_age_max(&self) -> Duration {
+        let growth = 2_u32.saturating_pow(self.findings.borrow().probes.saturating_sub(1));
+        SHORT_REFRESH_INTERVAL.saturating_mul(growth).min(REFRESH_INTERVAL)
+    }
+
+    async fn wait_until(&self, deadline: rt::Instant, is_decided: impl Fn(&Findings) -> bool) {
+        let mut changes = self.findings.subscribe();
+        let decided = changes.wait_for(|findings| !findings.is_probing || is_decided(findings));
+        drop(rt::timeout_at(deadline, decided).await);
+    }
+
+    /// Waits briefly, and only until one probe has ended: later ones run in the background.
+    async fn wait_for_first_probe(&self, deadline: rt::Instant, is_decided: impl Fn(&Findings) -> bool) {
+        let soon = rt::Instant::now() + (rt::time_until(deadline) / 4).min(FIRST_PROBE_WAIT_MAX);
+        self.wait_until(soon, |findings| findings.finished_at.is_some() || is_decided(findings)).await;
+    }
+}
+
+impl ClientCore {
+    /// Whether the cluster accepts keys. `None` if no member has responded yet.
+    pub(crate) async fn accepts_keys(self: &Arc<Self>, deadline: rt::Instant) -> Option<bool> {
+        match self.discovery.accepts_keys() {
+            Some(true) => return Some(true),
+            Some(false) => self.start_probe(self.discovery.negative_result_age_max()),
+            None => self.start_probe(SHORT_REFRESH_INTERVAL),
+        }
+        self.discovery.wait_for_first_probe(deadline, |findings| findings.accepts_keys.is_some()).await;
+        self.discovery.accepts_keys()
+    }
+
+    /// Whether the server of this connection accepts keys. Fails if it cannot respond now: then a write without a
+    /// key would probably end with an unknown outcome.
+    pub(crate) async fn server_accepts_keys(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        connection: &Connection,
+        wait: Duration,
+    ) -> Result<bool, Status> {
+        let level = match describe(slot, connection, wait).await {
+            Ok(level) => level,
+            // A gateway may allow only etcd's methods.
+            Err(status) if retry::classify(&status) == FailureKind::Rejected => None,
+            Err(status) => {
+                self.record_failure(slot, connection, &status);
+                return Err(retry::after_failed_probe(&status));
+            }
+        };
+        let accepts_keys = level >= Some(IDEMPOTENCY_FEATURE_LEVEL);
+        self.discovery.findings.send_modify(|it| it.accepts_keys = it.accepts_keys.max(Some(accepts_keys)));
+        Ok(accepts_keys)
+    }
+
+    /// Whether the cluster accepts keys. A negative result needs a recent probe of all members, because one may lag.
+    pub(crate) async fn confirm_keys(self: &Arc<Self>, deadline: rt::Instant) -> Result<bool, Error> {
+        loop {
+            match self.discovery.accepts_keys() {
+                Some(true) => return Ok(true),
+                Some(false) => self.start_probe(SHORT_REFRESH_INTERVAL),
+                None => self.start_probe(PROBE_RETRY_INTERVAL),
+            }
+            self.discovery.wait_until(deadline, |findings| findings.accepts_keys == Some(true)).await;
+            if let Some(accepts_keys) = self.discovery.accepts_keys() {
+                return Ok(accepts_keys);
+            }
+            if rt::time_until(deadline) <= PROBE_RETRY_INTERVAL {
+                let failure = self.discovery.findings.borrow().last_failure.clone();
+                let status = failure.unwrap_or_else(|| Status::deadline_exceeded("no endpoint answered in time"));
+                return Err(Error::Unavailable { code: status.code(), message: status.message().to_owned() });
+            }
+            rt::sleep(PROBE_RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Fails unless the server of this connection knows idempotency keys. etcd may have taken over the address since
+    /// the probe, and would execute a repeated write again. Not cached, because a channel reconnects by itself.
+    pub(crate) async fn require_holdfast(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        connection: &Connection,
+        wait: Duration,
+    ) -> Result<(), Status> {
+        let level = describe(slot, connection, wait).await.map_err(|status| {
+            self.record_failure(slot, connection, &status);
+            retry::after_failed_probe(&status)
+        })?;
+        level.map(drop).ok_or_else(keys_unsupported)
+    }
+
+    /// Keeps the zones of the endpoints up to date. The first callers wait briefly for an endpoint in `zone`.
+    pub(crate) async fn learn_zones(self: &Arc<Self>, zone: &str, deadline: rt::Instant) {
+        let has_response = self.discovery.accepts_keys().is_some();
+        self.start_probe(if has_response { REFRESH_INTERVAL } else { SHORT_REFRESH_INTERVAL });
+        let is_found = |_: &Findings| self.endpoints.all().iter().any(|slot| slot.is_in_zone(zone));
+        self.discovery.wait_for_first_probe(deadline, is_found).await;
+    }
+
+    /// Starts a probe, unless one is running or ended less than `age_max` ago.
+    fn start_probe(self: &Arc<Self>, age_max: Duration) {
+        let is_due = self.discovery.findings.send_if_modified(|findings| {
+            let is_due = !findings.is_probing && findings.finished_at.is_none_or(|end| end.elapsed() >= age_max);
+            if is_due {
+                findings.is_probing = true;
+                findings.probes = findings.probes.saturating_add(1);
+                findings.accepts_keys = findings.accepts_keys.filter(|accepts_keys| *accepts_keys);
+            }
+            is_due
+        });
+        if !is_due {
+            return;
+        }
+        let core = Arc::clone(self);
+        rt::spawn_detached(async move {
+            let slots = core.endpoints.all();
+            join_all(slots.iter().map(|slot| core.probe(slot))).await;
+            core.discovery.findings.send_modify(|findings| {
+                findings.is_probing = false;
+                findings.finished_at = Some(rt::Instant::now());
+            });
+        });
+    }
+
+    async fn probe(&self, slot: &Endpoint) {
+        let level = self.feature_level(slot).await;
+        self.discovery.findings.send_modify(|findings| match level {
+            // One member at the level is enough.
+            Ok(level) => findings.accepts_keys = findings.accepts_keys.max(Some(level >= IDEMPOTENCY_FEATURE_LEVEL)),
+            Err(status) => findings.last_failure = Some(status),
+        });
+    }
+
+    /// 0 for a server without `Describe`.
+    async fn feature_level(&self, slot: &Endpoint) -> Result<u32, Status> {
+        let timeout = self.options.read_attempt_timeout;
+        let connection = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await?;
+        let level = describe(slot, &connection, timeout).await;
+        if level.as_ref().is_err_and(retry::is_transport_error) {
+            slot.disconnect(&connection);
+        }
+        level.map(Option::unwrap_or_default)
+    }
+}
+
+/// Records the endpoint's zone and returns the feature level; `None` for a server without `Describe`.
+async fn describe(slot: &Endpoint, connection: &Connection, wait: Duration) -> Result<Option<u32>, Status> {
+    let mut stub = TopologyClient::new(connection.channel.clone());
+    match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
+        Ok(Ok(response)) => {
+            let description = response.into_inner();
+            slot.record_zone(description.zone);
+            Ok(Some(description.feature_level))
+        }
+        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+        Ok(Err(status)) => Err(status),
+        Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
+    }
+}
+
+impl Client {
+    /// Whether the cluster executes a write with an idempotency key at most once. etcd does not, nor does Holdfast
+    /// below feature level 3. Needs no quorum.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if no member responds before the deadline.
+    pub async fn supports_idempotency_keys(&self) -> Result<bool, Error> {
+        self.core.confirm_keys(self.request_deadline()).await
+    }
+}

@@ -1,0 +1,482 @@
+//! Selects the endpoint of the next attempt.
+//!
+//! ```text
+//! Target::Leader   the leader if known and healthy, else as Any
+//! Target::Any      the endpoint used last, as long as it works ("sticky": one warm connection, and a client's own
+//!                  requests stay in order); the first choice is random, which spreads clients over the members
+//! Target::Zone(z)  a healthy endpoint in that zone, else as Any
+//! Target::At(a)    only that endpoint: status, hash and snapshot concern one member
+//! ```
+//!
+//! An endpoint is skipped while its circuit breaker is open, or while it is slow. If all are skipped, the one that is
+//! due first is used. If its breaker is open, [`Endpoints::admit`] lets one request through at a time as an early
+//! probe: the client notices the end of an outage soon, and its callers do not all retry meanwhile.
+//!
+//! The leader is learned from `Status` answers, which also map endpoints to members. Every answer's term is compared
+//! with the highest seen, so an election is noticed without extra requests.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tonic::Status;
+
+use crate::connection::breaker::{BreakerState, CircuitBreaker};
+use crate::connection::connect::{Channel, Connector, not_connected, reason, url_of};
+use crate::{Error, rt};
+
+/// Shortest interval between two requests while no endpoint works. The retry budget's reserve refills at this pace.
+const EARLY_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// An endpoint counts as slow after this many reads in a row that another endpoint answered first.
+const LOST_HEDGES_MAX: u32 = 3;
+/// How long to skip an endpoint that accepted a request and does not answer; any answer ends it. Longer than an
+/// election: meanwhile the other endpoints fail with "no leader", and the hanging one must not be preferred to them.
+const SLOW_ENDPOINT_SKIP_TIME: Duration = Duration::from_secs(3);
+/// Callers that waited for another caller's connection attempt share its failure if it is not older than this.
+const SHARED_FAILURE_AGE_MAX: Duration = Duration::from_millis(100);
+
+/// Which endpoint a request goes to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Target {
+    Leader,
+    Any,
+    Zone(String),
+    At(String),
+}
+
+pub(crate) struct Endpoint {
+    pub(crate) address: String,
+    /// Held while connecting, so that concurrent callers make one connection.
+    connection: Arc<tokio::sync::Mutex<EndpointConnection>>,
+    /// The newest connection that failed. Outside the lock, so that a failed request does not wait for a connect.
+    broken_generation: AtomicU64,
+    health: Mutex<Health>,
+}
+
+#[derive(Default)]
+struct EndpointConnection {
+    channel: Option<Channel>,
+    /// Counts connections, so that a late failure of an old one does not close its successor.
+    generation: u64,
+    failed: Option<(rt::Instant, Status)>,
+}
+
+#[derive(Default)]
+struct Health {
+    /// The member at this endpoint, once it has answered.
+    member_id: Option<u64>,
+    zone: Option<String>,
+    breaker: CircuitBreaker,
+    last_failure: String,
+    slow_until: Option<rt::Instant>,
+    lost_hedges: u32,
+}
+
+impl EndpointConnection {
+    /// Records the result of a connection attempt.
+    fn record_attempt(&mut self, connected: Result<Channel, Status>) -> Result<Connection, Status> {
+        match connected {
+            Ok(channel) => {
+                self.generation += 1;
+                self.failed = None;
+                self.channel = Some(channel.clone());
+                Ok(Connection { channel, generation: self.generation })
+            }
+            Err(status) => {
+                self.failed = Some((rt::Instant::now(), status.clone()));
+                Err(status)
+            }
+        }
+    }
+}
+
+/// A channel, and its generation within the slot.
+pub(crate) struct Connection {
+    pub(crate) channel: Channel,
+    generation: u64,
+}
+
+impl Endpoint {
+    fn new(address: String) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            connection: Arc::default(),
+            broken_generation: AtomicU64::new(0),
+            health: Mutex::default(),
+        })
+    }
+
+    /// The endpoint's channel; connects if there is none. A failure means that nothing was sent. If the caller stops
+    /// waiting, the attempt goes on, and a later caller finds the connection.
+    pub(crate) async fn connection(
+        &self,
+        connector: &dyn Connector,
+        connect_timeout: Duration,
+    ) -> Result<Connection, Status> {
+        let mut link = Arc::clone(&self.connection).lock_owned().await;
+        if link.generation <= self.broken_generation.load(Ordering::Acquire) {
+            link.channel = None;
+        }
+        if let Some(channel) = &link.channel {
+            return Ok(Connection { channel: channel.clone(), generation: link.generation });
+        }
+        if let Some((when, status)) = &link.failed
+            && when.elapsed() < SHARED_FAILURE_AGE_MAX
+        {
+            return Err(status.clone());
+        }
+        let (connecting, address) = (connector.connect(&self.address), self.address.clone());
+        let attempt = async move {
+            let connected = match rt::timeout(connect_timeout, connecting).await {
+                Ok(connected) => {
+                    connected.map_err(|status| not_connected(format_args!("{address}: {}", reason(&status))))
+                }
+                Err(_) => Err(not_connected(format_args!("connect timeout: {address}, {connect_timeout:?}"))),
+            };
+            link.record_attempt(connected)
+        };
+        rt::spawn_and_wait(attempt).await.unwrap_or_else(|| Err(not_connected("client stopping")))
+    }
+
+    /// Makes the next caller open a new connection, unless `broken` was replaced already.
+    pub(crate) fn disconnect(&self, broken: &Connection) {
+        self.broken_generation.fetch_max(broken.generation, Ordering::AcqRel);
+    }
+
+    /// Opens the circuit breaker.
+    pub(crate) fn record_failure(&self, status: &Status) {
+        let mut health = self.health.lock();
+        health.breaker.record_failure(rt::Instant::now());
+        status.message().clone_into(&mut health.last_failure);
+    }
+
+    /// Records that another endpoint answered a read first, although it got the read later.
+    pub(crate) fn record_lost_hedge(&self) {
+        let mut health = self.health.lock();
+        health.lost_hedges = health.lost_hedges.saturating_add(1);
+        if health.lost_hedges >= LOST_HEDGES_MAX {
+            health.slow_until = Some(rt::Instant::now() + SLOW_ENDPOINT_SKIP_TIME);
+        }
+    }
+
+    /// Marks the endpoint as slow. True for the first caller only, so that concurrent callers count as one report.
+    pub(crate) fn mark_slow(&self) -> bool {
+        let mut health = self.health.lock();
+        let now = rt::Instant::now();
+        let is_first = health.slow_until.is_none_or(|until| until <= now);
+        if is_first {
+            health.slow_until = Some(now + SLOW_ENDPOINT_SKIP_TIME);
+        }
+        is_first
+    }
+
+    /// Records an answer from `member`. A known ID stays: the endpoint may have passed the call to another member.
+    pub(crate) fn record_response(&self, member: Option<u64>) {
+        let mut health = self.health.lock();
+        health.slow_until = None;
+        health.lost_hedges = 0;
+        health.member_id = health.member_id.or(member);
+    }
+
+    /// Records a member ID from `Status`. This does not clear the suspicion: a leader that is cut off from its peers,
+    /// or whose disk hangs, answers `Status` too.
+    pub(crate) fn record_member_id(&self, member: u64) {
+        self.health.lock().member_id = Some(member);
+    }
+
+    pub(crate) fn record_zone(&self, zone: String) {
+        self.health.lock().zone = Some(zone);
+    }
+
+    pub(crate) fn is_in_zone(&self, zone: &str) -> bool {
+        self.health.lock().zone.as_deref() == Some(zone)
+    }
+
+    pub(crate) fn breaker_state(&self) -> BreakerState {
+        self.health.lock().breaker.state(rt::Instant::now())
+    }
+
+    fn member_id(&self) -> Option<u64> {
+        self.health.lock().member_id
+    }
+
+    /// Until when the endpoint is skipped, if it is.
+    fn skipped_until(&self, now: rt::Instant) -> Option<rt::Instant> {
+        let health = self.health.lock();
+        health.breaker.blocked_until(now).max(health.slow_until).filter(|until| *until > now)
+    }
+
+    /// Whether the endpoint is neither slow nor suspected by its breaker.
+    fn is_healthy(&self, now: rt::Instant) -> bool {
+        self.skipped_until(now).is_none() && self.breaker_state() == BreakerState::Closed
+    }
+}
+
+pub(crate) struct Endpoints {
+    state: Mutex<State>,
+    /// Notified when a circuit breaker closes.
+    pub(crate) recovered: Notify,
+}
+
+/// No endpoint works, and it is too soon for another probe.
+pub(crate) struct AllOpen {
+    pub(crate) next_probe_at: rt::Instant,
+    pub(crate) last_failure: String,
+}
+
+struct State {
+    endpoints: Vec<Arc<Endpoint>>,
+    /// Index of the endpoint in use.
+    current: usize,
+    /// Member ID of the leader, if known.
+    leader: Option<u64>,
+    /// Highest term seen in an answer.
+    term: u64,
+    next_early_probe_at: rt::Instant,
+}
+
+impl State {
+    /// The indexes of all endpoints, beginning with the one in use.
+    fn ring(&self) -> impl Iterator<Item = usize> + use<> {
+        let (current, count) = (self.current, self.endpoints.len());
+        (0..count).map(move |step| (current + step) % count)
+    }
+
+    fn choose(&mut self, target: &Target, now: rt::Instant) -> Arc<Endpoint> {
+        let mut usable = self.ring().map(|index| &self.endpoints[index]).filter(|it| it.skipped_until(now).is_none());
+        let preferred = match target {
+            Target::At(address) => {
+                let known = self.endpoints.iter().find(|slot| url_of(&slot.address) == url_of(address));
+                return known.map_or_else(|| Endpoint::new(address.clone()), Arc::clone);
+            }
+            Target::Leader => self.leader.and_then(|leader| usable.find(|slot| slot.member_id() == Some(leader))),
+            Target::Zone(zone) => usable.find(|slot| slot.is_in_zone(zone)),
+            Target::Any => None,
+        };
+        if let Some(slot) = preferred {
+            return Arc::clone(slot);
+        }
+        // `None` is the minimum, and the first of equal endpoints wins.
+        let chosen = self.ring().min_by_key(|&index| self.endpoints[index].skipped_until(now));
+        self.current = chosen.unwrap_or(self.current);
+        Arc::clone(&self.endpoints[self.current])
+    }
+}
+
+/// What changed with an answer's header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TermChange {
+    Unchanged,
+    /// A new term: there was an election.
+    NewTerm,
+}
+
+impl Endpoints {
+    pub(crate) fn new(addresses: Vec<String>) -> Result<Self, Error> {
+        let addresses = distinct(addresses);
+        if addresses.is_empty() {
+            return Err(Error::InvalidArgument("no endpoint; give at least one, such as 127.0.0.1:2379".into()));
+        }
+        let slots: Vec<_> = addresses.into_iter().map(Endpoint::new).collect();
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
+        let sticky = (rt::random_fraction() * slots.len() as f64) as usize % slots.len();
+        let next_early_probe_at = rt::Instant::now();
+        let state = State { endpoints: slots, current: sticky, leader: None, term: 0, next_early_probe_at };
+        Ok(Self { state: Mutex::new(state), recovered: Notify::new() })
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Endpoint>> {
+        self.state.lock().endpoints.clone()
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.state.lock().endpoints.iter().map(|slot| slot.address.clone()).collect()
+    }
+
+    /// Whether there is another endpoint to try.
+    pub(crate) fn has_several(&self) -> bool {
+        self.state.lock().endpoints.len() > 1
+    }
+
+    /// The best endpoint for `target`, even if its breaker is open.
+    pub(crate) fn pick(&self, target: &Target) -> Arc<Endpoint> {
+        let now = rt::Instant::now();
+        let mut state = self.state.lock();
+        let slot = state.choose(target, now);
+        slot.health.lock().breaker.try_admit(now);
+        slot
+    }
+
+    /// Like [`pick`](Self::pick), but an open breaker lets only early probes through.
+    pub(crate) fn admit(&self, target: &Target) -> Result<Arc<Endpoint>, AllOpen> {
+        let now = rt::Instant::now();
+        let mut state = self.state.lock();
+        let slot = state.choose(target, now);
+        let mut health = slot.health.lock();
+        if !health.breaker.try_admit(now) {
+            if now < state.next_early_probe_at {
+                let last_failure = health.last_failure.clone();
+                return Err(AllOpen { next_probe_at: state.next_early_probe_at, last_failure });
+            }
+            state.next_early_probe_at = now + EARLY_PROBE_INTERVAL;
+            health.breaker.begin_early_probe(now);
+        }
+        drop(health);
+        Ok(slot)
+    }
+
+    /// The next healthy endpoint after `slot`.
+    pub(crate) fn pick_other(&self, slot: &Arc<Endpoint>) -> Option<Arc<Endpoint>> {
+        let now = rt::Instant::now();
+        let state = self.state.lock();
+        let index = state.endpoints.iter().position(|other| Arc::ptr_eq(other, slot))?;
+        let mut others = state.endpoints[index + 1..].iter().chain(&state.endpoints[..index]);
+        others.find(|other| other.is_healthy(now)).cloned()
+    }
+
+    /// All addresses: those of healthy endpoints first, and among equals those in `zone`.
+    pub(crate) fn addresses_by_preference(&self, zone: Option<&str>) -> Vec<String> {
+        let now = rt::Instant::now();
+        let state = self.state.lock();
+        let mut slots: Vec<_> = state.ring().map(|index| &state.endpoints[index]).collect();
+        slots.sort_by_cached_key(|slot| (!slot.is_healthy(now), !zone.is_some_and(|zone| slot.is_in_zone(zone))));
+        slots.into_iter().map(|slot| slot.address.clone()).collect()
+    }
+
+    /// Records that `slot` works, and wakes the requests that wait for an endpoint.
+    pub(crate) fn close_breaker(&self, slot: &Endpoint) {
+        let was_open = slot.health.lock().breaker.close();
+        if was_open {
+            self.recovered.notify_waiters();
+        }
+    }
+
+    pub(crate) fn update_term(&self, term: u64) -> TermChange {
+        let mut state = self.state.lock();
+        if term <= state.term {
+            return TermChange::Unchanged;
+        }
+        state.term = term;
+        TermChange::NewTerm
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.state.lock().term
+    }
+
+    pub(crate) fn knows_leader(&self) -> bool {
+        self.state.lock().leader.is_some()
+    }
+
+    pub(crate) fn set_leader(&self, leader: Option<u64>) {
+        self.state.lock().leader = leader;
+    }
+
+    pub(crate) fn leader_address(&self) -> Option<String> {
+        let state = self.state.lock();
+        let leader = state.leader?;
+        state.endpoints.iter().find(|slot| slot.member_id() == Some(leader)).map(|slot| slot.address.clone())
+    }
+
+    /// Replaces the endpoints. Connections to those that stay are kept.
+    pub(crate) fn replace(&self, addresses: Vec<String>) {
+        let addresses = distinct(addresses);
+        if addresses.is_empty() {
+            return;
+        }
+        let mut state = self.state.lock();
+        let in_use = url_of(&state.endpoints[state.current].address);
+        let mut old: BTreeMap<String, Arc<Endpoint>> =
+            state.endpoints.drain(..).map(|slot| (url_of(&slot.address), slot)).collect();
+        state.endpoints = addresses
+            .into_iter()
+            .map(|address| old.remove(&url_of(&address)).unwrap_or_else(|| Endpoint::new(address)))
+            .collect();
+        state.current = state.endpoints.iter().position(|slot| url_of(&slot.address) == in_use).unwrap_or(0);
+    }
+}
+
+/// Trimmed, without empty entries and duplicates, in the order given.
+fn distinct(addresses: Vec<String>) -> Vec<String> {
+    let mut kept: Vec<String> = Vec::new();
+    for address in addresses {
+        let address = address.trim().trim_end_matches('/').to_owned();
+        if !address.is_empty() && !kept.iter().any(|other| url_of(other) == url_of(&address)) {
+            kept.push(address);
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoints(addresses: &[&str]) -> Endpoints {
+        Endpoints::new(addresses.iter().map(|&address| address.to_owned()).collect()).expect("not empty")
+    }
+
+    #[tokio::test]
+    async fn endpoint_is_kept_until_it_fails() {
+        let endpoints = endpoints(&["a", "b", "c"]);
+        let first = endpoints.pick(&Target::Any);
+        assert_eq!(endpoints.pick(&Target::Any).address, first.address);
+        first.record_failure(&not_connected("refused"));
+        let second = endpoints.pick(&Target::Any);
+        assert_ne!(second.address, first.address);
+        endpoints.close_breaker(&first);
+        assert_eq!(endpoints.pick(&Target::Any).address, second.address, "no running back");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn early_probes_take_turns_when_all_breakers_are_open() {
+        let endpoints = endpoints(&["a", "b"]);
+        let tired = endpoints.pick(&Target::Any);
+        tired.record_failure(&not_connected("refused"));
+        rt::sleep(Duration::from_millis(10)).await;
+        let other = endpoints.pick(&Target::Any);
+        other.record_failure(&not_connected("refused"));
+        let admitted = || endpoints.admit(&Target::Any).ok().map(|slot| slot.address.clone());
+        assert_eq!(admitted().as_ref(), Some(&tired.address));
+        assert_eq!(admitted(), None);
+        rt::sleep(EARLY_PROBE_INTERVAL).await;
+        assert_eq!(admitted().as_ref(), Some(&other.address));
+    }
+
+    #[tokio::test]
+    async fn writes_prefer_healthy_leader() {
+        let endpoints = endpoints(&["a", "b", "c"]);
+        let sticky = endpoints.pick(&Target::Any).address.clone();
+        let leader = endpoints.all().into_iter().find(|slot| slot.address != sticky).expect("three");
+        leader.record_response(Some(7));
+        assert_eq!(endpoints.pick(&Target::Leader).address, sticky, "no member reported that 7 leads");
+        endpoints.set_leader(Some(7));
+        assert_eq!(endpoints.pick(&Target::Leader).address, leader.address);
+        assert_eq!(endpoints.pick(&Target::Any).address, sticky);
+        leader.record_failure(&not_connected("refused"));
+        assert_eq!(endpoints.pick(&Target::Leader).address, sticky);
+    }
+
+    #[tokio::test]
+    async fn replacing_endpoints_keeps_state_of_unchanged_ones() {
+        let endpoints = endpoints(&["a", "http://b", " a/ ", ""]);
+        assert_eq!(endpoints.addresses(), ["a", "http://b"]);
+        endpoints.all()[1].record_response(Some(2));
+        endpoints.set_leader(Some(2));
+        endpoints.replace(vec!["http://c".into(), "http://b".into()]);
+        assert_eq!(endpoints.leader_address().as_deref(), Some("http://b"));
+        endpoints.replace(vec![]);
+        assert_eq!(endpoints.addresses().len(), 2, "an empty list of members is nonsense, not an instruction");
+    }
+
+    #[test]
+    fn new_term_is_reported_once() {
+        let endpoints = endpoints(&["a"]);
+        assert_eq!(endpoints.update_term(3), TermChange::NewTerm);
+        assert_eq!(endpoints.update_term(3), TermChange::Unchanged);
+        assert_eq!(endpoints.update_term(2), TermChange::Unchanged);
+    }
+}

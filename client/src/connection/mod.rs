@@ -1,0 +1,23 @@
+//! Connections to members: how one is made, and which member gets the next attempt.
+//!
+//! ```text
+//! endpoints      selects the endpoint of an attempt, and remembers the leader
+//! breaker        skips an endpoint for a while after it has failed
+//! discovery      finds the zone of each endpoint, and whether the cluster accepts idempotency keys
+//! leader_search  why no leader was found, for the error of a request that times out
+//! connect        turns an address into a channel; a simulator replaces the transport here
+//! dial           the socket below a channel
+//! tls, trust     the settings of TLS, and the verification of server certificates
+//! ```
+//!
+//! Connections are made when first needed, and count as established only once the server has answered. A failure to
+//! connect is marked as such, so `call` knows that the request was not sent and may be repeated.
+
+pub(crate) mod breaker;
+pub(crate) mod connect;
+mod dial;
+pub(crate) mod discovery;
+pub(crate) mod endpoints;
+pub(crate) mod leader_search;
+pub(crate) mod tls;
+mod trust;

@@ -1,0 +1,105 @@
+//! Locks: one holder per name, and a fencing token that grows with each holder.
+
+use std::time::Duration;
+
+use crate::coordination::lock_queue::{self, QueuedKey, SessionOwner};
+use crate::{Client, Error, Guard, GuardedClient, Session};
+use holdfast_proto::etcdserverpb::ResponseHeader;
+
+/// A held lock. Dropping it releases it in the background; [`unlock`](Lock::unlock) waits until that is done.
+///
+/// The lock is exclusive unless this process is paused for longer than the session lasts. Such a pause cannot be
+/// prevented or noticed in time. So write through [`guarded`](Lock::guarded), or pass [`token`](Lock::token) to the
+/// resource that the lock protects; see docs/start/locks.md.
+#[derive(Debug)]
+#[must_use = "the lock is given up when this is dropped"]
+pub struct Lock {
+    queued_key: QueuedKey,
+    header: ResponseHeader,
+}
+
+impl Client {
+    /// Waits for the lock `name`, in a session of its own that ends with the lock.
+    ///
+    /// # Errors
+    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future, for example by a timeout, leaves
+    /// the queue.
+    pub async fn lock(&self, name: impl Into<Vec<u8>>, ttl_s: i64) -> Result<Lock, Error> {
+        acquire(self.session(ttl_s).await?, name.into(), SessionOwner::Session).await
+    }
+}
+
+impl Session {
+    /// Waits for the lock `name`. Returns at once if this session already holds it. It is then released with the last
+    /// [`Lock`].
+    ///
+    /// # Errors
+    /// [`Error::LeaseGone`] if the session is lost while waiting. Dropping the future leaves the queue.
+    pub async fn lock(&self, name: impl Into<Vec<u8>>) -> Result<Lock, Error> {
+        acquire(self.clone(), name.into(), SessionOwner::Key).await
+    }
+}
+
+async fn acquire(session: Session, name: Vec<u8>, session_owner: SessionOwner) -> Result<Lock, Error> {
+    let entered = lock_queue::enqueue(session, name, Vec::new(), session_owner).await?;
+    let header = entered.queued_key.wait_until_first().await?;
+    Ok(Lock { queued_key: entered.queued_key, header })
+}
+
+impl Lock {
+    /// The key that exists as long as the lock is held.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        &self.queued_key.key
+    }
+
+    /// The fencing token: greater than that of every earlier holder.
+    #[must_use]
+    pub fn token(&self) -> i64 {
+        self.queued_key.created
+    }
+
+    /// The response header of the read that showed this client as the holder.
+    #[must_use]
+    pub fn header(&self) -> &ResponseHeader {
+        &self.header
+    }
+
+    /// The session whose lease holds the lock.
+    #[must_use]
+    pub fn session(&self) -> &Session {
+        &self.queued_key.session
+    }
+
+    /// How long the lock is certainly held. Zero means that it may be lost.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.queued_key.session.remaining()
+    }
+
+    /// Waits until the session, and with it the lock, is lost, and returns the reason.
+    pub async fn lost(&self) -> Error {
+        self.queued_key.session.lost().await
+    }
+
+    /// A guard that holds as long as this lock.
+    #[must_use]
+    pub fn guard(&self) -> Guard {
+        Guard::key(self.key(), self.token())
+    }
+
+    /// A client whose writes are rejected once the lock is lost.
+    #[must_use]
+    pub fn guarded(&self) -> GuardedClient {
+        self.queued_key.session.guarded(self.guard())
+    }
+
+    /// Releases the lock.
+    ///
+    /// # Errors
+    /// If the release was rejected, or no server answered while the session was certain. The client then repeats it in
+    /// the background until the session ends. A lock with a session of its own ends with its TTL instead.
+    pub async fn unlock(self) -> Result<(), Error> {
+        self.queued_key.leave().await
+    }
+}

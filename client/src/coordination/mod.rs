@@ -1,0 +1,20 @@
+//! Coordination between processes: leases, and the sessions, locks and elections built on them.
+//!
+//! ```text
+//! lock, election  one holder for each name; `fencing` has the writes that only the holder can make
+//! lock_queue      the queue of keys behind both; `retry_queue` repeats the removal of a key
+//! session         a lease that is kept alive, with the keys attached to it
+//! lease           grant, revoke, keep alive
+//! ```
+//!
+//! Every queue key is attached to a lease, so a process that dies releases what it holds. The keys are those of etcd's
+//! recipes, so other clients can share a lock. A paused holder may not notice that it has lost a lock: only the cluster
+//! knows, and it checks every guarded write.
+
+pub(crate) mod election;
+pub(crate) mod fencing;
+pub(crate) mod lease;
+pub(crate) mod lock;
+mod lock_queue;
+mod retry_queue;
+pub(crate) mod session;

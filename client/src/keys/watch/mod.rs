@@ -1,0 +1,366 @@
+//! Watches: a stream of changes, without gaps or duplicates, across any number of reconnections.
+//!
+//! ```text
+//! Watch (Stream) -- Driver -- Session          one gRPC stream to one endpoint; many over the life of a watch
+//!                     `------ WatchPosition    what was delivered, and so where the next session must begin
+//! ```
+//!
+//! A watch resumes at the first revision it has not delivered. That is exact, because revisions are delivered whole:
+//! fragments of a revision are buffered until the last one arrives. There is no background task: an unread watch only
+//! falls behind on the server.
+
+mod position;
+
+use std::collections::VecDeque;
+use std::future::IntoFuture;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, Stream, StreamExt};
+use holdfast_proto::etcdserverpb::watch_client::WatchClient;
+use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
+use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
+use holdfast_proto::etcdserverpb::{
+    ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use holdfast_proto::mvccpb::Event;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use crate::client_core::ClientCore;
+use crate::connection::endpoints::{Connection, Endpoint, Target};
+use crate::keys::kv::bytes;
+use crate::keys::range::range_setters;
+use crate::retry::{self, Backoff, FailureKind, RequestKind};
+use crate::{Client, Error, Priority, rt};
+use position::{Step, WatchPosition};
+
+/// Longest backoff between two attempts to resume.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Queue length for outgoing requests of one watch: its creation and progress requests.
+const REQUESTS_MAX: usize = 16;
+/// An item of a watch.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Update {
+    /// Events of one or more whole revisions, in order. `header.revision` is the server's at the time of sending, which
+    /// may be later than that of the last event.
+    Events {
+        /// The header of the response.
+        header: ResponseHeader,
+        /// The changes.
+        events: Vec<Event>,
+    },
+    /// All events up to `header.revision` have been delivered.
+    Progress {
+        /// The header of the response.
+        header: ResponseHeader,
+    },
+}
+
+/// Options of a watch. Awaiting it returns once a server has created the watch.
+#[derive(Clone, Debug)]
+#[must_use = "a watch does not begin until it is awaited"]
+pub struct WatchBuilder {
+    request: WatchCreateRequest,
+    client: Client,
+}
+
+impl WatchBuilder {
+    range_setters!();
+
+    /// The first revision to deliver, in the past or in the future. Default: from now on.
+    pub fn start_revision(mut self, revision: i64) -> Self {
+        self.request.start_revision = revision;
+        self
+    }
+
+    /// Adds the previous key-value pair to each event, unless it is compacted.
+    pub fn prev_kv(mut self) -> Self {
+        self.request.prev_kv = true;
+        self
+    }
+
+    /// Sends [`Update::Progress`] periodically while there are no events.
+    pub fn progress_notify(mut self) -> Self {
+        self.request.progress_notify = true;
+        self
+    }
+
+    /// Omits puts.
+    pub fn without_puts(mut self) -> Self {
+        self.request.filters.push(FilterType::Noput.into());
+        self
+    }
+
+    /// Omits deletions.
+    pub fn without_deletes(mut self) -> Self {
+        self.request.filters.push(FilterType::Nodelete.into());
+        self
+    }
+}
+
+impl IntoFuture for WatchBuilder {
+    type Output = Result<Watch, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let progress_requests = Arc::new(Mutex::new(None));
+            let mut driver = Driver::new(&self.client, self.request, Arc::clone(&progress_requests));
+            driver.begin(self.client.request_deadline()).await?;
+            let next_revision = driver.position.next_revision().unwrap_or_default();
+            let updates = futures::stream::unfold(driver, |mut driver| async move {
+                let item = driver.next().await?;
+                Some((item, driver))
+            });
+            Ok(Watch { updates: updates.boxed(), progress_requests, start_revision: next_revision })
+        })
+    }
+}
+
+/// A stream of updates. It resumes on other endpoints as needed, until it is dropped or a server rejects it for good:
+/// then the last item is the error. [`Error::Compacted`] contains the oldest revision available.
+#[must_use = "a watch is a stream: read it"]
+pub struct Watch {
+    updates: BoxStream<'static, Result<Update, Error>>,
+    progress_requests: ProgressRequests,
+    start_revision: i64,
+}
+
+/// Sender for progress requests to the present session, if there is one.
+type ProgressRequests = Arc<Mutex<Option<mpsc::Sender<WatchRequest>>>>;
+
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").field("start_revision", &self.start_revision).finish_non_exhaustive()
+    }
+}
+
+impl Watch {
+    /// The first revision this watch delivers: the requested one, or the one after the server's at its creation.
+    #[must_use]
+    pub fn start_revision(&self) -> i64 {
+        self.start_revision
+    }
+
+    /// Requests a progress report, which arrives as [`Update::Progress`] among the updates. A request made while the
+    /// connection is down is lost: repeat it.
+    pub fn request_progress(&self) {
+        let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
+        if let Some(progress_requests) = self.progress_requests.lock().as_ref() {
+            // A full queue already contains progress requests.
+            let _ = progress_requests.try_send(request);
+        }
+    }
+}
+
+impl Stream for Watch {
+    type Item = Result<Update, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.updates.poll_next_unpin(cx)
+    }
+}
+
+impl Client {
+    /// Watches `key`, or a range that begins there.
+    pub fn watch(&self, key: impl Into<Vec<u8>>) -> WatchBuilder {
+        // Allows the server to split a revision that is too large for one message; the position joins the fragments.
+        let request = WatchCreateRequest { key: bytes(key), fragment: true, ..Default::default() };
+        WatchBuilder { request, client: self.clone() }
+    }
+}
+
+struct Session {
+    slot: Arc<Endpoint>,
+    connection: Connection,
+    responses: Streaming<WatchResponse>,
+    created: bool,
+}
+
+struct Driver {
+    core: Arc<ClientCore>,
+    priority: Option<Priority>,
+    request: WatchCreateRequest,
+    position: WatchPosition,
+    session: Option<Session>,
+    progress_requests: ProgressRequests,
+    ready: VecDeque<Update>,
+    /// A new token was requested since the watch was last created.
+    has_new_token: bool,
+    /// Why the watch ended; delivered after all of `ready`.
+    end: Option<Error>,
+    ended: bool,
+    backoff: Backoff,
+}
+
+impl Driver {
+    fn new(client: &Client, request: WatchCreateRequest, progress_requests: ProgressRequests) -> Self {
+        let position = WatchPosition::new(request.start_revision);
+        Self {
+            core: Arc::clone(&client.core),
+            priority: client.settings.priority,
+            request,
+            position,
+            session: None,
+            progress_requests,
+            ready: VecDeque::new(),
+            has_new_token: false,
+            end: None,
+            ended: false,
+            backoff: Backoff::new(BACKOFF_MAX),
+        }
+    }
+
+    /// Returns once a server has created or rejected the watch, or `deadline` has passed.
+    async fn begin(&mut self, deadline: rt::Instant) -> Result<(), Error> {
+        let mut last = Status::new(Code::DeadlineExceeded, "no endpoint answered in time");
+        let created = rt::timeout_at(deadline, async {
+            while !self.session.as_ref().is_some_and(|session| session.created) && self.end.is_none() {
+                if let Err(status) = self.advance().await {
+                    last = status;
+                }
+            }
+        })
+        .await;
+        if created.is_err() {
+            return Err(retry::into_error(RequestKind::Read, &last));
+        }
+        match self.end.take() {
+            // Delivered as an item of the stream, like a later compaction.
+            Some(compacted @ Error::Compacted { .. }) => self.end = Some(compacted),
+            Some(error) => return Err(error),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Option<Result<Update, Error>> {
+        loop {
+            if let Some(update) = self.ready.pop_front() {
+                return Some(Ok(update));
+            }
+            if let Some(error) = self.end.take() {
+                self.ended = true;
+                return Some(Err(error));
+            }
+            if self.ended {
+                return None;
+            }
+            if let Err(status) = self.advance().await {
+                tracing::debug!(%status, "watch interrupted, reconnecting");
+            }
+        }
+    }
+
+    /// One step: opens a session if there is none, else reads one response. Errors are already handled and are returned
+    /// only for the message.
+    async fn advance(&mut self) -> Result<(), Status> {
+        let Some(session) = &mut self.session else {
+            let opened = self.open().await;
+            return match opened {
+                Ok(session) => {
+                    self.session = Some(session);
+                    Ok(())
+                }
+                Err(status) => Err(self.handle_failure(status).await),
+            };
+        };
+        // Creating a watch needs no quorum: a server that is slow at it is unhealthy.
+        let received = if session.created {
+            session.responses.message().await
+        } else {
+            let timeout = self.core.options.read_attempt_timeout;
+            match rt::timeout(timeout, session.responses.message()).await {
+                Ok(received) => received,
+                Err(_) => Err(Status::new(Code::DeadlineExceeded, "watch creation timeout")),
+            }
+        };
+        let response = match received {
+            Ok(Some(response)) => response,
+            Ok(None) => return Err(self.handle_failure(Status::unavailable("stream closed by server")).await),
+            Err(status) => return Err(self.handle_failure(status).await),
+        };
+        self.core.update_topology(&session.slot, response.header.as_ref());
+        match self.position.handle_response(response) {
+            Step::Created => {
+                session.created = true;
+                self.has_new_token = false;
+                self.backoff.reset();
+            }
+            Step::Deliver(update) => self.ready.push_back(update),
+            Step::Wait => {}
+            Step::Reopen(reason) => return Err(self.handle_failure(Status::unavailable(reason)).await),
+            Step::End(Error::WatchCanceled { reason }) if !self.has_new_token && self.core.is_token_error(&reason) => {
+                self.has_new_token = true;
+                return Err(self.handle_failure(Status::unavailable(reason)).await);
+            }
+            Step::End(error) => {
+                self.drop_session();
+                self.end = Some(error);
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(&self) -> Result<Session, Status> {
+        let timeout = self.core.options.read_attempt_timeout;
+        let slot = self.core.endpoints.pick(&Target::Any);
+        let connection = self.core.quick_connection(&slot, rt::Instant::now() + timeout).await?;
+        let mut create = self.request.clone();
+        create.start_revision = self.position.next_revision().unwrap_or_default();
+        let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
+        let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        // The new channel has space. The first request must be queued before the stream is opened, because servers
+        // answer the call only once it has a request.
+        let _ = sender.try_send(first);
+        let mut request = tonic::Request::new(ReceiverStream::new(receiver));
+        // Otherwise the watch would stay silent during a partition.
+        request
+            .metadata_mut()
+            .insert(holdfast_proto::metadata::REQUIRE_LEADER, tonic::metadata::MetadataValue::from_static("true"));
+        if let Some(priority) = self.priority {
+            priority.insert_into(request.metadata_mut());
+        }
+        let mut stub = WatchClient::new(connection.channel.clone())
+            .max_decoding_message_size(self.core.options.response_bytes_max);
+        let opened = match rt::timeout(timeout, stub.watch(request)).await {
+            Ok(opened) => opened,
+            Err(_) => Err(Status::new(Code::DeadlineExceeded, format!("stream open timeout: {}", slot.address))),
+        };
+        match opened {
+            Ok(response) => {
+                *self.progress_requests.lock() = Some(sender);
+                Ok(Session { slot, connection, responses: response.into_inner(), created: false })
+            }
+            Err(status) => {
+                self.core.record_failure(&slot, &connection, &status);
+                Err(status)
+            }
+        }
+    }
+
+    /// Ends the session and decides whether the watch resumes; if so, waits for the backoff.
+    async fn handle_failure(&mut self, status: Status) -> Status {
+        if let Some(session) = self.drop_session() {
+            self.core.record_failure(&session.slot, &session.connection, &status);
+        }
+        if retry::classify(&status) == FailureKind::Rejected {
+            self.end = Some(retry::into_error(RequestKind::Read, &status));
+        } else {
+            rt::sleep(self.backoff.step().max(retry::retry_after(&status))).await;
+        }
+        status
+    }
+
+    fn drop_session(&mut self) -> Option<Session> {
+        self.position.discard_incomplete();
+        *self.progress_requests.lock() = None;
+        self.session.take()
+    }
+}
