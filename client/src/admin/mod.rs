@@ -2,16 +2,15 @@
 //!
 //! | purpose | modules |
 //! |---|---|
-//! | observe a cluster | `diagnosis`, `topology`, `operations`, `audit` |
+//! | observe a cluster | `diagnosis`, `topology`, `operations`, `scrub` |
 //! | change members or settings | `cluster`, `maintenance`, `upgrade`, `policy` |
-//! | save and restore data | `backup`, `snapshot`, `restore` |
+//! | save and restore data | `archive`, `snapshot`, `restore` |
 //!
 //! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
 //! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
 //! `crate::auth`, with the login.
 
-pub(crate) mod audit;
-mod backup;
+mod archive;
 pub(crate) mod cluster;
 pub(crate) mod diagnosis;
 mod long_operation;
@@ -19,6 +18,7 @@ mod maintenance;
 mod operations;
 pub(crate) mod policy;
 pub(crate) mod restore;
+pub(crate) mod scrub;
 pub(crate) mod snapshot;
 mod topology;
 mod upgrade;

@@ -141,7 +141,8 @@ where
     async fn repeat(&mut self, overdue: &Overdue<F>) -> Result<Reply<R>, Status> {
         loop {
             // An earlier failure explains more than the deadline or a limit of the client.
-            let (permit, slot) = self.admit().await.map_err(|status| self.last_failure.take().unwrap_or(status))?;
+            let (permit, slot) =
+                self.acquire_endpoint().await.map_err(|status| self.last_failure.take().unwrap_or(status))?;
             let failure = match self.attempt(&slot, overdue).await {
                 Ok(reply) => return Ok(reply),
                 Err(status) if is_connect_deadline_exceeded(&status) => {
@@ -161,7 +162,7 @@ where
     }
 
     /// Waits for a permit of the request's priority, and for an endpoint.
-    async fn admit(&self) -> Result<(SemaphorePermit<'a>, Arc<Endpoint>), Status> {
+    async fn acquire_endpoint(&self) -> Result<(SemaphorePermit<'a>, Arc<Endpoint>), Status> {
         let (core, latest_start) = (self.core, self.latest_start());
         loop {
             let permit = core.in_flight.acquire(self.priority(), latest_start).await?;
@@ -173,7 +174,7 @@ where
                 return Ok((permit, core.endpoints.pick(&self.route.target)));
             }
             let recovered = core.endpoints.recovered.notified();
-            let all_open = match core.endpoints.admit(&self.route.target) {
+            let all_open = match core.endpoints.acquire(&self.route.target) {
                 Ok(slot) => return Ok((permit, slot)),
                 Err(all_open) => all_open,
             };

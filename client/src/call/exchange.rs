@@ -41,7 +41,7 @@ where
         overdue: &Overdue<F>,
     ) -> Result<Reply<R>, Status> {
         let (left, wait) = (rt::time_until(self.deadline), self.attempt_wait());
-        // The process may have been paused since the attempt was admitted.
+        // The process may have been paused since the attempt got its endpoint.
         if wait.is_zero() {
             return Err(crate::connection::connect::connect_deadline_exceeded(&slot.address));
         }

@@ -1,7 +1,7 @@
 //! The path of a request.
 //!
 //! ```text
-//!   +-> slot of its priority -> endpoint that its breaker admits -> connect -> key -> send (and hedge) -> response
+//!   +-> slot of its priority -> endpoint that its breaker allows -> connect -> key -> send (and hedge) -> response
 //!   |                                                                                   |
 //!   +------- token of the retry budget <- backoff <- may it be repeated? <- failure ----+
 //! ```

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             failure            the open time has passed
-//!   Closed ------------> Open -----------------------------> HalfOpen: one request, the probe, is admitted
+//!   Closed ------------> Open -----------------------------> HalfOpen: one request, the probe, is allowed
 //!      ^                   ^--- failure: twice the time ------- |
 //!      +------------------------ any response ------------------+
 //! ```
@@ -15,7 +15,7 @@ use crate::rt::Instant;
 
 const OPEN_TIME_MIN: Duration = Duration::from_millis(200);
 const OPEN_TIME_MAX: Duration = Duration::from_secs(5);
-/// After this time without a result, another probe is admitted: the caller of the first may have canceled it.
+/// After this time without a result, another probe is allowed: the caller of the first may have canceled it.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of an endpoint's circuit breaker.
@@ -52,7 +52,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// Until when no request is admitted, if that is so now.
+    /// Until when no request is allowed, if that is so now.
     pub(crate) fn blocked_until(&self, now: Instant) -> Option<Instant> {
         match self {
             Self::Closed => None,
@@ -61,7 +61,7 @@ impl CircuitBreaker {
     }
 
     /// Whether a request may pass. Unless the breaker is closed, that request is the probe.
-    pub(crate) fn try_admit(&mut self, now: Instant) -> bool {
+    pub(crate) fn try_acquire(&mut self, now: Instant) -> bool {
         if self.blocked_until(now).is_some() {
             return false;
         }
@@ -104,16 +104,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_open_breaker_admits_one_probe() {
+    fn half_open_breaker_allows_one_probe() {
         let (mut breaker, now) = (CircuitBreaker::default(), Instant::now());
-        assert!(breaker.try_admit(now) && breaker.try_admit(now));
+        assert!(breaker.try_acquire(now) && breaker.try_acquire(now));
         (0..50).for_each(|_| breaker.record_failure(now));
-        assert_eq!((breaker.state(now), breaker.try_admit(now)), (BreakerState::Open, false));
+        assert_eq!((breaker.state(now), breaker.try_acquire(now)), (BreakerState::Open, false));
 
         let due = now + OPEN_TIME_MIN;
         assert_eq!(breaker.state(due), BreakerState::HalfOpen);
-        assert!(breaker.try_admit(due) && !breaker.try_admit(due));
-        assert!(breaker.try_admit(due + PROBE_TIMEOUT), "the first probe was canceled");
+        assert!(breaker.try_acquire(due) && !breaker.try_acquire(due));
+        assert!(breaker.try_acquire(due + PROBE_TIMEOUT), "the first probe was canceled");
         assert!(breaker.close() && !breaker.close());
         assert_eq!(breaker.state(due), BreakerState::Closed);
     }
@@ -128,7 +128,7 @@ mod tests {
             let until = breaker.blocked_until(now).expect("open");
             assert_eq!(until - now, Duration::from_millis(expected_ms));
             now = until;
-            assert!(breaker.try_admit(now));
+            assert!(breaker.try_acquire(now));
         }
     }
 }

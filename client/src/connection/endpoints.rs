@@ -9,7 +9,7 @@
 //! ```
 //!
 //! An endpoint is skipped while its circuit breaker is open, or while it is slow. If all are skipped, the one that is
-//! due first is used. If its breaker is open, [`Endpoints::admit`] lets one request through at a time as an early
+//! due first is used. If its breaker is open, [`Endpoints::acquire`] lets one request through at a time as an early
 //! probe: the client notices the end of an outage soon, and its callers do not all retry meanwhile.
 //!
 //! The leader is learned from `Status` answers, which also map endpoints to members. Every answer's term is compared
@@ -306,17 +306,17 @@ impl Endpoints {
         let now = rt::Instant::now();
         let mut state = self.state.lock();
         let slot = state.choose(target, now);
-        slot.health.lock().breaker.try_admit(now);
+        slot.health.lock().breaker.try_acquire(now);
         slot
     }
 
     /// Like [`pick`](Self::pick), but an open breaker lets only early probes through.
-    pub(crate) fn admit(&self, target: &Target) -> Result<Arc<Endpoint>, AllOpen> {
+    pub(crate) fn acquire(&self, target: &Target) -> Result<Arc<Endpoint>, AllOpen> {
         let now = rt::Instant::now();
         let mut state = self.state.lock();
         let slot = state.choose(target, now);
         let mut health = slot.health.lock();
-        if !health.breaker.try_admit(now) {
+        if !health.breaker.try_acquire(now) {
             if now < state.next_early_probe_at {
                 let last_failure = health.last_failure.clone();
                 return Err(AllOpen { next_probe_at: state.next_early_probe_at, last_failure });
@@ -439,11 +439,11 @@ mod tests {
         rt::sleep(Duration::from_millis(10)).await;
         let other = endpoints.pick(&Target::Any);
         other.record_failure(&not_connected("refused"));
-        let admitted = || endpoints.admit(&Target::Any).ok().map(|slot| slot.address.clone());
-        assert_eq!(admitted().as_ref(), Some(&tired.address));
-        assert_eq!(admitted(), None);
+        let acquired = || endpoints.acquire(&Target::Any).ok().map(|slot| slot.address.clone());
+        assert_eq!(acquired().as_ref(), Some(&tired.address));
+        assert_eq!(acquired(), None);
         rt::sleep(EARLY_PROBE_INTERVAL).await;
-        assert_eq!(admitted().as_ref(), Some(&other.address));
+        assert_eq!(acquired().as_ref(), Some(&other.address));
     }
 
     #[tokio::test]

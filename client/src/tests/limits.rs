@@ -73,7 +73,7 @@ async fn retry_waits_as_long_as_the_server_requests_without_holding_a_permit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn breaker_opens_admits_one_probe_and_closes() {
+async fn breaker_opens_allows_one_probe_and_closes() {
     let cluster = Cluster::new();
     let client = cluster.client_with(Options { zone: Some("b".into()), hedge_reads: false, ..Options::default() });
     let read = || client.get("k").max_staleness(secs(1)).into_future();

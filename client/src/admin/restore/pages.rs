@@ -10,7 +10,7 @@ use holdfast_proto::v1::{ReadArchivedKeysRequest, RestoreTarget};
 use tonic::Code;
 
 use super::{PrefixRestore, RestoreEvent};
-use crate::admin::backup::Updates;
+use crate::admin::archive::Updates;
 use crate::admin::long_operation::interrupted;
 use crate::keys::range::make_prefix;
 use crate::{Client, Error};
@@ -154,7 +154,10 @@ impl Pages {
     ) -> Result<(), Error> {
         let (key, range_end) = (self.next_key.clone(), self.range_end.clone());
         let request = &ReadArchivedKeysRequest { target: Some(target), key, range_end, timeline: timeline.to_owned() };
-        let updates = self.client.start_backup(|mut stub| async move { stub.read_keys(request.clone()).await }).await?;
+        let updates = self
+            .client
+            .start_archive_operation(|mut stub| async move { stub.read_keys(request.clone()).await })
+            .await?;
         self.source = Source::Archive(Box::new(updates), timeline.to_owned());
         self.read_archive(on_event).await?.iter().for_each(|warning| on_event(RestoreEvent::Warning(warning)));
         Ok(())

@@ -13,7 +13,7 @@ use holdfast_client::AuditPace;
 use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::proto::v1::{AuditResult, AuditedRange, LastAuditResponse};
 
-use self::output::AuditOutcome;
+use self::output::ScrubOutcome;
 use crate::failure::{Failure, warn};
 use crate::flags::values;
 use crate::output::go;
@@ -49,7 +49,7 @@ pub(crate) async fn audit(session: &Session, args: AuditArgs) -> Result<(), Fail
     }
 }
 
-async fn run(session: &Session, args: AuditArgs) -> Result<AuditOutcome, Failure> {
+async fn run(session: &Session, args: AuditArgs) -> Result<ScrubOutcome, Failure> {
     let has_terminal = std::io::stderr().is_terminal();
     let (mut ranges, mut bytes) = (Vec::new(), 0);
     let prefix = args.prefix.map(values::bytes).unwrap_or_default();
@@ -66,14 +66,14 @@ async fn run(session: &Session, args: AuditArgs) -> Result<AuditOutcome, Failure
     if has_terminal {
         warn("");
     }
-    Ok(AuditOutcome { result: audited?, ranges })
+    Ok(ScrubOutcome { result: audited?, ranges })
 }
 
 fn worst(result: &AuditResult) -> Option<MemberResult> {
     result.members.iter().map(|member| member.result()).max()
 }
 
-async fn last(session: &Session) -> Result<AuditOutcome, Failure> {
+async fn last(session: &Session) -> Result<ScrubOutcome, Failure> {
     let LastAuditResponse { result, silent_members, .. } = session.client.last_audit().await?;
     if !silent_members.is_empty() {
         warn(&format!("Note: no result from {}, which may have a newer one", silent_members.join(", ")));
@@ -82,7 +82,7 @@ async fn last(session: &Session) -> Result<AuditOutcome, Failure> {
         return Err(Failure::error("no audit yet since the members started: one begins after 10 minutes; use --now"));
     };
     let AuditResult { differences, .. } = &result;
-    Ok(AuditOutcome { ranges: differences.clone(), result })
+    Ok(ScrubOutcome { ranges: differences.clone(), result })
 }
 
 /// Joins adjacent ranges with the same result.

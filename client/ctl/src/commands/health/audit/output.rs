@@ -6,7 +6,7 @@ use holdfast_client::proto::v1::{AuditResult, AuditedMember, AuditedRange};
 use crate::output::age::when;
 use crate::output::{ByteStyle, Json, Object, Simple, Table, Tabular, ToJson, go};
 
-pub(super) struct AuditOutcome {
+pub(super) struct ScrubOutcome {
     pub(super) result: AuditResult,
     /// After a new audit all ranges, else those with differences.
     pub(super) ranges: Vec<AuditedRange>,
@@ -30,7 +30,7 @@ fn range_text(range: &AuditedRange) -> String {
     if others.is_empty() { "equal".to_owned() } else { others.join(", ") }
 }
 
-impl Tabular for AuditOutcome {
+impl Tabular for ScrubOutcome {
     fn table(&self, bytes: ByteStyle) -> Option<Vec<Table>> {
         let members = self.result.members.iter().map(|member| {
             let (id, member_result) = (format!("{:x}", member.id), result_text(member.result()).to_owned());
@@ -53,7 +53,7 @@ impl Tabular for AuditOutcome {
     }
 }
 
-impl Simple for AuditOutcome {
+impl Simple for ScrubOutcome {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
         let AuditResult { rows, bytes: size, started_unix_s, finished_unix_s, .. } = &self.result;
         let took = finished_unix_s - started_unix_s;
@@ -64,7 +64,7 @@ impl Simple for AuditOutcome {
     }
 }
 
-impl ToJson for AuditOutcome {
+impl ToJson for ScrubOutcome {
     fn json(&self) -> Json {
         Object::default()
             .always("started_unix_s", self.result.started_unix_s)
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn old_result_has_its_date_and_age() {
         let result = AuditResult { finished_unix_s: 86_400, ..AuditResult::default() };
-        let text = String::from_utf8(AuditOutcome { result, ranges: Vec::new() }.simple(ByteStyle::Raw)).unwrap();
+        let text = String::from_utf8(ScrubOutcome { result, ranges: Vec::new() }.simple(ByteStyle::Raw)).unwrap();
         assert!(text.contains("Finished 1970-01-02") && text.contains("days ago"), "{text}");
     }
 }

@@ -3,7 +3,7 @@
 //! Exit codes of `plan` and `run`: 0 ready, or done; 10 stopped and rolled back; 11 not started, or stopped and not
 //! rolled back.
 
-mod gate;
+mod health_check;
 mod shell;
 
 use std::cell::Cell;
@@ -15,7 +15,7 @@ use holdfast_client::proto::v1::{FinishUpgradeResponse, MemberRole, TopologyMemb
 use holdfast_client::{Client, Code};
 use tokio::time::sleep;
 
-use self::gate::{GateArgs, Measurement};
+use self::health_check::{HealthCheckArgs, Measurement};
 use self::shell::Exit;
 use super::canary::{Canary, Maintenance, is_healthy, obstacles, standby_risk};
 use crate::failure::{Failure, warn};
@@ -61,7 +61,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     finish: bool,
     #[command(flatten)]
-    gate: GateArgs,
+    health_check: HealthCheckArgs,
 }
 
 /// Members whose failure costs least come first.
@@ -203,13 +203,13 @@ impl Rollout<'_> {
             .filter(|_| serves)
             .map(|url| Client::connect([url], self.session.options.clone()));
         let client = own.transpose().map_err(|error| error.to_string())?.unwrap_or_else(|| self.client.clone());
-        Ok(Measurement::take(&self.maintenance.canary(client), &self.client, &self.args.gate).await)
+        Ok(Measurement::take(&self.maintenance.canary(client), &self.client, &self.args.health_check).await)
     }
 
     /// Adds the member to `changed` before its command runs.
     async fn upgrade(&self, member: &TopologyMember, changed: &mut Vec<TopologyMember>) -> Result<(), String> {
         let before = self.measure(member).await?;
-        self.args.gate.check_served(&before.canary)?;
+        self.args.health_check.check_served(&before.canary)?;
         self.canary.end_phase();
         self.report("restarting member", &member.name).await;
         // The member itself may have recorded that, and must pass it on before it stops.
@@ -222,8 +222,8 @@ impl Rollout<'_> {
         }
         let after = self.measure(&now).await?;
         let overall = self.canary.end_phase();
-        self.args.gate.check_served(&overall)?;
-        self.args.gate.compare(&before, &after)?;
+        self.args.health_check.check_served(&overall)?;
+        self.args.health_check.compare(&before, &after)?;
         until(Instant::now() + RECHECK_TIME, || self.restarted(member, None)).await?;
         self.report("member upgraded", &format!("{}, version {}; {overall}", member.name, now.version)).await;
         Ok(())

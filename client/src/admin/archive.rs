@@ -54,7 +54,7 @@ macro_rules! operation {
             $($argument: $type,)*
             mut on_progress: impl FnMut(&BackupProgress),
         ) -> Result<$result, Error> {
-            let mut updates = self.start_backup(|mut stub| async move { stub.$rpc($request).await }).await?;
+            let mut updates = self.start_archive_operation(|mut stub| async move { stub.$rpc($request).await }).await?;
             match updates.next(&mut on_progress).await? {
                 Update::$variant(result) => Ok(result),
                 _ => Err(interrupted("unexpected result")),
@@ -109,7 +109,10 @@ impl Client {
         restore_drill() = drill(DrillRequest {}) -> Drill(DrillReport)
     }
 
-    pub(crate) async fn start_backup<F>(&self, send: impl Fn(BackupClient<Channel>) -> F) -> Result<Updates, Error>
+    pub(crate) async fn start_archive_operation<F>(
+        &self,
+        send: impl Fn(BackupClient<Channel>) -> F,
+    ) -> Result<Updates, Error>
     where
         F: Future<Output = Result<Response<Streaming<BackupUpdate>>, Status>>,
     {

@@ -1,4 +1,4 @@
-//! Audits: the data of all members is compared. Holdfast only.
+//! Scrubbing: the data of all members is compared. The API and `holdfastctl` call it an audit. Holdfast only.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The health gate between two members: errors and latency after a restart, against those before it.
+//! The health check between two members: errors and latency after a restart, against those before it.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const LATENCY_RISE_MIN: Duration = Duration::from_millis(20);
 const ERRORS_MIN: u64 = 3;
 
 #[derive(Debug, Args)]
-pub(super) struct GateArgs {
+pub(super) struct HealthCheckArgs {
     /// How long errors and latency are measured, before and after each restart
     #[arg(long, default_value = "10s", value_parser = parse_period)]
     observe: Duration,
@@ -75,15 +75,15 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    pub(super) async fn take(canary: &Canary, client: &Client, gate: &GateArgs) -> Self {
+    pub(super) async fn take(canary: &Canary, client: &Client, health_check: &HealthCheckArgs) -> Self {
         // Samples are whole seconds, and the first may still have the restart.
-        tokio::time::sleep(gate.observe + Duration::from_secs(1)).await;
-        let traffic = client.traffic(gate.observe, None).await.ok().as_ref().map(Traffic::of);
+        tokio::time::sleep(health_check.observe + Duration::from_secs(1)).await;
+        let traffic = client.traffic(health_check.observe, None).await.ok().as_ref().map(Traffic::of);
         Self { canary: canary.end_phase(), traffic }
     }
 }
 
-impl GateArgs {
+impl HealthCheckArgs {
     pub(super) fn check_served(&self, observation: &Observation) -> Result<(), String> {
         observation.violation(self.max_gap).map_or(Ok(()), Err)
     }
@@ -113,15 +113,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gate_stops_at_more_errors_or_latency_but_not_at_noise() {
+    fn health_check_stops_at_more_errors_or_latency_but_not_at_noise() {
         let second = Duration::from_secs(1);
-        let gate = GateArgs { observe: second, max_error_rise: 1.0, max_latency_rise: 3.0, max_gap: second };
+        let health_check =
+            HealthCheckArgs { observe: second, max_error_rise: 1.0, max_latency_rise: 3.0, max_gap: second };
         let measured = |(p90_ms, errors, p99_ms): (u64, u64, u64)| Measurement {
             canary: Observation { p90: Duration::from_millis(p90_ms), ..Observation::default() },
             traffic: Some(Traffic { requests: 100, errors, latency: Duration::from_millis(p99_ms) }),
         };
         for (after, stops) in [((15, 2, 50), false), ((30, 0, 20), true), ((2, 3, 20), true), ((2, 0, 70), true)] {
-            assert_eq!(gate.compare(&measured((2, 0, 20)), &measured(after)).is_err(), stops, "{after:?}");
+            assert_eq!(health_check.compare(&measured((2, 0, 20)), &measured(after)).is_err(), stops, "{after:?}");
         }
     }
 }
