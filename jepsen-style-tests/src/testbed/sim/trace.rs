@@ -103,7 +103,8 @@ impl<S: Subscriber> Layer<S> for Trace {
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let metadata = event.metadata();
-        let mut line = Line(format!("{} {:5} {}:", now(), metadata.level(), metadata.target()));
+        // Without the module, so that equal traces show that a move of code has changed nothing.
+        let mut line = Line(format!("{} {:5}", now(), metadata.level()));
         event.record(&mut line);
         self.push(line.0);
     }
