@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use holdfast_base::codec::checksum::append_checksum;
+use holdfast_base::codec::hex;
+use holdfast_base::env::FaultyDisk;
+use holdfast_base::types::MemberId;
 use holdfast_node::archive::{
     Archive, BaseSource, MemoryObjectStore, Progress, Segment, Verified, Workspace, start_of_chain,
 };
-use holdfast_node::codec::checksum::append_checksum;
-use holdfast_node::codec::hex;
-use holdfast_node::env::FaultyDisk;
-use holdfast_node::state::command;
-use holdfast_node::storage::MemoryEngineFactory;
-use holdfast_node::types::MemberId;
-use holdfast_node::wal::RawEntry;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_proto::v1::restore_target::Point;
+use holdfast_store::state::command;
+use holdfast_store::storage::MemoryEngineFactory;
+use holdfast_store::wal::RawEntry;
 use sha2::{Digest as _, Sha256};
 use tokio::runtime::Runtime;
 

@@ -8,14 +8,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::env::{FaultyDisk, Halt};
 use holdfast_node::config::{CompatMode, Sources, resolve};
-use holdfast_node::env::{FaultyDisk, Halt};
 use holdfast_node::node::Node;
 use holdfast_node::node::io::Io;
-use holdfast_node::storage::MemoryEngineFactory;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_TTL, IDEMPOTENCY_UNANSWERED, MAX_STALENESS_MS, PRIORITY};
+use holdfast_store::storage::MemoryEngineFactory;
 use http_body_util::{BodyExt as _, Full};
 use parking_lot::Mutex;
 use prost_reflect::MethodDescriptor;

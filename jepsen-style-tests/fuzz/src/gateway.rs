@@ -2,8 +2,8 @@
 //!
 //! A request that is read must be a valid message, and a message that is written must be read as the same.
 
+use holdfast_base::types::Limits;
 use holdfast_node::gateway::json::{self, ValueScanner};
-use holdfast_node::types::Limits;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 

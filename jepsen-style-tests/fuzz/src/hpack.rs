@@ -3,7 +3,7 @@
 //! Its output must not depend on how the bytes arrive.
 
 use bytes::BytesMut;
-use holdfast_node::rt::AuthorityRewriter;
+use holdfast_node::net::AuthorityRewriter;
 
 use crate::input::Input;
 

@@ -6,18 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_node::codec::message::decode_batch;
-use holdfast_node::env::FaultyDisk;
-use holdfast_node::mvcc;
-use holdfast_node::state::{self, CommittedEntry, CommittedPayload, StateMachine, command, validate};
-use holdfast_node::storage::{self, Column, Engine, MemoryEngineFactory, Store};
-use holdfast_node::types::{FeatureLevel, LeaseId, Limits, LogId};
+use holdfast_base::codec::message::decode_batch;
+use holdfast_base::env::FaultyDisk;
+use holdfast_base::types::{FeatureLevel, LeaseId, Limits, LogId};
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, TxnRequest,
 };
 use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::{Batch, Command, Guard, Idempotency};
 use holdfast_proto::peer::ProposeResponse;
+use holdfast_store::mvcc;
+use holdfast_store::state::{self, CommittedEntry, CommittedPayload, StateMachine, command, validate};
+use holdfast_store::storage::{self, Column, Engine, MemoryEngineFactory, Store};
 use prost::Message;
 
 use crate::input::Input;

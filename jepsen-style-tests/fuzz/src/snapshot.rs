@@ -4,12 +4,12 @@
 
 use std::path::Path;
 
-use holdfast_node::backup::{DigestCheck, SnapshotReader, SnapshotWriter, import};
-use holdfast_node::env::{Disk as _, OpenMode};
-use holdfast_node::mvcc;
-use holdfast_node::state::command;
+use holdfast_base::env::{Disk as _, OpenMode};
+use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, SnapshotWriter, import};
 use holdfast_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_store::mvcc;
+use holdfast_store::state::command;
 
 use crate::input::Input;
 use crate::request::{Member, accepted_command};

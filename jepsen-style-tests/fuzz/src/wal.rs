@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_node::env::{CrashPolicy, Disk as _, FaultyDisk};
-use holdfast_node::types::{ClusterId, LogId, MemberId, Vote};
-use holdfast_node::wal::{RawEntry, Wal, WalIdentity, WalOptions};
+use holdfast_base::env::{CrashPolicy, Disk as _, FaultyDisk};
+use holdfast_base::types::{ClusterId, LogId, MemberId, Vote};
+use holdfast_store::wal::{RawEntry, Wal, WalIdentity, WalOptions};
 
 use crate::input::Input;
 

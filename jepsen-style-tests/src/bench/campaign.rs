@@ -14,10 +14,10 @@ use crate::bench::args::{Args, BenchCase, BenchPlan, BenchSetup};
 use crate::bench::cluster::BenchCluster;
 use crate::bench::dataset::Dataset;
 use crate::bench::error::BenchError;
+use crate::bench::host::machine::Machine;
+use crate::bench::host::proc_stat::{self, Cpu};
+use crate::bench::host::process::Ports;
 use crate::bench::load::{self, BenchLoad, ErrorCount, Measured, add_errors};
-use crate::bench::machine::Machine;
-use crate::bench::proc_stat::{self, Cpu};
-use crate::bench::process::Ports;
 use crate::bench::target::{BenchKind, BenchTarget, Ceiling};
 
 /// Source of the tables, and the output of `--json`.

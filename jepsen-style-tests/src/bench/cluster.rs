@@ -14,10 +14,10 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::bench::dataset::Dataset;
-use crate::bench::disk_usage::allocated_bytes;
 use crate::bench::error::BenchError;
-use crate::bench::proc_stat::{self, Cpu, IdleDetector};
-use crate::bench::process::{BenchProcess, Ports};
+use crate::bench::host::disk_usage::allocated_bytes;
+use crate::bench::host::proc_stat::{self, Cpu, IdleDetector};
+use crate::bench::host::process::{BenchProcess, Ports};
 use crate::bench::target::{BenchKind, BenchNode, BenchTarget};
 
 const ZONES: [&str; 3] = ["a", "b", "c"];

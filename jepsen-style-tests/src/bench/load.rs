@@ -30,8 +30,8 @@ use crate::bench::args::BenchCase;
 use crate::bench::connection::{self, Caller, Connection};
 use crate::bench::dataset::{BenchRequest, Dataset, Requests};
 use crate::bench::error::BenchError;
+use crate::bench::host::proc_stat;
 use crate::bench::latency::{Latencies, Percentiles};
-use crate::bench::proc_stat;
 
 const STRAGGLER_LIMIT: Duration = Duration::from_secs(10);
 /// Without it, failing requests would become the load.

@@ -37,18 +37,15 @@ mod campaign;
 mod cluster;
 mod connection;
 mod dataset;
-mod disk_usage;
 pub(crate) mod document;
 mod error;
+mod host;
 mod kubernetes;
 mod latency;
 mod load;
-mod machine;
 mod null_server;
 mod overhead;
 mod overload;
-mod proc_stat;
-mod process;
 mod report;
 mod table;
 mod target;
@@ -62,7 +59,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use args::{Args, BenchCommand, BenchSetup, Cli};
 pub use error::BenchError;
-pub(crate) use machine::{circumstances, load_average};
+pub(crate) use host::machine::{circumstances, load_average};
 pub(crate) use target::{etcd_version, etcds, numbers};
 
 #[must_use]
@@ -74,7 +71,7 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Overload(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
-    let threads = setup.threads.unwrap_or_else(machine::cores);
+    let threads = setup.threads.unwrap_or_else(host::machine::cores);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,

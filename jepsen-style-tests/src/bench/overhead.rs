@@ -15,16 +15,15 @@ use holdfast_client::proto::v1::audited_member::Result as MemberResult;
 use holdfast_client::{AuditPace, Client, Options, Put, Txn};
 use serde::Serialize;
 
-use super::BenchOutput;
 use super::args::{BenchCase, BenchSetup, BenchWorkload};
 use super::campaign::{create_data_folder, target_order};
 use super::cluster::BenchCluster;
 use super::dataset::Dataset;
 use super::error::BenchError;
+use super::host::process::Ports;
 use super::load::{self, BenchLoad, Measured};
-use super::process::Ports;
 use super::table::Table;
-use super::target;
+use super::{BenchOutput, target};
 
 const KEYS: u32 = 10_000;
 const VALUE_BYTES: u32 = 256;

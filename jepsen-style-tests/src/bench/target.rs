@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::bench::args::BenchSetup;
 use crate::bench::error::BenchError;
-use crate::bench::process::output;
+use crate::bench::host::process::output;
 
 /// Same for both stores, and more than any run fills.
 const QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;

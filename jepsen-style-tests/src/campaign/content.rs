@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 
@@ -25,7 +26,8 @@ pub async fn check(
     nodes: Vec<NodeIndex>,
     acknowledged: AcknowledgedWrites,
 ) -> (usize, Vec<String>) {
-    let channels: Vec<(NodeIndex, rt::Channel)> = nodes.into_iter().map(|node| (node, testbed.channel(node))).collect();
+    let channels: Vec<(NodeIndex, net::Channel)> =
+        nodes.into_iter().map(|node| (node, testbed.channel(node))).collect();
     run_as_client(testbed, async move {
         let (mut lost, mut shown) = (Vec::new(), Vec::new());
         for (node, channel) in &channels {
@@ -53,7 +55,7 @@ pub async fn check(
 }
 
 /// The node's own state, by serializable reads.
-async fn read_content(channel: &rt::Channel) -> Result<BTreeMap<String, StoredKey>, String> {
+async fn read_content(channel: &net::Channel) -> Result<BTreeMap<String, StoredKey>, String> {
     let mut content = BTreeMap::new();
     let mut from = Bytes::from_static(b"\0");
     loop {
@@ -77,7 +79,7 @@ async fn read_content(channel: &rt::Channel) -> Result<BTreeMap<String, StoredKe
     }
 }
 
-async fn check_historical_read(channel: &rt::Channel, key: &str, revision: i64, value: u64) -> Result<(), String> {
+async fn check_historical_read(channel: &net::Channel, key: &str, revision: i64, value: u64) -> Result<(), String> {
     let request = RangeRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         revision,
@@ -95,7 +97,7 @@ async fn check_historical_read(channel: &rt::Channel, key: &str, revision: i64, 
 }
 
 async fn read_with_retries(
-    channel: &rt::Channel,
+    channel: &net::Channel,
     request: RangeRequest,
 ) -> Result<holdfast_proto::etcdserverpb::RangeResponse, String> {
     let mut last = String::new();

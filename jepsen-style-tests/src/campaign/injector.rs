@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_node::rt::{self, TestRng};
+use holdfast_base::rt::{self, TestRng};
 
 use crate::checker::stopped::StopCauses;
 use crate::nemesis::{ActiveFaults, ClusterView, Fault, FaultClass, FaultPlan, Partition, PlannedFault, Stop};

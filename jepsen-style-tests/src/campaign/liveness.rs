@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_node::rt;
+use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use holdfast_node::rt;
+use holdfast_base::rt;
 use parking_lot::Mutex;
 
 use crate::checker::log_matching::{self, Applied};
@@ -26,7 +26,6 @@ use crate::nemesis::FaultPlan;
 use crate::report::{Report, Timeline, Violation};
 use crate::testbed::{NodeIndex, Testbed, run_as_client};
 use crate::workload::{Workload, WorkloadContext, WorkloadKind};
-
 use injector::{FaultInjector, NodeHalt};
 
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(60);

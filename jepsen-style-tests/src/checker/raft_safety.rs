@@ -14,8 +14,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_node::env::safety_events::SafetyEvent;
-use holdfast_node::types::{LogId, MemberId, Vote};
+use holdfast_base::env::safety_events::SafetyEvent;
+use holdfast_base::types::{LogId, MemberId, Vote};
 
 /// The first violations are sufficient to find the cause.
 const VIOLATIONS_MAX: usize = 20;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use holdfast_node::env::CrashPolicy;
+use holdfast_base::env::CrashPolicy;
 
 use super::partition::{Partition, name};
 use crate::testbed::NodeIndex;

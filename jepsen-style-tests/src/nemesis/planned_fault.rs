@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::rt::TestRng;
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt::TestRng;
 
 use super::fault::{CorruptionTarget, Fault, FaultClass, ServerSettings, Stop, SyncFailure};
 use super::partition::Partition;

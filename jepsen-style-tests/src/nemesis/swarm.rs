@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use holdfast_node::rt::TestRng;
+use holdfast_base::rt::TestRng;
 
 use super::fault::FaultClass;
 use super::planned_fault::{CLOCK_DRIFT_PPM_MAX, PlannedFault};

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_node::rt;
+use holdfast_base::rt;
 use parking_lot::Mutex;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

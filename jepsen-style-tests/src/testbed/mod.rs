@@ -11,11 +11,13 @@
 //!
 //! Workloads and fault plans run in both. For an unsupported fault a testbed returns [`FaultResult::Unsupported`].
 
-use futures::channel::oneshot;
-use futures::future::BoxFuture;
-use holdfast_node::rt;
 use std::future::Future;
 use std::sync::Arc;
+
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use holdfast_base::rt;
+use holdfast_node::net;
 
 use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
@@ -63,7 +65,7 @@ pub trait Testbed: Send + Sync {
     fn zone(&self, node: NodeIndex) -> String;
 
     /// Uses the clients' link to this node, which faults can cut. Connects on first use, and reconnects.
-    fn channel(&self, node: NodeIndex) -> rt::Channel;
+    fn channel(&self, node: NodeIndex) -> net::Channel;
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()>;
 

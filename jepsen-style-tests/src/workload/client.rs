@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net;
 
 use super::WorkloadContext;
 use crate::history::Process;
@@ -15,7 +16,7 @@ const VALUES_EACH: u64 = 1_000_000;
 pub struct Client {
     pub process: Process,
     context: WorkloadContext,
-    channels: BTreeMap<NodeIndex, rt::Channel>,
+    channels: BTreeMap<NodeIndex, net::Channel>,
     values: u64,
 }
 
@@ -25,12 +26,12 @@ impl Client {
         Self { process: Process(number), context: context.clone(), channels: BTreeMap::new(), values: 0 }
     }
 
-    pub fn channel(&mut self, node: NodeIndex) -> rt::Channel {
+    pub fn channel(&mut self, node: NodeIndex) -> net::Channel {
         self.channels.entry(node).or_insert_with(|| self.context.testbed.channel(node)).clone()
     }
 
     /// To any node, even if that is down or disconnected.
-    pub fn random_channel(&mut self) -> rt::Channel {
+    pub fn random_channel(&mut self) -> net::Channel {
         let node = self.index(self.context.testbed.nodes());
         self.channel(node)
     }

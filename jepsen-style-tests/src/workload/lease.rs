@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
@@ -343,7 +344,10 @@ async fn read_lease_key(client: &mut Client, lease_history: &mut LeaseHistory) -
 }
 
 /// One renewal on its own stream.
-async fn keep_alive(mut client: LeaseClient<rt::Channel>, id: i64) -> Result<Response<LeaseKeepAliveResponse>, Status> {
+async fn keep_alive(
+    mut client: LeaseClient<net::Channel>,
+    id: i64,
+) -> Result<Response<LeaseKeepAliveResponse>, Status> {
     let requests = futures::stream::iter([LeaseKeepAliveRequest { id }]);
     let mut answers = client.lease_keep_alive(requests).await?.into_inner();
     match answers.message().await? {

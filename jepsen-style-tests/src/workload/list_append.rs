@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use holdfast_node::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse, request_op, response_op};
@@ -130,7 +130,7 @@ impl User {
 }
 
 /// Reads all keys, then writes if none of them has changed.
-async fn carry_out(kv: &mut KvClient<rt::Channel>, steps: &[Step]) -> CallResult<Vec<Step>> {
+async fn carry_out(kv: &mut KvClient<net::Channel>, steps: &[Step]) -> CallResult<Vec<Step>> {
     let keys: Vec<&str> = steps
         .iter()
         .filter_map(|step| match step {
@@ -176,7 +176,7 @@ async fn carry_out(kv: &mut KvClient<rt::Channel>, steps: &[Step]) -> CallResult
     })
 }
 
-async fn read_all(kv: &mut KvClient<rt::Channel>, keys: &[&str]) -> CallResult<Vec<Seen>> {
+async fn read_all(kv: &mut KvClient<net::Channel>, keys: &[&str]) -> CallResult<Vec<Seen>> {
     let get = |key: &&str| {
         let get = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..RangeRequest::default() };
         operation(request_op::Request::RequestRange(get))

@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use holdfast_node::rt;
+use holdfast_base::rt;
 use parking_lot::Mutex;
 
 use crate::checker::durability::AcknowledgedWrites;

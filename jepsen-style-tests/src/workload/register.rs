@@ -139,7 +139,7 @@ impl User {
     }
 }
 
-async fn carry_out(mut kv: KvClient<holdfast_node::rt::Channel>, key: &str, action: &Action) -> CallResult<Action> {
+async fn carry_out(mut kv: KvClient<holdfast_node::net::Channel>, key: &str, action: &Action) -> CallResult<Action> {
     let name = Bytes::copy_from_slice(key.as_bytes());
     match *action {
         Action::Get(_) => {

@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::time::Duration;
 
+use holdfast_base::rt;
 use holdfast_client::retry::{FailureKind, classify};
-use holdfast_node::rt;
 use tonic::{Response, Status};
 
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);

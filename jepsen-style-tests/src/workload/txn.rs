@@ -1,4 +1,4 @@
-//! Transactions with comparisons of all kinds, nested ones too, checked against `history/transaction.rs`.
+//! Transactions with comparisons of all kinds, nested ones too, checked against `history/transaction/mod.rs`.
 
 use std::fmt::Display;
 

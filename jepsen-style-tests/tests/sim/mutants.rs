@@ -22,14 +22,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use holdfast_base::env::mutants::{MUTANTS, MutantInfo};
 use holdfast_jepsen::report::Violation;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
-use holdfast_node::env::mutants::{MUTANTS, MutantInfo};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::campaign::{FAULTS, kind_of, plan_of};
-use crate::scenarios::{archive, corruption, disks, floods, follower_reads, leaders, overload, watches};
+use crate::scenarios::overload::{self, floods};
+use crate::scenarios::reads::follower;
+use crate::scenarios::{archive, corruption, disks, leaders, watches};
 use crate::{SCENARIO_TIMEOUT, number};
 
 const SEEDS_MAX: u64 = 300;
@@ -111,10 +113,10 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::outcome_in_snapshot))
             }
             Some("minority-confirms-read") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower_reads::follower_reads_of_five))
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::follower_reads_of_five))
             }
             Some("late-readers-share-round") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower_reads::late_reader))
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::late_reader))
             }
             Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::late_write)),
             Some("renewal-misses-revocation") => {

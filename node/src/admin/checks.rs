@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::AlarmType;
 
 use crate::ops::{Deadline, NodeState, Ops, OpsError, SpaceStatus};
-use crate::rt;
 
 /// Timeout of a check, in milliseconds. Probes usually give up earlier.
 const CHECK_MS_MAX: u64 = 5_000;

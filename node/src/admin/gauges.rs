@@ -1,13 +1,13 @@
 //! Collects the gauges for a scrape.
 
+use holdfast_base::metrics::GaugeValues;
 use holdfast_proto::log::Policy;
 use holdfast_proto::v1::LimitStatus;
 use holdfast_proto::v1::switch::Feature;
+use holdfast_store::state::{self, RECORDS_BYTES_MAX, RecordUsage};
+use holdfast_store::{mvcc, policy};
 
-use crate::metrics::GaugeValues;
 use crate::ops::{NodeState, Ops, OpsError};
-use crate::state::{self, RECORDS_BYTES_MAX, RecordUsage};
-use crate::{mvcc, policy};
 
 pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
     let status = ops.status();
@@ -56,7 +56,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         pending_events: watch.pending_events as u64,
         keys: ops.key_counts().total().unwrap_or(0),
         leases: ops.lease_count() as u64,
-        log_lines_lost: crate::env::lines_lost(),
+        log_lines_lost: holdfast_base::env::lines_lost(),
         disk_free_bytes: space.free_bytes,
         disk_missing_bytes: space.missing_bytes,
         disk_pinned_bytes: space.pinned_bytes,

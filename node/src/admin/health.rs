@@ -5,12 +5,12 @@ use std::fmt::Write;
 use axum::extract::{Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use holdfast_base::rt;
 
 use super::Admin;
 use super::checks::{Check, active_alarms};
 use super::query::Query;
 use crate::ops::{Ops, OpsError};
-use crate::rt;
 
 /// etcd's text.
 const NO_LEADER: &str = "RAFT NO LEADER";

@@ -27,11 +27,12 @@ use axum::routing::get;
 
 pub use console::routes as console_routes;
 
+use holdfast_base::metrics::Metrics;
+use holdfast_base::rt;
+
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, HOLDFAST_VERSION};
-use crate::backup::STORAGE_VERSION;
-use crate::metrics::Metrics;
+use crate::etcd_snapshot::STORAGE_VERSION;
 use crate::ops::Ops;
-use crate::rt;
 
 /// Minimum interval between log lines of the same kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,16 +10,12 @@
 //! All writes share one log and one apply thread, where none can pass another. So a lock is fast under overload only if
 //! the surplus waits before the log. Reads of many rows have queues of their own (`rt/client_pool/`).
 
-mod batch_limit;
 mod pacer;
 mod release_allowance;
 mod tenants;
-mod token_bucket;
 mod write_gate;
 
-pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
 pub use pacer::Pacer;
 pub use release_allowance::{Hold, ReleaseAllowance};
 pub use tenants::{OverRate, Rates, Tenants};
-pub use token_bucket::TokenBucket;
 pub use write_gate::{NotAdmitted, WriteGate, WriteSize};

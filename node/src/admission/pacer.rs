@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::rt::Instant;
+use holdfast_base::rt::Instant;
 
 /// The resolution of timers. An entry may be this early or late without a change of the rate.
 const SLACK: Duration = Duration::from_millis(1);
@@ -49,8 +49,9 @@ impl Pacer {
 
 #[cfg(all(test, not(madsim)))]
 mod tests {
+    use holdfast_base::rt;
+
     use super::*;
-    use crate::rt;
 
     const MS: Duration = Duration::from_millis(1);
 

@@ -1,4 +1,4 @@
-//! Bounds the releases of locks and leases that pass limits and switches (`api/release.rs`).
+//! Bounds the releases of locks and leases that pass limits and switches (`api/write/release.rs`).
 //!
 //! A release may fail in apply, for example by its comparison or its idempotency key, and then be repeated for ever.
 //! So only the first attempts for each hold are free, and all others share a small rate.
@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::TokenBucket;
-use crate::rt::Instant;
-use crate::types::{LeaseId, Revision};
+use holdfast_base::rt::{Instant, TokenBucket};
+use holdfast_base::types::{LeaseId, Revision};
 
 /// Holds are forgotten this often.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -61,7 +60,7 @@ mod tests {
 
     #[test]
     fn repetitions_do_not_use_up_first_releases() {
-        let now = crate::rt::now();
+        let now = holdfast_base::rt::now();
         let (mut allowance, lock) = (ReleaseAllowance::new(now), |revision| Some(Hold::Lock(Revision(revision))));
         assert_eq!((0..100).filter(|_| allowance.admit(lock(0), now)).count(), 28);
         assert!(!allowance.admit(None, now));

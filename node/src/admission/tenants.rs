@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt::{self, TokenBucket};
 use holdfast_proto::v1::Limit;
 use parking_lot::Mutex;
 use prost::Message;
-
-use super::TokenBucket;
-use crate::rt;
 
 /// The buckets of one limit on this member.
 pub struct Rates {

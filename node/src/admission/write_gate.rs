@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::metrics::AdmissionMetrics;
+use holdfast_base::rt::{self, CoDel, Instant, Wait};
+use holdfast_base::types::{Limits, Priority, RequestClass};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::BatchLimit;
-use crate::env::{mutant_active, sometimes};
-use crate::metrics::AdmissionMetrics;
-use crate::rt::{self, Instant, QueueDelay, Wait};
-use crate::types::{Limits, Priority, RequestClass};
+use crate::apply::BatchLimit;
 
 /// The wait that overload is reduced to.
 const WAIT_TARGET: Duration = Duration::from_millis(250);
@@ -54,7 +54,7 @@ struct Lane {
     running_bytes: usize,
     waiting: VecDeque<Waiter>,
     waiting_bytes: usize,
-    delay: QueueDelay,
+    delay: CoDel,
 }
 
 struct Waiter {
@@ -264,7 +264,7 @@ impl State {
 
 impl Lane {
     fn new() -> Self {
-        let delay = QueueDelay::new(WAIT_TARGET);
+        let delay = CoDel::new(WAIT_TARGET);
         Self { running: 0, running_bytes: 0, waiting: VecDeque::new(), waiting_bytes: 0, delay }
     }
 
@@ -295,9 +295,9 @@ impl Lane {
 mod tests {
     use futures::FutureExt as _;
     use futures::future::BoxFuture;
+    use holdfast_base::metrics::{Metrics, NodeLabels};
 
     use super::*;
-    use crate::metrics::{Metrics, NodeLabels};
 
     const P1: RequestClass = RequestClass::Data(Priority::P1);
     const P2: RequestClass = RequestClass::Data(Priority::P2);

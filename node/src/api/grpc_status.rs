@@ -11,18 +11,18 @@ use std::time::Duration;
 use holdfast_proto::log::Rejection;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED, RETRY_AFTER_MS};
+use holdfast_store::auth::AccessError;
+use holdfast_store::mvcc::ReadError;
+use holdfast_store::state::ReadTxnError;
+use holdfast_store::state::validate::{InvalidRequest, TXN_DEPTH_MAX};
+use holdfast_store::storage::{CheckpointError, EngineError};
+use holdfast_store::watch::WatchError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::auth::AccessError;
-use crate::mvcc::ReadError;
+use crate::net;
 use crate::ops::{NO_SPACE, OpsError};
 use crate::raft::MemberChangeError;
-use crate::rt;
-use crate::state::ReadTxnError;
-use crate::state::validate::{InvalidRequest, TXN_DEPTH_MAX};
-use crate::storage::{CheckpointError, EngineError};
-use crate::watch::WatchError;
 
 /// About the time for which a full queue has work.
 const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -130,9 +130,24 @@ texts! {
     unexpected_outcome = Internal, "holdfast: unexpected apply result (bug)";
 }
 
-impl From<InvalidRequest> for Status {
-    fn from(invalid: InvalidRequest) -> Self {
-        match invalid {
+/// Replaces `From` for the errors of `holdfast_store`, which does not depend on gRPC.
+pub trait IntoStatus {
+    fn into_status(self) -> Status;
+}
+
+pub trait OrStatus<T> {
+    fn or_status(self) -> Result<T, Status>;
+}
+
+impl<T, E: IntoStatus> OrStatus<T> for Result<T, E> {
+    fn or_status(self) -> Result<T, Status> {
+        self.map_err(E::into_status)
+    }
+}
+
+impl IntoStatus for InvalidRequest {
+    fn into_status(self) -> Status {
+        match self {
             InvalidRequest::EmptyKey => key_not_provided(),
             // As in etcd.
             InvalidRequest::EmptyOperation => key_not_found(),
@@ -198,38 +213,38 @@ pub fn from_rejection(rejection: &Rejection) -> Status {
     }
 }
 
-impl From<AccessError> for Status {
-    fn from(denied: AccessError) -> Self {
-        match denied {
+impl IntoStatus for AccessError {
+    fn into_status(self) -> Status {
+        match self {
             AccessError::UserEmpty => user_empty(),
             AccessError::OldCredentials => old_auth_revision(),
             AccessError::NotPermitted => permission_denied(),
-            AccessError::Engine(error) => error.into(),
+            AccessError::Engine(error) => error.into_status(),
         }
     }
 }
 
-impl From<ReadError> for Status {
-    fn from(error: ReadError) -> Self {
-        match error {
+impl IntoStatus for ReadError {
+    fn into_status(self) -> Status {
+        match self {
             ReadError::Compacted { .. } => compacted(),
             ReadError::FutureRevision { .. } => future_revision(),
-            ReadError::ChecksumMismatch { .. } => from_damage(error),
-            ReadError::Engine(EngineError::Corrupt { .. }) => from_damage(error),
-            ReadError::Engine(error) => error.into(),
+            ReadError::ChecksumMismatch { .. } => from_damage(self),
+            ReadError::Engine(EngineError::Corrupt { .. }) => from_damage(self),
+            ReadError::Engine(error) => error.into_status(),
         }
     }
 }
 
-impl From<EngineError> for Status {
-    fn from(error: EngineError) -> Self {
-        match error {
-            EngineError::Corrupt { .. } => from_damage(ReadError::Engine(error)),
-            EngineError::NoSpace { .. } => with_detail(&no_space(), &error.to_string()),
+impl IntoStatus for EngineError {
+    fn into_status(self) -> Status {
+        match self {
+            EngineError::Corrupt { .. } => from_damage(ReadError::Engine(self)),
+            EngineError::NoSpace { .. } => with_detail(&no_space(), &self.to_string()),
             EngineError::Format { .. }
             | EngineError::Unsupported { .. }
             | EngineError::Io(_)
-            | EngineError::NotCached => Status::internal(format!("holdfast: {error}")),
+            | EngineError::NotCached => Status::internal(format!("holdfast: {self}")),
         }
     }
 }
@@ -265,30 +280,30 @@ pub fn is_local_failure(status: &Status) -> bool {
             .any(|text| status.message().starts_with(text().message()))
 }
 
-impl From<ReadTxnError> for Status {
-    fn from(error: ReadTxnError) -> Self {
-        match error {
-            ReadTxnError::Read(error) => error.into(),
+impl IntoStatus for ReadTxnError {
+    fn into_status(self) -> Status {
+        match self {
+            ReadTxnError::Read(error) => error.into_status(),
             ReadTxnError::TooLarge => response_too_large(),
             ReadTxnError::NotReadOnly => unexpected_outcome(),
         }
     }
 }
 
-impl From<WatchError> for Status {
-    fn from(error: WatchError) -> Self {
-        match error {
-            WatchError::State(error) => error.into(),
+impl IntoStatus for WatchError {
+    fn into_status(self) -> Status {
+        match self {
+            WatchError::State(error) => error.into_status(),
         }
     }
 }
 
-impl From<CheckpointError> for Status {
-    fn from(error: CheckpointError) -> Self {
-        match error {
-            CheckpointError::Engine(error) => error.into(),
+impl IntoStatus for CheckpointError {
+    fn into_status(self) -> Status {
+        match self {
+            CheckpointError::Engine(error) => error.into_status(),
             CheckpointError::BadName { .. } | CheckpointError::Exists { .. } | CheckpointError::Missing { .. } => {
-                Status::internal(format!("holdfast: {error}"))
+                Status::internal(format!("holdfast: {self}"))
             }
         }
     }
@@ -333,7 +348,7 @@ impl From<OpsError> for Status {
             OpsError::OutcomeUnknown => outcome_unknown(),
             OpsError::LogCorrupt => log_corrupt(),
             OpsError::Paused => paused(),
-            OpsError::Read(error) => error.into(),
+            OpsError::Read(error) => error.into_status(),
             OpsError::Member(rejection) => rejection.into(),
             OpsError::Stopped(_) => stopped(),
             OpsError::Removed => removed(),
@@ -410,7 +425,7 @@ pub fn as_deadline_exceeded(status: Status) -> Status {
         return status;
     }
     let metadata = status.metadata().clone();
-    Status::with_metadata(Code::DeadlineExceeded, rt::deadline_exceeded().message(), metadata)
+    Status::with_metadata(Code::DeadlineExceeded, net::deadline_exceeded().message(), metadata)
 }
 
 /// Whether the request may have been executed.
@@ -451,8 +466,9 @@ fn with_detail(status: &Status, detail: &str) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::types::Revision;
+
     use super::*;
-    use crate::types::Revision;
 
     #[test]
     fn status_texts_are_exact_and_unique() {
@@ -556,7 +572,7 @@ mod tests {
 
     #[test]
     fn damage_is_named_and_sends_clients_elsewhere() {
-        let status = Status::from(EngineError::Corrupt { detail: "block 7 of 000012.sst".to_owned() });
+        let status = EngineError::Corrupt { detail: "block 7 of 000012.sst".to_owned() }.into_status();
         assert_eq!(status.code(), Code::Unavailable);
         let text = "holdfast: state corrupt on this member; use another: storage corrupt: block 7 of 000012.sst";
         assert_eq!(status.message(), text);

@@ -20,50 +20,14 @@
 //!   so that the client repeats them elsewhere (`client_kind.rs`).
 //! - Responses of streams are built when the client reads them, so slow clients use bounded memory.
 
-mod audit;
-mod auditor;
-mod auth;
-mod authenticator;
-mod backup;
-mod client_kind;
-mod cluster;
-mod deferred_ranges;
-mod direct;
-mod fencing;
+mod call;
+mod etcd;
 mod grpc_status;
-mod health;
-mod hidden_rows;
-mod kept_values;
-mod kv;
-mod large_ranges;
-mod large_response;
-mod leader_monitor;
-mod lease;
-mod login_queues;
-mod maintenance;
-mod operations;
+mod holdfast;
 mod peer;
-mod pieces;
-mod policy;
-mod propose;
 mod proxy;
-mod range_stream;
-mod recipes;
-mod reflection;
-mod release;
-mod response_memory;
-mod response_stream;
-mod rpc;
-mod shutdown;
-mod snapshot_resume;
-mod snapshot_stream;
-mod state_audit;
-mod tokens;
-mod topology;
-mod transport;
-mod txn_shape;
-mod upgrade;
-mod watch;
+mod wire;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,27 +58,30 @@ use holdfast_proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
 use tonic::service::Routes;
 
-pub use audit::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
-pub use authenticator::FromGateway;
-pub use client_kind::ClientKind;
-pub use grpc_status::starting;
-pub use large_response::EncodedResponse;
-pub use pieces::PieceWriter;
-pub use proxy::InboundCalls;
-pub use snapshot_stream::remove_leftover_checkpoints;
+use crate::net;
 
-use crate::auth::TokenProvider;
-use crate::env::Disk;
-use crate::metrics::Metrics;
+pub use call::audit_log::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
+pub use call::authenticator::FromGateway;
+pub use call::client_kind::ClientKind;
+pub use etcd::snapshot_stream::remove_leftover_checkpoints;
+pub use grpc_status::starting;
+pub use proxy::InboundCalls;
+pub use wire::large_response::EncodedResponse;
+pub use wire::pieces::PieceWriter;
+
+use call::ApiContext;
+use call::audit_log::AuditLog;
+use call::authenticator::Authenticator;
+use call::leader_monitor::LeaderMonitor;
+use holdfast_base::env::Disk;
+use holdfast_base::metrics::Metrics;
+use holdfast_base::rt;
+use holdfast_base::tls::PeerPortAccess;
+use holdfast_base::types::Limits;
+use holdfast_store::auth::TokenProvider;
+
 use crate::ops::{Archiver, Monitor, Ops};
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, RaftService};
-use crate::rt;
-use crate::tls::PeerPortAccess;
-use crate::types::Limits;
-use audit::AuditLog;
-use authenticator::Authenticator;
-use leader_monitor::LeaderMonitor;
-use rpc::RpcContext;
 
 /// Requests are decoded before their caller is known, and a million empty URLs would take most of a second.
 const MEMBER_REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -152,11 +119,11 @@ pub struct ApiOptions {
 /// The gRPC services for clients.
 pub struct ClientServices {
     /// For the client port.
-    pub grpc: rt::Handler,
+    pub grpc: net::Handler,
     pub inbound_calls: InboundCalls,
     /// For calls that other members pass on.
-    proxied: rt::Handler,
-    context: RpcContext,
+    proxied: net::Handler,
+    context: ApiContext,
     archiver: Option<Archiver>,
     monitor: Monitor,
 }
@@ -166,39 +133,39 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let authenticator = Authenticator::new(ops.clone(), options.tokens.clone(), options.hash_cost);
     let (member, requests) = (ops.member_id().to_string(), options.metrics.grpc.clone());
     let audit = AuditLog::start(&options.audit, member, &options.disk, ops.halt(), requests);
-    let context = RpcContext::new(ops.clone(), leader_monitor, options, authenticator, audit);
+    let context = ApiContext::new(ops.clone(), leader_monitor, options, authenticator, audit);
     let decode_max = ops.limits().request_bytes_max + REQUEST_OVERHEAD_BYTES;
     // No limit on responses: clients choose the size of a range.
     let encode_max = usize::MAX;
     let proxy = proxy::Proxy::new(&context, options);
-    let kv = Arc::new(kv::KvService::new(&context, &proxy, options));
-    let guarded = Arc::new(fencing::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
-    let watch = Arc::new(watch::WatchService::new(&context, &proxy, options));
+    let kv = Arc::new(etcd::kv::KvService::new(&context, &proxy, options));
+    let guarded = Arc::new(holdfast::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
+    let watch = Arc::new(etcd::watch::WatchService::new(&context, &proxy, options));
     let proxied_watch = ProxyServer::from_arc(Arc::clone(&watch)).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let watch = WatchServer::from_arc(watch);
-    let lease = Arc::new(lease::LeaseService::new(&context, options));
-    let recipes = recipes::LockRecipe::new(&context, &kv, &lease, options);
+    let lease = Arc::new(etcd::lease::LeaseService::new(&context, options));
+    let recipes = etcd::recipes::LockRecipe::new(&context, &kv, &lease, options);
     let direct_kv = Arc::clone(&kv);
     let lease = LeaseServer::from_arc(lease);
-    let lock = LockServer::new(recipes::lock::LockService::new(&context, Arc::clone(&recipes)));
-    let election = ElectionServer::new(recipes::election::ElectionService::new(&context, recipes, options));
-    let cluster = ClusterServer::new(cluster::ClusterService::new(&context));
-    let maintenance = MaintenanceServer::new(maintenance::MaintenanceService::new(&context, options));
-    let auth = AuthServer::new(auth::AuthService::new(&context, options));
-    let topology = TopologyServer::new(topology::TopologyService::new(&context, options));
-    let upgrade = UpgradeServer::new(upgrade::UpgradeService::new(&context));
-    let policy = PolicyServer::new(policy::PolicyService::new(&context));
-    let state_audit = AuditServer::new(state_audit::StateAuditService::new(&context, options));
-    let backup = BackupServer::new(backup::BackupService::new(&context, options));
-    let health = HealthServer::new(health::HealthService::new(&context, options));
+    let lock = LockServer::new(etcd::recipes::lock::LockService::new(&context, Arc::clone(&recipes)));
+    let election = ElectionServer::new(etcd::recipes::election::ElectionService::new(&context, recipes, options));
+    let cluster = ClusterServer::new(etcd::cluster::ClusterService::new(&context));
+    let maintenance = MaintenanceServer::new(etcd::maintenance::MaintenanceService::new(&context, options));
+    let auth = AuthServer::new(etcd::auth::AuthService::new(&context, options));
+    let topology = TopologyServer::new(holdfast::topology::TopologyService::new(&context, options));
+    let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context));
+    let policy = PolicyServer::new(holdfast::policy::PolicyService::new(&context));
+    let state_audit = AuditServer::new(holdfast::scrub::StateAuditService::new(&context, options));
+    let backup = BackupServer::new(holdfast::backup::BackupService::new(&context, options));
+    let health = HealthServer::new(etcd::health::HealthService::new(&context, options));
     // The generated server types have no common trait.
     macro_rules! configured {
         ($server:expr) => {
             $server
                 .max_decoding_message_size(decode_max)
                 .max_encoding_message_size(encode_max)
-                .accept_compressed(transport::COMPRESSION)
-                .send_compressed(transport::COMPRESSION)
+                .accept_compressed(wire::transport::COMPRESSION)
+                .send_compressed(wire::transport::COMPRESSION)
         };
     }
     let routes = Routes::new(configured!(KvServer::from_arc(Arc::clone(&kv))))
@@ -210,20 +177,22 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(cluster).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(maintenance))
         .add_service(configured!(auth))
-        .add_service(configured!(TokensServer::new(tokens::TokensService::new(&context))))
+        .add_service(configured!(TokensServer::new(holdfast::tokens::TokensService::new(&context))))
         .add_service(configured!(topology))
         .add_service(configured!(upgrade))
         .add_service(configured!(policy))
         .add_service(configured!(state_audit))
         .add_service(configured!(backup))
-        .add_service(configured!(OperationsServer::new(operations::OperationsService::new(&context, options))))
+        .add_service(configured!(OperationsServer::new(holdfast::operations::OperationsService::new(
+            &context, options
+        ))))
         .add_service(configured!(health));
-    let routes = txn_shape::add_routes(routes, kv, guarded, ops.limits());
-    let handler = |routes| transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
+    let routes = wire::txn_shape::add_routes(routes, kv, guarded, ops.limits());
+    let handler = |routes| wire::transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
     let grpc = proxy.wrap(proxy::LocalServices {
-        router: handler(reflection::add(routes)),
-        direct: Box::new(move |path, head, message| direct::call(&direct_kv, path, head, message)),
+        router: handler(etcd::reflection::add(routes)),
+        direct: Box::new(move |path, head, message| wire::direct::call(&direct_kv, path, head, message)),
     });
     let (archiver, monitor) = (options.archiver.clone(), options.monitor.clone());
     ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, archiver, monitor }
@@ -235,16 +204,16 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 }
 
 /// Services of the peer port.
-pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Router) -> rt::Handler {
+pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Router) -> net::Handler {
     let ops = clients.context.ops();
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer = PeerServer::new(peer::PeerService::new(ops.clone()));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
-    let auditor = AuditorServer::new(auditor::AuditorService::new(ops.clone()));
+    let auditor = AuditorServer::new(peer::scrub::AuditorService::new(ops.clone()));
     let archiver =
-        ArchiverServer::new(backup::ArchiverService { ops: ops.clone(), archiver: clients.archiver.clone() });
-    let monitor = MonitorServer::new(operations::MonitorService(clients.monitor.clone()));
+        ArchiverServer::new(holdfast::backup::ArchiverService { ops: ops.clone(), archiver: clients.archiver.clone() });
+    let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.monitor.clone()));
     let services = Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver).add_service(monitor);
     let services = with_unknown_methods(services);
     let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
@@ -252,16 +221,16 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
 }
 
 /// Serves gRPC and plain HTTP on one port.
-pub fn with_http(grpc: rt::Handler, http: axum::Router) -> rt::Handler {
-    let http = rt::Handler::from(http.fallback(async || (http::StatusCode::NOT_FOUND, "404 page not found\n")));
-    rt::Handler::new(move |request| {
-        let is_grpc = request.method() == http::Method::POST && rt::is_grpc(request.headers());
+pub fn with_http(grpc: net::Handler, http: axum::Router) -> net::Handler {
+    let http = net::Handler::from(http.fallback(async || (http::StatusCode::NOT_FOUND, "404 page not found\n")));
+    net::Handler::new(move |request| {
+        let is_grpc = request.method() == http::Method::POST && net::is_grpc(request.headers());
         if is_grpc { &grpc } else { &http }.handle(request)
     })
 }
 
 /// Names the method in the error for a call that no service has.
-fn with_unknown_methods(services: Routes) -> rt::Handler {
+fn with_unknown_methods(services: Routes) -> net::Handler {
     let unknown = async |uri: http::Uri| -> axum::response::Response {
         Status::unimplemented(format!("unknown method {}", uri.path())).into_http()
     };

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::types::LogId;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::LogId;
 
 /// Cheap to clone; clones share the list.
 #[derive(Clone)]
@@ -101,10 +101,10 @@ impl CorruptEntries {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::rt::Rt;
     use openraft_rt::AsyncRuntime as _;
 
     use super::*;
-    use crate::rt::Rt;
 
     fn at(index: u64) -> LogId {
         LogId { term: 1, index }

@@ -2,14 +2,13 @@
 
 use std::io;
 
+use holdfast_base::codec::message::{decode_all_fields, decode_batch};
+use holdfast_base::env::sometimes;
 use holdfast_proto::etcdserverpb::request_op;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::{log, peer};
-
-use crate::codec::message::{decode_all_fields, decode_batch};
-use crate::env::sometimes;
-use crate::state::{CommittedEntry, CommittedPayload};
-use crate::wal::RawEntry;
+use holdfast_store::state::{CommittedEntry, CommittedPayload};
+use holdfast_store::wal::RawEntry;
 
 /// The `kind` byte of an entry on disk.
 pub const KIND_BLANK: u8 = 0;

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use holdfast_proto::log::{Batch, Part};
+use holdfast_store::state::{CommittedEntry, CommittedPayload};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use crate::state::{CommittedEntry, CommittedPayload};
 
 /// Connects apply with the one task that waits for markers. Cheap to clone.
 #[derive(Clone, Default)]
@@ -79,9 +78,9 @@ mod tests {
     use std::pin::pin;
 
     use futures::FutureExt as _;
+    use holdfast_base::types::LogId;
 
     use super::*;
-    use crate::types::LogId;
 
     /// Entries 1 to 4, of which 2 and 4 are markers.
     fn entries() -> Vec<CommittedEntry> {

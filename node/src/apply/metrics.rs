@@ -1,11 +1,10 @@
 //! Metrics of applied entries.
 
+use holdfast_base::metrics::StateMetrics;
 use holdfast_proto::log;
-
-use crate::lease::LeaseChange;
-use crate::metrics::StateMetrics;
-use crate::mvcc::EventKind;
-use crate::state::Effects;
+use holdfast_store::lease::LeaseChange;
+use holdfast_store::mvcc::EventKind;
+use holdfast_store::state::Effects;
 
 /// After the effects were written.
 pub(super) fn record_effects(metrics: &StateMetrics, effects: &Effects) {

@@ -7,9 +7,9 @@
 //! 3. Leases and watchers are updated, so watchers never see events that a crash could revert.
 //! 4. [`PendingParts`] gives waiting callers their outcomes.
 
+mod batch_limit;
 mod corrupt_entries;
 pub mod entry;
-mod key_counts;
 mod markers;
 mod metrics;
 mod pending_parts;
@@ -24,25 +24,23 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use holdfast_proto::log;
-use parking_lot::Mutex;
-
-use crate::admission::BatchLimit;
-use crate::auth::{AuthCache, AuthState};
-use crate::env::safety_events::{self, SafetyEvent};
-use crate::env::{Halt, mutant_active, sometimes};
-use crate::lease::LeaseTable;
-use crate::metrics::StateMetrics;
-use crate::policy::{self, PolicyCache};
-use crate::rt;
-use crate::rt::watch::WatchSender;
-use crate::state::{self, CommittedEntry, CommittedPayload};
-use crate::storage::{CachedRows, RowCache, Store};
-use crate::types::{LogId, MemberId};
-use crate::watch::WatchHub;
+pub use batch_limit::{BATCHES_IN_FLIGHT_MIN, BatchLimit};
 pub use corrupt_entries::CorruptEntries;
-pub use key_counts::{CountScope, KeyCounts};
+use holdfast_base::env::safety_events::{self, SafetyEvent};
+use holdfast_base::env::{Halt, mutant_active, sometimes};
+use holdfast_base::metrics::StateMetrics;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::WatchSender;
+use holdfast_base::types::{LogId, MemberId};
+use holdfast_proto::log;
+use holdfast_store::auth::{AuthCache, AuthState};
+use holdfast_store::lease::LeaseTable;
+use holdfast_store::policy::{self, PolicyCache};
+use holdfast_store::state::{self, CommittedEntry, CommittedPayload, KeyCounts};
+use holdfast_store::storage::{CachedRows, RowCache, Store};
+use holdfast_store::watch::WatchHub;
 pub use markers::{MarkerPause, Markers};
+use parking_lot::Mutex;
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
 pub use slow_log::SlowLog;
 pub use steps::ApplySteps;
@@ -188,7 +186,7 @@ impl Applier {
         let engine = self.store.engine();
         let view = engine.view();
         let leases = LeaseTable::load(view.as_ref()).map_err(io::Error::other)?;
-        let revision = crate::mvcc::revision(view.as_ref()).map_err(io::Error::other)?;
+        let revision = holdfast_store::mvcc::revision(view.as_ref()).map_err(io::Error::other)?;
         let applied = state::applied(view.as_ref()).map_err(io::Error::other)?;
         let auth = AuthState::load(view.as_ref()).map_err(io::Error::other)?;
         let policy = policy::load(view.as_ref()).map_err(io::Error::other)?;

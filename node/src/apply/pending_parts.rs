@@ -11,13 +11,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberId};
 use holdfast_proto::log::{Outcome, Part};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::recent_outcomes::RecentOutcomes;
-use crate::rt;
-use crate::types::{LogId, MemberId};
 
 /// What became of a part.
 #[derive(Debug, PartialEq)]

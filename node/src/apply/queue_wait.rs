@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::rt::Instant;
+use holdfast_base::rt::Instant;
 
 /// Further commits are counted as part of the last one.
 const COMMITS_MAX: usize = 1024;
@@ -54,8 +54,9 @@ impl QueueWait {
 
 #[cfg(all(test, not(madsim)))]
 mod tests {
+    use holdfast_base::rt;
+
     use super::*;
-    use crate::rt;
 
     const MS: Duration = Duration::from_millis(1);
 

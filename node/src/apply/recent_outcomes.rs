@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use holdfast_base::types::LogId;
 use holdfast_proto::log::{Outcome, Part};
 use prost::Message as _;
-
-use crate::types::LogId;
 
 /// Decoded size of about a second of writes at the highest rate. The leader fetches them after a tenth of that.
 const BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -2,11 +2,12 @@
 
 use std::io;
 
+use holdfast_store::state;
+use holdfast_store::storage::Engine;
+use holdfast_store::wal::Wal;
+
 use super::worker::{BYTES_MAX, ENTRIES_MAX};
 use super::{Applier, entry};
-use crate::state;
-use crate::storage::Engine;
-use crate::wal::Wal;
 
 impl Applier {
     /// Whether the log has every entry, so that the state can be rebuilt from it alone.

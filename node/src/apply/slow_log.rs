@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::mvcc::EventKind;
-use crate::rt;
-use crate::state::Effects;
+use holdfast_base::rt;
+use holdfast_store::mvcc::EventKind;
+use holdfast_store::state::Effects;
 
 /// A member counts as lagging from here on.
 const SLOW_STEP_MIN: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ impl Default for SlowLog {
 
 impl SlowLog {
     /// The message is etcd's, because runbooks search for it.
-    pub(super) fn record(&self, effects: &Effects, took: Duration) {
+    pub fn record(&self, effects: &Effects, took: Duration) {
         if took < SLOW_STEP_MIN {
             return;
         }

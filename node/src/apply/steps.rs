@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use holdfast_base::rt::Instant;
 use parking_lot::Mutex;
-
-use crate::rt::Instant;
 
 /// A caller looks its entry up as soon as it has the outcome.
 const STEPS_MAX: usize = 64;
@@ -19,7 +18,7 @@ type Step = (RangeInclusive<u64>, Range<Instant>);
 pub struct ApplySteps(Arc<Mutex<VecDeque<Step>>>);
 
 impl ApplySteps {
-    pub(super) fn record(&self, indexes: RangeInclusive<u64>, time: Range<Instant>) {
+    pub fn record(&self, indexes: RangeInclusive<u64>, time: Range<Instant>) {
         let mut steps = self.0.lock();
         steps.truncate(STEPS_MAX - 1);
         steps.push_front((indexes, time));

@@ -8,27 +8,27 @@
 //!
 //! Raft only announces how far the log is committed. The worker reads the entries itself, so a state that is slow, full
 //! or paused neither blocks Raft nor needs memory. It stops before the first corrupt entry, and at a damaged part of
-//! the state, and continues when that was repaired (`raft/state_repair.rs`).
+//! the state, and continues when that was repaired (`raft/repair/state_repair.rs`).
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_base::env::safety_events::{self, SafetyEvent};
+use holdfast_base::env::sometimes;
+use holdfast_base::metrics::DiskMetrics;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::LogId;
+use holdfast_store::state::CommittedEntry;
+use holdfast_store::storage::is_no_space;
+use holdfast_store::wal::{RawEntry, Wal, WalReadError};
 use parking_lot::Mutex;
 
 use super::markers::AwaitedMarker;
 use super::queue_wait::QueueWait;
 use super::{Applier, entry};
-use crate::env::safety_events::{self, SafetyEvent};
-use crate::env::sometimes;
-use crate::metrics::DiskMetrics;
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::state::CommittedEntry;
-use crate::storage::is_no_space;
-use crate::types::LogId;
-use crate::wal::{RawEntry, Wal, WalReadError};
 
 /// Entries in one engine write.
 pub(super) const ENTRIES_MAX: u64 = 256;
@@ -129,7 +129,7 @@ impl ApplyWorker {
         while !self.applier.halt.is_triggered() {
             let step = rt::block_in_place(|| self.apply_some(end)).await;
             let is_full = step.as_ref().is_err_and(|error| is_no_space(error));
-            // The member then counts as one with a full disk (`ops/disk_space.rs`), whatever is missing.
+            // The member then counts as one with a full disk (`ops/disk_space/mod.rs`), whatever is missing.
             self.applier.stops.needs_space.store(is_full, Ordering::Relaxed);
             match step {
                 Ok(Step::Applied) => is_reported = false,

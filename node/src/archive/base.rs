@@ -14,20 +14,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::FuturesUnordered;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::stream::{self, FuturesUnordered};
+use futures::{StreamExt as _, TryStreamExt as _};
+use holdfast_base::env::{Disk, OpenMode};
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
 use holdfast_proto::archive::{Chunk, File, Manifest};
 use holdfast_proto::v1::{ArchivedBase, ArchivedCluster};
+use holdfast_store::storage::{self, CheckpointFile, Store};
+use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
 use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
 use super::state_hash::hash_state;
 use super::{Archive, ArchiveError, Progress, Workspace};
-use crate::backup::TemporaryCheckpoint;
-use crate::env::{Disk, OpenMode};
-use crate::storage::{self, CheckpointFile, Store};
-use crate::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
-use crate::{mvcc, rt, state};
+use crate::etcd_snapshot::TemporaryCheckpoint;
 
 const CHUNK_BYTES: u64 = 8 * 1024 * 1024;
 /// Stored size from which on bases may share a chunk.

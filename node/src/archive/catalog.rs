@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_base::rt;
 use holdfast_proto::archive::{Drill, LogEnd, Pruned};
 use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, RestorableRange};
 
 use super::error::split_damage;
 use super::objects::{BASES, DRILLS, ENDS, FILES, LOG, PROBES, PRUNED, numbers_in};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
-use crate::rt;
 
 /// The newest records of the log's end that are tried, until one is whole.
 const ENDS_READ_MAX: usize = 4;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::rt;
 use holdfast_proto::v1::DoctorCheck;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 
 use super::objects::{PROBES, key_of, sha256, store_error, within};
 use super::{Archive, ArchiveError, PutMode, StoreError};
-use crate::rt;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Stores report whole seconds.

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
+use holdfast_base::types::{ByteSize, Revision, UnsupportedLevel};
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::RestoreTarget;
+use holdfast_store::mvcc::ReadError;
+use holdfast_store::state::ApplyError;
+use holdfast_store::storage::{CheckpointError, EngineError};
 
 use super::FUTURE_MS_MAX;
-use crate::mvcc::ReadError;
-use crate::state::ApplyError;
-use crate::storage::{CheckpointError, EngineError};
-use crate::types::{ByteSize, Revision, UnsupportedLevel};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {

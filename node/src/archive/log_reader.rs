@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
+use holdfast_base::types::LogId;
 use holdfast_proto::archive::Link;
 
 use super::error::split_damage;
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Catalog, Segment, SegmentEntry};
-use crate::types::LogId;
 
 /// Segments that are fetched ahead. Most are small, so the store's latency limits a replay.
 const PREFETCH_MAX: usize = 12;

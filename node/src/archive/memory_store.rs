@@ -5,10 +5,10 @@ use std::future::ready;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use holdfast_base::rt;
 use parking_lot::Mutex;
 
 use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
-use crate::rt;
 
 #[derive(Debug, Default)]
 pub struct MemoryObjectStore {

@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 
 use futures::StreamExt as _;
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
 
 use super::error::split_damage;
 use super::log_reader::fetch;
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Catalog, Progress, SEGMENT_BYTES, Segment, SegmentEntry, Verified};
-use crate::env::sometimes;
-use crate::rt;
 
 const SMALL_BYTES: u64 = 1024 * 1024;
 /// Fewer are not worth another object.

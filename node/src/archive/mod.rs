@@ -58,5 +58,5 @@ pub const LOG_END_INTERVAL: std::time::Duration = std::time::Duration::from_secs
 const FUTURE_MS_MAX: u64 = 60_000;
 
 pub fn is_future(unix_ms: u64) -> bool {
-    unix_ms > crate::rt::wall_unix_ms() + FUTURE_MS_MAX
+    unix_ms > holdfast_base::rt::wall_unix_ms() + FUTURE_MS_MAX
 }

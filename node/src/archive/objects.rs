@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
+use holdfast_base::codec::hex;
+use holdfast_base::rt;
+use holdfast_base::types::ClusterId;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use super::error::ArchiveError;
 use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
-use crate::codec::checksum::{append_checksum, strip_checksum};
-use crate::codec::hex;
-use crate::rt;
-use crate::types::ClusterId;
 
 pub(super) const LOG: &str = "log";
 pub(super) const ENDS: &str = "ends";

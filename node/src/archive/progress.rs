@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use holdfast_base::rt;
 use holdfast_proto::v1::BackupProgress;
 use parking_lot::Mutex;
 
 use super::ArchiveError;
-use crate::rt;
 
 /// Cheap to clone; clones share the state.
 #[derive(Clone, Default)]

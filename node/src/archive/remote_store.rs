@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, TryStreamExt as _};
+use holdfast_base::env::{RealDisk, read_file};
+use holdfast_base::rt::IsolatedRuntime;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -19,8 +21,6 @@ use parking_lot::Mutex;
 
 use super::objects::OBJECT_BYTES_MAX;
 use super::store::{ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation};
-use crate::env::{RealDisk, read_file};
-use crate::rt::IsolatedRuntime;
 
 /// Concurrent calls, and so connections and open files.
 const CALLS_MAX: usize = 16;
@@ -103,7 +103,7 @@ fn parse_options(text: &str) -> Result<Vec<StoreOption>, String> {
 }
 
 fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
-    crate::tls::install_default_provider();
+    holdfast_base::tls::install_default_provider();
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     // Callers repeat failed calls, and report them meanwhile.
@@ -169,7 +169,7 @@ impl RemoteStore {
         let (client, path) = (Arc::clone(&self.client), Path::parse(key));
         let failed = |error: std::io::Error| StoreError::Failed(error.to_string());
         let running = self.runtime.run(async move {
-            let backend = crate::rt::spawn_blocking(move || client.backend()).await.map_err(failed)?;
+            let backend = holdfast_base::rt::spawn_blocking(move || client.backend()).await.map_err(failed)?;
             let path = path.map_err(|error| StoreError::Failed(error.to_string()))?;
             call(backend.map_err(StoreError::Failed)?, path).await
         });

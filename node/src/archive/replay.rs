@@ -1,18 +1,19 @@
 //! Applies archived entries with the code of a member's apply, and stops exactly at a target.
 
+use holdfast_base::env::mutant_active;
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Batch, Command, LeaseExpire};
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_proto::v1::restore_target::Point;
+use holdfast_store::mvcc;
+use holdfast_store::state::{CommittedEntry, CommittedPayload, Effects, StateMachine};
+use holdfast_store::storage::Engine;
+use holdfast_store::wal::RawEntry;
 
 use super::ArchiveError;
 use crate::apply::entry;
-use crate::env::mutant_active;
-use crate::state::{CommittedEntry, CommittedPayload, Effects, StateMachine};
-use crate::storage::Engine;
-use crate::types::Revision;
-use crate::wal::RawEntry;
-use crate::{mvcc, rt};
 
 /// Entries in one engine write, unless they change many rows.
 const GROUP_ENTRIES_MAX: usize = 256;

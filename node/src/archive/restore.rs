@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use holdfast_base::env::Disk;
+use holdfast_base::rt;
+use holdfast_base::types::{ByteSize, LogId, Revision};
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::{ArchivedBase, RestoreTarget};
+use holdfast_store::storage::{Engine, EngineError, EngineFactory};
+use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
 use super::log_reader::LogReader;
 use super::replay::{Stop, replay};
 use super::segment::unix_ms_of;
 use super::{Archive, ArchiveError, Base, Catalog, LOG_END_INTERVAL, Progress};
-use crate::env::Disk;
-use crate::storage::{Engine, EngineError, EngineFactory};
-use crate::types::{ByteSize, LogId, Revision};
-use crate::{mvcc, rt, state};
 
 /// A time up to this long after the archive's end is restored as if it were covered: a cluster that is lost or stopped
 /// has recorded its end that long ago.

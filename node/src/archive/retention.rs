@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike as _};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_base::rt;
 use holdfast_proto::archive::Pruned;
 use holdfast_proto::v1::PruneReport;
 
@@ -18,7 +19,6 @@ use super::log_reader::fetch;
 use super::objects::{LOG, PRUNED};
 use super::segment::is_fork;
 use super::{Archive, ArchiveError, Base, Catalog, ObjectInfo, Progress, Segment, SegmentEntry, Verified};
-use crate::rt;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const DRILLS_KEPT: usize = 100;

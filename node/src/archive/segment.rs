@@ -8,16 +8,16 @@
 //! The chain runs over entries, not objects, so it is the same wherever segments begin and end.
 
 use bytes::Bytes;
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::archive::{self as wire, BatchTime, Link};
+use holdfast_store::wal::RawEntry;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::objects::{LOG, numbers_in};
 use super::{Archive, ArchiveError};
 use crate::apply::entry::KIND_BATCH;
-use crate::rt;
-use crate::types::{LogId, Revision};
-use crate::wal::RawEntry;
 
 /// Payload after which a segment ends.
 pub const SEGMENT_BYTES: usize = 8 * 1024 * 1024;

@@ -3,14 +3,14 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use holdfast_base::types::{KeyRange, RangeEnd, Revision};
+use holdfast_store::mvcc::{self, Chunk, ChunkPass, ChunkStep, HistoryPoint, RevisionBounds};
+use holdfast_store::state;
+use holdfast_store::storage::View;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::{ArchiveError, Progress};
-use crate::mvcc::{self, Chunk, ChunkPass, ChunkStep, HistoryPoint, RevisionBounds};
-use crate::state;
-use crate::storage::View;
-use crate::types::{KeyRange, RangeEnd, Revision};
 
 const STEP_ROWS: usize = 4096;
 

@@ -7,21 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::env::FaultyDisk;
+use holdfast_base::rt::TestRng;
+use holdfast_base::types::{FeatureLevel, KeyRange, LeaseId, LogId, MemberId, RangeEnd, Revision};
 use holdfast_proto::archive::Link;
 use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest};
 use holdfast_proto::log::{Batch, Command};
 use holdfast_proto::v1::{ArchivedBase, RestoreTarget};
+use holdfast_store::mvcc::{self, AsOf, ReadError};
+use holdfast_store::state::{StateMachine, command};
+use holdfast_store::storage::{MemoryEngineFactory, Store, View};
+use holdfast_store::wal::RawEntry;
 use prost::Message as _;
 
 use super::*;
 use crate::apply::entry::{self, KIND_BATCH, KIND_BLANK};
-use crate::env::FaultyDisk;
-use crate::mvcc::{self, AsOf, ReadError};
-use crate::rt::TestRng;
-use crate::state::{StateMachine, command};
-use crate::storage::{MemoryEngineFactory, Store, View};
-use crate::types::{FeatureLevel, KeyRange, LeaseId, LogId, MemberId, RangeEnd, Revision};
-use crate::wal::RawEntry;
 
 const TIMELINE: &str = "0000000000000001-0000000000000002";
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -274,8 +274,8 @@ async fn segment_of_another_history_is_not_replayed() {
 #[tokio::test]
 async fn replay_that_differs_from_a_base_is_found() {
     let mut cluster = Cluster::new(TIMELINE, 3, 2).await;
-    let mut batch = crate::storage::Batch::default();
-    batch.put(crate::storage::Column::Auth, "role/extra", "");
+    let mut batch = holdfast_store::storage::Batch::default();
+    batch.put(holdfast_store::storage::Column::Auth, "role/extra", "");
     cluster.store.engine().write(batch).unwrap();
     cluster.make_base().await;
     assert!(cluster.verify().await.problems[0].contains("differs from the state restored from"));
@@ -444,7 +444,7 @@ async fn foreign_segment_beyond_the_log_needs_no_new_base() {
 async fn time_before_a_write_from_the_future_is_rejected() {
     let mut cluster = Cluster::new(TIMELINE, 8, 1).await;
     let target = RestoreTarget::time(cluster.unix_ms / 1000 + 10);
-    cluster.unix_ms = crate::rt::wall_unix_ms() + DAY_MS;
+    cluster.unix_ms = holdfast_base::rt::wall_unix_ms() + DAY_MS;
     cluster.write_segment().await;
     cluster.write_segment().await;
     assert!(matches!(cluster.restore(target).await, Err(ArchiveError::ClockAhead { .. })));
@@ -475,7 +475,7 @@ async fn revision_has_no_later_command_of_its_entry() {
     let put = command::put(PutRequest { key: "k".into(), ..Default::default() });
     cluster.write_commands(vec![grant(8), put, grant(9)]).await;
     let restored = cluster.restore(RestoreTarget::revision(cluster.revision())).await.unwrap();
-    let has_lease = |id| crate::lease::granted(&*restored.engine.view(), LeaseId(id)).unwrap().is_some();
+    let has_lease = |id| holdfast_store::lease::granted(&*restored.engine.view(), LeaseId(id)).unwrap().is_some();
     assert_eq!([8, 9].map(has_lease), [true, false]);
 }
 

@@ -12,8 +12,8 @@
 use std::ffi::{c_int, c_long};
 use std::time::Duration;
 
-use holdfast_node::metrics::ProcessUsage;
-use holdfast_node::rt;
+use holdfast_base::metrics::ProcessUsage;
+use holdfast_base::rt;
 
 /// A server allocates on every request and thread; mimalloc takes a third of the time of the C library's allocator.
 #[global_allocator]

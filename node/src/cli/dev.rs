@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Stdio};
 
 use clap::{Arg, ArgMatches, Command};
+use holdfast_base::env::{Disk as _, Output, Priority, RealDisk, flush_outputs};
+use holdfast_base::rt;
 use tokio::sync::mpsc;
 
 use super::signals::StopSignals;
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print, serve};
-use holdfast_node::env::{Disk as _, Output, Priority, RealDisk, flush_outputs};
-use holdfast_node::rt;
 
 const MEMBERS: u16 = 3;
 /// Distance between the ports of two members, as in etcd's example cluster: 2379, 12379, 22379.
@@ -248,8 +248,9 @@ fn restart_command(plans: &[MemberPlan], name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use holdfast_node::config::{CompatMode, Sources};
+
+    use super::*;
 
     #[test]
     fn members_share_the_initial_cluster() {

@@ -7,6 +7,11 @@
 use std::fmt::{self, Write};
 use std::io;
 
+use holdfast_base::env::{Output, Priority, flush_outputs};
+use holdfast_base::rt;
+use holdfast_base::types::Rfc3339;
+use holdfast_node::config::{LogConfig, LogFormat, LogOutput};
+use holdfast_node::journal::Journal;
 use serde_json::Value;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -20,11 +25,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use super::event_layer;
-use holdfast_node::config::{LogConfig, LogFormat, LogOutput};
-use holdfast_node::env::{Output, Priority, flush_outputs};
-use holdfast_node::journal::Journal;
-use holdfast_node::rt;
-use holdfast_node::types::Rfc3339;
 
 /// Installs the configured logger, and logs panics. Returns the journal that gets the member's events.
 pub fn install(config: &LogConfig, member: &str) -> Result<Journal, Box<dyn std::error::Error + Send + Sync>> {

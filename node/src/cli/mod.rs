@@ -35,10 +35,9 @@ use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-
+use holdfast_base::env::{disable_huge_pages, make_files_private, raise_open_files_limit};
 use holdfast_node::api::{ETCD_VERSION, HOLDFAST_VERSION};
 use holdfast_node::config::{FlagKind, FlagSpec, SETTINGS};
-use holdfast_node::env::{disable_huge_pages, make_files_private, raise_open_files_limit};
 
 /// The process ended as requested.
 pub const EXIT_OK: u8 = 0;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
-
-use super::snapshot::{text, value};
-use super::{print, serve};
+use holdfast_base::rt;
+use holdfast_base::types::{MemberRole, Revision};
 use holdfast_node::archive::{Archive, ArchiveError, ObjectStore, StoreLocation};
 use holdfast_node::config::{CompatMode, peer_urls_by_name};
 use holdfast_node::node::NewRevisions;
-use holdfast_node::rt;
-use holdfast_node::types::{MemberRole, Revision};
+
+use super::snapshot::{text, value};
+use super::{print, serve};
 
 const URL_DEFAULT: &str = "http://localhost:2380";
 /// The flags that override `--config-file`: the new cluster may have other members than the old one.

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-use holdfast_node::rt;
+use holdfast_base::rt;
 
 /// Delay before retrying a full socket.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use holdfast_node::env::{Output, Priority, flush_outputs};
+use holdfast_base::env::{Output, Priority, flush_outputs};
 
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE};
 

@@ -6,6 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use holdfast_base::rt;
+use holdfast_base::types::ByteSize;
+use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
+use holdfast_node::config::all_peer_urls_by_name;
+use holdfast_node::node::io::Io;
+use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, restore_archive};
 use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
@@ -13,12 +19,6 @@ use super::new_cluster::{self, NewMember};
 use super::signals::StopSignals;
 use super::snapshot::{text, value};
 use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, print};
-use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
-use holdfast_node::config::all_peer_urls_by_name;
-use holdfast_node::node::io::Io;
-use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, restore_archive};
-use holdfast_node::rt;
-use holdfast_node::types::ByteSize;
 
 /// Restored, but writes before the target may be missing.
 const EXIT_INCOMPLETE: u8 = 10;

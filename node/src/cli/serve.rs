@@ -5,15 +5,15 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
-
-use super::signals::StopSignals;
-use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, traces};
+use holdfast_base::env::{RealDisk, exit_now, read_file};
+use holdfast_base::rt;
 use holdfast_node::config::{CompatMode, Config, ConfigError, Sources, config_file_of, resolve};
-use holdfast_node::env::{RealDisk, exit_now, read_file};
 use holdfast_node::journal::Journal;
 use holdfast_node::node::io::{EXIT_HALTED, Io};
 use holdfast_node::node::{Node, has_data};
-use holdfast_node::rt;
+
+use super::signals::StopSignals;
+use super::{EXIT_OK, EXIT_START_FAILED, EXIT_USAGE, allocator, flags_of, logging, notify, print, traces};
 
 /// Stops the member when its standard input ends: `dev` holds the other end of the pipe and so leaves no members
 /// behind.

@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use holdfast_base::env::RealDisk;
+use holdfast_base::types::ByteSize;
+use holdfast_node::etcd_snapshot::{DigestCheck, SnapshotReader, Summary};
+use holdfast_node::node::io::Io;
+use holdfast_node::node::{ReplayStop, RestoreOptions, restore, save_snapshot};
 
 use super::new_cluster::{self, NewMember};
 use super::{EXIT_START_FAILED, EXIT_USAGE, print};
-use holdfast_node::backup::{DigestCheck, SnapshotReader, Summary};
-use holdfast_node::env::RealDisk;
-use holdfast_node::node::io::Io;
-use holdfast_node::node::{ReplayStop, RestoreOptions, restore, save_snapshot};
-use holdfast_node::types::ByteSize;
 
 pub(super) fn value(name: &'static str, placeholder: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(placeholder).help(help).allow_hyphen_values(true)

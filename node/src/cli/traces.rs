@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use holdfast_base::rt;
 use holdfast_node::config::TraceConfig;
 use holdfast_node::node::settings::Settings;
-use holdfast_node::rt;
 use opentelemetry::{KeyValue, global};
 use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;

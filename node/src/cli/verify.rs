@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use holdfast_base::metrics::process_read_bytes;
+use holdfast_base::rt;
+use holdfast_node::node::{Finding, Integrity, bytes_to_verify, verify};
 use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::BackupProgress;
 use tokio::sync::mpsc;
 
 use super::{EXIT_OK, EXIT_START_FAILED, print};
-use holdfast_node::metrics::process_read_bytes;
-use holdfast_node::node::{Finding, Integrity, bytes_to_verify, verify};
-use holdfast_node::rt;
 
 /// Damaged, and the member repairs it. The same codes as those of `holdfastctl topology`.
 const EXIT_REPAIRABLE: u8 = 10;

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_store::auth::TokenSettings;
+
 use super::values::{self, InvalidValue};
 use crate::api::AuditSettings;
-use crate::auth::TokenSettings;
 
 const EXPECTED_FORMAT: &str = "simple, or jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=DURATION";
 

@@ -27,7 +27,7 @@ mod http_access;
 mod initial_cluster;
 mod logging;
 mod placement;
-mod resolve;
+pub mod resolve;
 mod sources;
 mod tls;
 mod urls;

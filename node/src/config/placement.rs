@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::ConfigError;
+use holdfast_base::types::MemberRole;
+
 use super::resolve::FlagReader;
-use super::values;
+use super::{ConfigError, values};
 use crate::ops::Placement;
-use crate::types::MemberRole;
 
 /// A shorter delay would replace members that only restart.
 const STANDBY_DELAY_MIN: Duration = Duration::from_secs(5);

@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_base::metrics::memory_limit_bytes;
+use holdfast_base::types::{AuditLimits, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
+use holdfast_store::auth::{AuthSettings, TokenSettings};
+use holdfast_store::wal::WalOptions;
+
 use super::flags::{SETTINGS, has_no_effect, setting};
 use super::sources::{RawValue, Sources};
-use super::urls::Callers;
-use super::values::{InvalidValue, Switch};
-use super::{
-    CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls, urls, values,
-};
+use super::urls::{self, Callers};
+use super::values::{self, InvalidValue, Switch};
+use super::{CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls};
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
-use crate::auth::{AuthSettings, TokenSettings};
 use crate::gateway::HttpAccess;
-use crate::metrics::memory_limit_bytes;
 use crate::node::settings::{ClusterState, Keepalive, Settings};
 use crate::ops::{AutoCompaction, LearnerPromotion};
 use crate::raft::{LogSizeLimits, PEER_MESSAGE_BYTES_MAX, Timing};
-use crate::types::{AuditLimits, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
-use crate::wal::WalOptions;
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.
 const HEARTBEATS_PER_ELECTION: u64 = 3;

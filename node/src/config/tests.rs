@@ -44,12 +44,12 @@ fn defaults_give_a_local_single_member_cluster() {
     assert_eq!(settings.wal_dir, settings.data_dir.join("wal"));
     assert_eq!((settings.timing.heartbeat_ms, settings.timing.election_ms), (100, 400));
     assert_eq!(settings.auto_compaction, AutoCompaction::Periodic { keep_ms: 3_600_000 });
-    let delete_keys_max = crate::metrics::memory_limit_bytes().unwrap_or(4 << 30) / 4096;
-    let call_bytes_max = crate::metrics::memory_limit_bytes().unwrap_or(0).max(2 << 30) as usize / 4;
-    let unsent_bytes_max = super::resolve::unsent_bytes_max(crate::metrics::memory_limit_bytes());
+    let delete_keys_max = holdfast_base::metrics::memory_limit_bytes().unwrap_or(4 << 30) / 4096;
+    let call_bytes_max = holdfast_base::metrics::memory_limit_bytes().unwrap_or(0).max(2 << 30) as usize / 4;
+    let unsent_bytes_max = super::resolve::unsent_bytes_max(holdfast_base::metrics::memory_limit_bytes());
     assert_eq!(
         settings.limits,
-        crate::types::Limits { delete_keys_max, unsent_bytes_max, call_bytes_max, ..Default::default() }
+        holdfast_base::types::Limits { delete_keys_max, unsent_bytes_max, call_bytes_max, ..Default::default() }
     );
     assert_eq!(config.warnings, Vec::<String>::new());
 }
@@ -304,7 +304,7 @@ const PEER_HTTPS: (&str, &str) = ("listen-peer-urls", "https://127.0.0.1:2380");
 
 #[test]
 fn tls_settings_are_parsed_per_port() {
-    use crate::types::{AllowedCertNames, ClientCertPolicy, KeyPairFiles, ServerCertSource, TlsVersion};
+    use holdfast_base::types::{AllowedCertNames, ClientCertPolicy, KeyPairFiles, ServerCertSource, TlsVersion};
     let settings = with(&[
         HTTPS,
         PEER_HTTPS,
@@ -336,7 +336,7 @@ fn tls_settings_are_parsed_per_port() {
 #[test]
 fn certificates_without_https_are_ignored_with_a_warning() {
     let config = with(&[("cert-file", "/none.pem"), ("key-file", "/none-key.pem")]);
-    assert_eq!(config.settings.tls, crate::types::TlsSettings::default());
+    assert_eq!(config.settings.tls, holdfast_base::types::TlsSettings::default());
     assert_eq!(config.warnings.len(), 1);
     assert!(config.warnings[0].contains("certificates ignored for http://localhost:2379"), "{:?}", config.warnings);
 }

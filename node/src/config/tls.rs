@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::ConfigError;
-use super::resolve::{Addresses, FlagReader};
-use super::values::{self, InvalidValue, Switch};
-use crate::tls::{Suite, classify, suite_names};
-use crate::types::{
+use holdfast_base::tls::{Suite, classify, suite_names};
+use holdfast_base::types::{
     AllowedCertNames, ClientCertPolicy, KeyPairFiles, PortTlsSettings, ServerCertSource, TlsSettings, TlsVersion,
     has_tls,
 };
+
+use super::ConfigError;
+use super::resolve::{Addresses, FlagReader};
+use super::values::{self, InvalidValue, Switch};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 const VALIDITY_YEARS_MAX: u64 = 100;

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use holdfast_base::types::unix_socket_path;
+
 use super::values::{InvalidValue, expected};
-use crate::types::unix_socket_path;
 
 const LISTEN: &str = "URLs like http://127.0.0.1:2379, separated by commas: an IP address or localhost, and a port";
 const ADVERTISE: &str = "URLs like http://node-1.example:2380, separated by commas: a host and a port";

@@ -14,9 +14,8 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use holdfast_base::rt;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-
-use crate::rt;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 

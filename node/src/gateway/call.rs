@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::{Stream, StreamExt};
+use holdfast_base::rt::{self, ResponseKind};
 use holdfast_proto::metadata::REPLAYED;
 use http::request::Parts;
 use http::{HeaderMap, header};
@@ -19,13 +20,12 @@ use tonic::metadata::{AsciiMetadataKey, AsciiMetadataValue, MetadataMap};
 use tonic::{Code, Request, Status};
 
 use super::error::HttpError;
-use super::json;
 use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
-use super::{CONVERTED_INLINE_MAX, convert};
+use super::{CONVERTED_INLINE_MAX, convert, json};
 use crate::api::{EncodedResponse, FromGateway, PieceWriter};
+use crate::net::{self, TIMEOUT_HEADER, parse_timeout, timeout_of};
 use crate::ops::{Deadline, OpsError};
-use crate::rt::{self, ResponseKind, TIMEOUT_HEADER, parse_timeout, timeout_of};
 
 /// Prefix of headers for gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -59,7 +59,7 @@ impl StreamLimit {
 }
 
 pub async fn answer(
-    grpc: rt::Handler,
+    grpc: net::Handler,
     types: &MethodTypes,
     limits: BodyLimits,
     stream_limit: StreamLimit,
@@ -89,7 +89,7 @@ impl<T: Into<HttpError>> From<T> for CallError {
 }
 
 async fn call_grpc(
-    grpc: rt::Handler,
+    grpc: net::Handler,
     types: &MethodTypes,
     limits: BodyLimits,
     stream_limit: StreamLimit,
@@ -102,7 +102,7 @@ async fn call_grpc(
     // The client's address and certificate.
     let mut extensions = parts.extensions;
     extensions.insert(FromGateway);
-    let memory = rt::call_memory(&extensions);
+    let memory = net::call_memory(&extensions);
     let mut client = tonic::client::Grpc::new(grpc).max_decoding_message_size(usize::MAX);
     let codec = EncodedCodec;
     let path = types.path.clone();
@@ -123,7 +123,7 @@ async fn call_grpc(
             stream(answers, &types.output, timeout, permit, memory).await
         }
         StreamingKind::BidiStream => {
-            let mut messages = BodyMessages::new(body, types.input.clone(), limits, rt::call_memory(&extensions));
+            let mut messages = BodyMessages::new(body, types.input.clone(), limits, net::call_memory(&extensions));
             let first = timeout.run(messages.next()).await?;
             let messages = messages.into_stream(first).map(|message| Bytes::from(message.encode_to_vec()));
             let call = client.streaming(Request::from_parts(metadata, extensions, messages), path, codec);
@@ -148,7 +148,7 @@ impl ClientTimeout {
         let Some(deadline) = self.0 else { return work.await.map_err(E::into) };
         match rt::timeout(deadline.remaining(), work).await {
             Ok(done) => done.map_err(E::into),
-            Err(_elapsed) => Err(rt::deadline_exceeded().into()),
+            Err(_elapsed) => Err(net::deadline_exceeded().into()),
         }
     }
 }
@@ -159,7 +159,7 @@ async fn stream(
     kind: &MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
-    memory: rt::CallMemory,
+    memory: net::CallMemory,
 ) -> Result<Response, CallError> {
     let first = timeout.run(answers.message()).await.map_err(CallError::Stream)?;
     let lines = lines(first, answers, kind.clone(), timeout, permit, memory);
@@ -173,7 +173,7 @@ fn lines(
     kind: MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
-    memory: rt::CallMemory,
+    memory: net::CallMemory,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     async_stream::stream! {
         let _permit = permit;

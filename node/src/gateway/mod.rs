@@ -35,13 +35,16 @@ use http::{Method, StatusCode};
 use prost_reflect::DescriptorPool;
 use tonic::{Code, Status};
 
+use crate::net;
+
 pub use access::{AllowList, HttpAccess, with_access_rules};
 
+use holdfast_base::metrics::{GatewayMetrics, Metrics};
+use holdfast_base::rt;
+use holdfast_base::types::Limits;
+
 use crate::api::message_bytes_max;
-use crate::metrics::{GatewayMetrics, Metrics};
 use crate::ops::OpsError;
-use crate::rt;
-use crate::types::Limits;
 use call::StreamLimit;
 use error::HttpError;
 use methods::Methods;
@@ -63,14 +66,14 @@ async fn convert<T: Send + 'static>(
 
 #[derive(Clone)]
 struct Gateway {
-    grpc: rt::Handler,
+    grpc: net::Handler,
     methods: Arc<Methods>,
     body_limits: BodyLimits,
     stream_limit: StreamLimit,
     metrics: GatewayMetrics,
 }
 
-pub fn routes(grpc: &rt::Handler, limits: &Limits, metrics: &Metrics) -> Router {
+pub fn routes(grpc: &net::Handler, limits: &Limits, metrics: &Metrics) -> Router {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("the contract was compiled into this program");
     let gateway = Gateway {
         grpc: grpc.clone(),

@@ -4,11 +4,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
+use holdfast_base::env::{Disk, OpenMode, Output};
+use holdfast_base::types::Rfc3339;
 use holdfast_proto::v1::Event;
 use serde_json::{Map, Value, json};
-
-use crate::env::{Disk, OpenMode, Output};
-use crate::types::Rfc3339;
 
 const FILE: &str = "crashes.log";
 const ROTATED: &str = "crashes.log.1";

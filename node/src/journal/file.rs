@@ -6,11 +6,9 @@
 use std::io;
 use std::path::Path;
 
+use holdfast_base::env::{Disk, OpenMode, Output, Priority, read_file_if_exists, replace_file};
 use holdfast_proto::v1::{Event, EventField};
 use serde_json::{Value, json};
-
-use crate::env::{Disk, OpenMode, Output, Priority, read_file_if_exists};
-use crate::storage::replace_file;
 
 const CURRENT: &str = "events.log";
 const ROTATED: &str = "events.log.1";

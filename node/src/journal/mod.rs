@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 
 pub use settings::record_changed_settings;
 
-use crate::env::{Disk, Output, Priority};
-use crate::rt;
+use holdfast_base::env::{Disk, Output, Priority};
+use holdfast_base::rt;
 
 const EVENTS_MAX: usize = 5000;
 /// Of one event's field values together.

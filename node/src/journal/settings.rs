@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use crate::env::{Disk, read_file_if_exists};
-use crate::storage::replace_file;
+use holdfast_base::env::{Disk, read_file_if_exists, replace_file};
 
 const FILE: &str = "settings.json";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

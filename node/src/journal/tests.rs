@@ -1,7 +1,8 @@
 //! Tests of the journal.
 
+use holdfast_base::env::{OpenMode, RealDisk, flush_outputs, read_file};
+
 use super::*;
-use crate::env::{OpenMode, RealDisk, flush_outputs, read_file};
 
 fn record(journal: &Journal, count: usize) {
     (0..count).for_each(|number| journal.record("leader", "info", &number.to_string(), Vec::new()));

@@ -2,16 +2,17 @@
 
 use std::path::PathBuf;
 
+use holdfast_base::tls::TlsError;
+use holdfast_base::types::{ClusterId, LogId, MemberId, UnsupportedLevel};
+use holdfast_store::auth::JwtError;
+use holdfast_store::mvcc::ReadError;
+use holdfast_store::storage::EngineError;
+use holdfast_store::wal::{WalError, WalOpenError};
+
 use super::bootstrap::BootstrapError;
 use super::bootstrap::earlier_data::EarlierData;
-use super::identity::IdentityError;
-use crate::auth::JwtError;
-use crate::mvcc::ReadError;
+use super::data_dir::identity::IdentityError;
 use crate::raft::{HistoryMismatch, RaftStopped, StaleDisk};
-use crate::storage::EngineError;
-use crate::tls::TlsError;
-use crate::types::{ClusterId, LogId, MemberId, UnsupportedLevel};
-use crate::wal::{WalError, WalOpenError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

@@ -5,7 +5,7 @@
 //! ```text
 //!   page cache           compared with the disk, because a cached copy hides damage until the next reboot
 //!   small files, log     written again from memory (wal/verify.rs); corrupt entries are fetched, or purged
-//!   state                checksums of all files; raft/state_repair.rs repairs what this finds
+//!   state                checksums of all files; raft/repair/state_repair.rs repairs what this finds
 //! ```
 //!
 //! Every two seconds a quick check finds files that are missing, cut short or unreadable. What cannot be repaired is
@@ -16,15 +16,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{Disk, sometimes};
+use holdfast_base::rt;
+use holdfast_store::storage::{EngineError, Store, is_no_space};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::identity::NodeIdentity;
-use super::known_peers;
-use crate::env::{Disk, sometimes};
+use super::data_dir::identity::NodeIdentity;
+use super::data_dir::known_peers;
 use crate::ops::Ops;
-use crate::rt;
-use crate::storage::{EngineError, Store, is_no_space};
 
 /// Delay after a start, when members catch up and clients reconnect.
 const FIRST_DELAY: Duration = Duration::from_secs(2);

@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
-use crate::archive::ObjectStoreFactory;
-use crate::env::{Disk, Halt};
-use crate::journal::Journal;
-use crate::rt::Tracer;
-use crate::storage::EngineFactory;
+use holdfast_base::env::{Disk, Halt};
+use holdfast_base::rt::Tracer;
+use holdfast_store::storage::EngineFactory;
 
-/// The disk, storage engine and halt of one node. Time, tasks and connections come from [`crate::rt`].
+use crate::archive::ObjectStoreFactory;
+use crate::journal::Journal;
+
+/// The disk, storage engine and halt of one node. Time, tasks and connections come from [`holdfast_base::rt`].
 #[derive(Clone, Debug)]
 pub struct Io {
     pub disk: Arc<dyn Disk>,
@@ -28,8 +29,8 @@ pub struct Io {
 impl Io {
     /// Files, RocksDB, and process exit when the node halts.
     pub fn real() -> Self {
-        use crate::env::{DescriptorBudget, RealDisk, exit_now, restart_now};
-        use crate::storage::{BufferedEngineFactory, MEMTABLE_BYTES_MAX, RocksEngineFactory, RocksLimits};
+        use holdfast_base::env::{DescriptorBudget, RealDisk, exit_now, restart_now};
+        use holdfast_store::storage::{BufferedEngineFactory, MEMTABLE_BYTES_MAX, RocksEngineFactory, RocksLimits};
 
         let open_files_max = DescriptorBudget::of_process().engine_files;
         let rocksdb = RocksEngineFactory::new(RocksLimits { open_files_max, ..RocksLimits::default() });

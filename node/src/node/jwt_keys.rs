@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_base::env::{self, Disk};
+use holdfast_base::rt;
+use holdfast_store::auth::{Jwt, TokenProvider, TokenSettings};
+
 use super::StartError;
-use crate::auth::{Jwt, TokenProvider, TokenSettings};
-use crate::env::{self, Disk};
 use crate::node::io::Io;
-use crate::rt;
 
 /// Maximum size of a key file, in bytes.
 const KEY_BYTES_MAX: u64 = 64 * 1024;

@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use holdfast_base::env::{DescriptorBudget, Halt};
+use holdfast_base::metrics::ConnectionMetrics;
+use holdfast_base::rt;
+use holdfast_base::tls::{NodeTls, SelfSignedHosts, ServerTls};
+use holdfast_base::types::{has_tls, unix_socket_path};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::StartError;
-use crate::env::{DescriptorBudget, Halt};
-use crate::metrics::ConnectionMetrics;
+use crate::net;
 use crate::node::settings::Settings;
-use crate::rt;
-use crate::tls::{NodeTls, SelfSignedHosts};
-use crate::types::{has_tls, unix_socket_path};
 
 /// With a lower limit of open files, a member works but can serve few clients.
 const OPEN_FILES_WARN_BELOW: u64 = 1024;
@@ -29,9 +30,9 @@ const PEER_PING_TIMEOUT: Duration = Duration::from_secs(10);
 const PARTIAL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 pub struct Listeners {
-    pub client: Vec<rt::BoundListener>,
-    pub peer: Vec<rt::BoundListener>,
-    pub metrics: Vec<rt::BoundListener>,
+    pub client: Vec<net::BoundListener>,
+    pub peer: Vec<net::BoundListener>,
+    pub metrics: Vec<net::BoundListener>,
 }
 
 impl Listeners {
@@ -46,9 +47,9 @@ impl Listeners {
 }
 
 pub struct PortOptions {
-    pub client: rt::ServerOptions,
-    pub peer: rt::ServerOptions,
-    pub metrics: rt::ServerOptions,
+    pub client: net::ServerOptions,
+    pub peer: net::ServerOptions,
+    pub metrics: net::ServerOptions,
 }
 
 impl PortOptions {
@@ -68,12 +69,12 @@ impl PortOptions {
         } else {
             tracing::info!(open_files_max = budget.open_files_max, client_connections_max, "connection limits");
         }
-        let options = |port, connections_max, call_bytes_max| rt::ServerOptions {
-            connections: rt::Connections::new(connections_max, call_bytes_max, metrics.of_port(port)),
+        let options = |port, connections_max, call_bytes_max| net::ServerOptions {
+            connections: net::Connections::new(connections_max, call_bytes_max, metrics.of_port(port)),
             streams_max: settings.limits.streams_max,
             ping_interval: settings.keepalive.interval,
             ping_timeout: settings.keepalive.timeout,
-            windows: rt::Windows::CLIENTS,
+            windows: net::Windows::CLIENTS,
             partial_bytes_max: Some(PARTIAL_BYTES_MAX),
             unsent_bytes_max: Some(settings.limits.unsent_bytes_max),
             is_peer_port: false,
@@ -81,11 +82,11 @@ impl PortOptions {
         Self {
             client: options("client", client_connections_max, settings.limits.call_bytes_max),
             metrics: options("metrics", budget.metrics_connections, settings.limits.call_bytes_max),
-            peer: rt::ServerOptions {
+            peer: net::ServerOptions {
                 streams_max: None,
                 ping_interval: Some(PEER_PING_INTERVAL),
                 ping_timeout: PEER_PING_TIMEOUT,
-                windows: rt::Windows::MEMBERS,
+                windows: net::Windows::MEMBERS,
                 partial_bytes_max: None,
                 unsent_bytes_max: None,
                 is_peer_port: true,
@@ -131,13 +132,13 @@ impl ServerBuilder {
     }
 
     /// Serves the same routes on all `listeners`.
-    pub fn add_all(&mut self, listeners: Vec<rt::BoundListener>, options: &rt::ServerOptions, routes: &rt::Handler) {
+    pub fn add_all(&mut self, listeners: Vec<net::BoundListener>, options: &net::ServerOptions, routes: &net::Handler) {
         for listener in listeners {
             self.add(listener, options.clone(), routes.clone());
         }
     }
 
-    fn add(&mut self, listener: rt::BoundListener, options: rt::ServerOptions, routes: rt::Handler) {
+    fn add(&mut self, listener: net::BoundListener, options: net::ServerOptions, routes: net::Handler) {
         let (stop, stopped) = oneshot::channel::<()>();
         self.stops.push(stop);
         let halt = self.halt.clone();
@@ -145,7 +146,7 @@ impl ServerBuilder {
             let was_stopped = AtomicBool::new(false);
             // A message and a dropped sender both mean stop.
             let stop = stopped.map(|_| was_stopped.store(true, Ordering::Relaxed));
-            let served = rt::serve(listener, routes, options, stop).await;
+            let served = net::serve(listener, routes, options, stop).await;
             match (served, was_stopped.load(Ordering::Relaxed)) {
                 (Ok(()), true) => {}
                 (Err(error), true) => tracing::warn!(%error, "listener shutdown failed"),
@@ -187,7 +188,7 @@ impl Binding<'_> {
             && self.urls.iter().all(|url| url.contains("://localhost:"))
     }
 
-    fn tls(&self, tls: Option<&rt::ServerTls>) -> Result<Option<rt::ServerTls>, StartError> {
+    fn tls(&self, tls: Option<&ServerTls>) -> Result<Option<ServerTls>, StartError> {
         let Some(url) = self.urls.iter().find(|url| has_tls(url)) else { return Ok(None) };
         let tls = tls.cloned().ok_or_else(|| StartError::NoCertificate { url: (*url).to_owned() })?;
         Ok(Some(if self.urls.iter().all(|url| has_tls(url)) { tls } else { tls.optional() }))
@@ -195,7 +196,7 @@ impl Binding<'_> {
 }
 
 /// Binds the addresses of `urls`. Those with `https` or `unixs` use `tls`.
-async fn bind_all(urls: &[String], tls: Option<&rt::ServerTls>) -> Result<Vec<rt::BoundListener>, StartError> {
+async fn bind_all(urls: &[String], tls: Option<&ServerTls>) -> Result<Vec<net::BoundListener>, StartError> {
     let mut bindings: Vec<Binding<'_>> = Vec::new();
     for url in urls {
         for address in addresses_of(url).map_err(|source| StartError::Listen { url: url.clone(), source })? {
@@ -208,8 +209,8 @@ async fn bind_all(urls: &[String], tls: Option<&rt::ServerTls>) -> Result<Vec<rt
     let mut listeners = Vec::new();
     for binding in bindings {
         let bound = match binding.address {
-            ListenAddress::Ip(address) => rt::bind(address, binding.tls(tls)?).await,
-            ListenAddress::Unix(path) => rt::bind_unix(path, binding.tls(tls)?).await,
+            ListenAddress::Ip(address) => net::bind(address, binding.tls(tls)?).await,
+            ListenAddress::Unix(path) => net::bind_unix(path, binding.tls(tls)?).await,
         };
         match bound {
             Ok(listener) => listeners.push(listener),

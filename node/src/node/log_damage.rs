@@ -1,18 +1,19 @@
 //! Damage that a start finds in the log.
 //!
 //! Only damage distinguishes a member that has lost writes, which replaces itself, from an old copy of its disk. So a
-//! start leaves corrupt entries in place, and `raft/snapshot_fallback.rs` purges them once there is a leader.
+//! start leaves corrupt entries in place, and `raft/log/snapshot_fallback.rs` purges them once there is a leader.
 //! Only a short disk purges them earlier.
 
 use std::path::Path;
 use std::sync::Arc;
 
+use holdfast_base::types::LogId;
+use holdfast_store::wal::CorruptEntry;
+
 use super::StartError;
 use super::open::{OpenedData, spawn_disk_work};
 use crate::apply::CorruptEntries;
 use crate::raft::is_applied;
-use crate::types::LogId;
-use crate::wal::CorruptEntry;
 
 /// Logs and returns the corrupt entries that must be fetched before they are applied.
 pub fn report_unapplied(corrupt_entries: &[CorruptEntry], applied: Option<LogId>) -> CorruptEntries {

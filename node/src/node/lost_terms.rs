@@ -8,14 +8,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::LogId;
 use holdfast_proto::peer::{FetchTermsRequest, HelloRequest, LogId as WireLogId};
 
 use super::bootstrap;
 use super::open::ResolvedIdentity;
+use crate::net::Dialer;
 use crate::node::settings::Settings;
 use crate::raft::{Acknowledged, PeerPool, Purpose};
-use crate::rt;
-use crate::types::LogId;
 
 /// The other members may be starting too.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,16 +27,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub async fn fetch(
     settings: &Settings,
     resolved: &ResolvedIdentity,
-    (tls, acknowledged): (&rt::PeerTls, &Arc<Acknowledged>),
+    (dialer, acknowledged): (&Dialer, &Arc<Acknowledged>),
     lost: Range<u64>,
     next: LogId,
 ) -> Option<BTreeMap<u64, u64>> {
     let identity = &resolved.identity;
     let peers =
-        PeerPool::new(identity.cluster, (identity.member, settings.role), tls.clone(), Arc::clone(acknowledged));
+        PeerPool::new(identity.cluster, (identity.member, settings.role), dialer.clone(), Arc::clone(acknowledged));
     let pending_call = async {
         loop {
-            for (url, answer) in bootstrap::query_peers(settings, tls, HelloRequest::default()).await {
+            for (url, answer) in bootstrap::query_peers(settings, dialer, HelloRequest::default()).await {
                 if answer.cluster_id != identity.cluster.0 || answer.member_id == 0 {
                     continue;
                 }

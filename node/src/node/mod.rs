@@ -13,24 +13,19 @@
 //! A node that cannot start safely does not start: the error contains the file, what is wrong, and what to do.
 
 mod bootstrap;
-#[cfg(test)]
-mod data_dir_tests;
-mod directories;
+mod data_dir;
 mod error;
 mod file_check;
-mod identity;
 pub mod io;
 mod jwt_keys;
-mod known_peers;
 mod listeners;
 mod log_damage;
 mod lost_terms;
 #[cfg(not(madsim))]
 mod offline;
 mod open;
-mod peer_addresses;
 mod rejoin;
-mod restore;
+pub mod restore;
 mod self_replacement;
 pub mod settings;
 mod shutdown;
@@ -38,8 +33,6 @@ mod startup;
 mod state_recovery;
 #[cfg(test)]
 mod supervision_tests;
-#[cfg(not(madsim))]
-mod verify;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -47,36 +40,38 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::net::{self, Dialer};
+
 pub use error::StartError;
+#[cfg(not(madsim))]
+pub use offline::verify::{Finding, Integrity, bytes_to_verify, verify};
 #[cfg(not(madsim))]
 pub use offline::{ReplayStop, SaveError, SavedSnapshot, save_snapshot};
 pub use restore::{
     ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, RestoreError, RestoreOptions, RestoreSummary, restore,
     restore_archive,
 };
-#[cfg(not(madsim))]
-pub use verify::{Finding, Integrity, bytes_to_verify, verify};
 
+use holdfast_base::env::{Disk, DiskLock};
+use holdfast_base::metrics::{self, EarlyMetrics, Metrics};
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::tls::{NodeTls, PeerPortAccess};
+use holdfast_base::types::{FeatureLevel, LogId, MemberId, MemberRole};
 use holdfast_proto::status_text::START_REPLACES_MEMBER;
+use holdfast_store::auth::TokenProvider;
+use holdfast_store::state::{self, KeyCounts};
+use holdfast_store::storage::{RowCache, Store};
+use holdfast_store::watch::WatchHub;
 
-use crate::apply::{Applier, ApplyStops, KeyCounts, Markers, PendingParts};
-use crate::auth::TokenProvider;
-use crate::env::{Disk, DiskLock};
-use crate::metrics::{self, EarlyMetrics, Metrics};
+use crate::apply::{Applier, ApplyStops, Markers, PendingParts};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::ops::{self, Archiver, Ops};
 use crate::raft::{self, AckSaver, Member, PeerPool, PurgeHold, Replica};
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::state;
-use crate::storage::{RowCache, Store};
-use crate::tls::{NodeTls, PeerPortAccess};
-use crate::types::{FeatureLevel, LogId, MemberId, MemberRole};
-use crate::watch::WatchHub;
 use crate::{admin, api, gateway, journal};
+use data_dir::identity::NodeIdentity;
 use file_check::FileCheck;
-use identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
@@ -109,7 +104,7 @@ fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetri
 async fn open_member(
     settings: &Settings,
     io: &Io,
-    (dial, router): (&rt::PeerTls, &SwappableRouter),
+    (dial, router): (&Dialer, &SwappableRouter),
     startup: &StartupPorts,
     early_metrics: &EarlyMetrics,
 ) -> Result<(ResolvedIdentity, OpenedData, PeerPool), StartError> {
@@ -151,13 +146,13 @@ impl Node {
     pub async fn start(settings: Settings, io: Io) -> Result<Self, StartError> {
         // Certificates first: if they are invalid, no directory has been created yet.
         let tls = NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
-        let locks = directories::lock_directories(&settings, &io).await?;
+        let locks = data_dir::directories::lock_directories(&settings, &io).await?;
         let settings = open::apply_markers(settings, &io).await?;
         open_journal(&settings, &io).await;
-        let (dial, access) = (tls.dial(), tls.peer_port_access(&settings.listen_peer_urls, &settings.tls));
+        let (dial, access) = (Dialer::new(tls.dial()), tls.peer_port_access(&settings.listen_peer_urls, &settings.tls));
         let (stopping, stopping_seen) = rt::watch::channel(false);
-        if rt::KEEPS_CONNECTIONS {
-            peer_addresses::run_saving(&settings.data_dir, &io, dial.resolver(), stopping_seen.clone()).await;
+        if net::KEEPS_CONNECTIONS {
+            data_dir::peer_addresses::run_saving(&settings.data_dir, &io, dial.resolver(), stopping_seen.clone()).await;
         }
         let listeners = Listeners::bind(&settings, &tls).await?;
         let client_addresses = listeners.client.iter().filter_map(|listener| listener.local_addr().ok()).collect();
@@ -326,7 +321,7 @@ async fn build(
 ) -> Result<(Ops, Option<Archiver>), StartError> {
     let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
-    let membership = crate::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
+    let membership = holdfast_store::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
     let has_published = raft::MemberList::at_start(&opened.log, membership).has_published(peers.member_id());
     let replica = Replica::start(raft::ReplicaDeps {
         purge_hold: purge_hold.clone(),
@@ -401,7 +396,10 @@ async fn start_archiver(
 fn start_file_tasks(settings: &Settings, io: &Io, identity: &NodeIdentity, ops: &Ops) {
     let (disk, data_dir, wal_dir) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.wal_dir.clone());
     let saved = settings.known_peer_urls.clone();
-    io.halt.supervise("known-peers", known_peers::run_saving(ops.clone(), Arc::clone(&disk), data_dir.clone(), saved));
+    io.halt.supervise(
+        "known-peers",
+        data_dir::known_peers::run_saving(ops.clone(), Arc::clone(&disk), data_dir.clone(), saved),
+    );
     let (ops, identity, (small_files_lock, pass_error)) = (ops.clone(), identity.clone(), Default::default());
     let check = FileCheck { ops, identity, disk, data_dir, wal_dir, small_files_lock, pass_error };
     io.halt.supervise("quick-file-check", check.clone().run_quick_checks());
@@ -446,7 +444,7 @@ async fn publish(
     tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
     for url in &settings.listen_client_urls {
         let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
-        if crate::types::has_tls(url) {
+        if holdfast_base::types::has_tls(url) {
             tracing::info!(address, "serving client traffic securely");
         } else {
             tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");

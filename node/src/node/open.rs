@@ -6,34 +6,34 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{Disk, sometimes};
+use holdfast_base::metrics::RepairMetrics;
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberRole, Revision};
 use holdfast_proto::status_text::START_NEEDS_SPACE;
+use holdfast_store::lease::LeaseTable;
+use holdfast_store::policy::{self, PolicyCache};
+use holdfast_store::storage::{CheckpointError, EngineError, Store, is_no_space};
+use holdfast_store::wal::{self, Origin, Wal};
+use holdfast_store::{auth, mvcc, state};
 
 use super::bootstrap::join::{Joined, join};
-use super::bootstrap::wait::InitialMember;
-use super::bootstrap::{earlier_data, wait};
-use super::directories::check_log_exists;
-use super::identity::{IdentityError, NodeIdentity};
+use super::bootstrap::wait::{self, InitialMember};
+use super::bootstrap::{self, earlier_data};
+use super::data_dir::directories::check_log_exists;
+use super::data_dir::identity::{IdentityError, NodeIdentity};
+use super::data_dir::known_peers;
 use super::log_damage::report_unapplied;
 use super::restore::marker;
 use super::startup::router::{SwappableRouter, bootstrap_peer_routes};
 use super::startup::status::StartupStatus;
-use super::{StartError, bootstrap, known_peers, lost_terms, self_replacement, state_recovery};
+use super::{StartError, lost_terms, self_replacement, state_recovery};
 use crate::api;
 use crate::apply::CorruptEntries;
-use crate::auth;
-use crate::env::{Disk, sometimes};
-use crate::lease::LeaseTable;
-use crate::metrics::RepairMetrics;
-use crate::mvcc;
+use crate::net::Dialer;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
-use crate::policy::{self, PolicyCache};
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
-use crate::rt;
-use crate::state;
-use crate::storage::{CheckpointError, EngineError, Store, is_no_space};
-use crate::types::{LogId, MemberRole, Revision};
-use crate::wal::{self, Origin, Wal};
 
 /// Delay before log and state are opened again after the disk was full.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -96,7 +96,7 @@ pub fn load_identity(disk: &dyn Disk, data_dir: &Path) -> Result<Option<NodeIden
 pub async fn resolve_identity(
     settings: &Settings,
     io: &Io,
-    tls: &rt::PeerTls,
+    dialer: &Dialer,
     (router, acknowledged): (&SwappableRouter, &Arc<Acknowledged>),
     status: &StartupStatus,
 ) -> Result<ResolvedIdentity, StartError> {
@@ -115,7 +115,7 @@ pub async fn resolve_identity(
     earlier_data::reject_old_wal(settings, io).await?;
     let resolved = match settings.initial_cluster_state {
         ClusterState::Existing => {
-            let Joined { identity, addresses } = join(settings, tls).await?;
+            let Joined { identity, addresses } = join(settings, dialer).await?;
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
             ResolvedIdentity {
                 joined_addresses: addresses,
@@ -136,7 +136,7 @@ pub async fn resolve_identity(
             }
             let initial_member = InitialMember::new(settings, &bootstrap_record, &identity);
             let bootstraps_cluster =
-                wait::wait_for_bootstrap_quorum(settings, tls, &initial_member, earlier_data, status).await?;
+                wait::wait_for_bootstrap_quorum(settings, dialer, &initial_member, earlier_data, status).await?;
             answer_peers();
             status.clear();
             ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }
@@ -209,7 +209,7 @@ pub struct OpenedData {
 #[derive(Clone, Copy)]
 pub struct OpenContext<'a> {
     pub resolved: &'a ResolvedIdentity,
-    pub network: (&'a rt::PeerTls, &'a Arc<Acknowledged>),
+    pub network: (&'a Dialer, &'a Arc<Acknowledged>),
     pub status: &'a StartupStatus,
     pub metrics: &'a RepairMetrics,
 }
@@ -431,12 +431,14 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
 mod tests {
     use std::path::Path;
 
+    use holdfast_base::env::FaultyDisk;
+
     use super::*;
-    use crate::env::FaultyDisk;
 
     #[test]
     fn entries_in_conflict_with_the_state_are_discarded() {
-        let identity = wal::WalIdentity { cluster: crate::types::ClusterId(1), member: crate::types::MemberId(1) };
+        let identity =
+            wal::WalIdentity { cluster: holdfast_base::types::ClusterId(1), member: holdfast_base::types::MemberId(1) };
         let disk = Arc::new(FaultyDisk::new(1));
         let log = Wal::open(disk, Path::new("/log"), wal::WalOptions::default(), identity).unwrap().0;
         let at = |term, index| LogId { term, index };

@@ -3,24 +3,25 @@
 //! support the cluster's feature level?
 //!
 //! The wait is short. After a power failure of all members, none can answer yet, and a lone member must still serve its
-//! data. What is missing then arrives with the first message of any other member (`raft/acknowledged.rs`). See
-//! decisions/0016.
+//! data. What is missing then arrives with the first message of any other member (`raft/membership/acknowledged.rs`).
+//! See decisions/0016.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_base::rt;
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
+use holdfast_store::state;
+use holdfast_store::storage::EngineError;
 
 use super::StartError;
 use super::bootstrap::{self, check_feature_level};
 use super::open::{OpenedData, ResolvedIdentity};
+use crate::net::{self, Dialer};
 use crate::node::settings::Settings;
 use crate::raft::{MemberList, PeerPool, peer_client};
-use crate::rt;
-use crate::state;
-use crate::storage::EngineError;
 
 /// Timeout for the answers of the other members.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ const HISTORY_TIMEOUT: Duration = Duration::from_millis(900);
 /// member must not start.
 pub async fn confirm_with_peers(
     settings: &Settings,
-    tls: &rt::PeerTls,
+    dialer: &Dialer,
     resolved: &ResolvedIdentity,
     peers: &PeerPool,
     opened: &OpenedData,
@@ -54,7 +55,7 @@ pub async fn confirm_with_peers(
         HelloRequest { on_disk: Some(peers.acknowledged().on_disk(peers.member_id())), ..Default::default() };
     let needs_history = peers.acknowledged().history_id() != 0;
     let mut queries: FuturesUnordered<_> =
-        urls.iter().map(|url| query_peer(url, tls, question, needs_history)).collect();
+        urls.iter().map(|url| query_peer(url, dialer, question, needs_history)).collect();
     let mut answers: BTreeMap<u64, HelloResponse> = BTreeMap::new();
     let mut of_other_history = Vec::new();
     let mut went_back = None;
@@ -133,10 +134,10 @@ fn other_urls(settings: &Settings, members: &MemberList, resolved: &ResolvedIden
 }
 
 /// Repeats a query until it is answered, and, with `needs_history`, until the answer names a history.
-async fn query_peer(url: &str, tls: &rt::PeerTls, question: HelloRequest, needs_history: bool) -> HelloResponse {
+async fn query_peer(url: &str, dialer: &Dialer, question: HelloRequest, needs_history: bool) -> HelloResponse {
     let started = rt::now();
     loop {
-        if let Ok(channel) = rt::connect(url, tls)
+        if let Ok(channel) = net::connect(url, dialer)
             && let Ok(answer) = peer_client(channel).hello(question).await
         {
             let answer = answer.into_inner();

@@ -5,7 +5,7 @@
 //!   the log cannot be used --> a leader, elected without this member, adds a new id for its URLs, without a vote
 //!                          --> REJOINING is created, the member's files are removed, REJOINING becomes REJOINED
 //!                          --> the node starts again, and joins like any new member
-//!                          --> once it has caught up, it takes the old id's place (raft/member_replacement.rs)
+//!                          --> once it has caught up, it takes the old id's place (raft/membership/replacement.rs)
 //! ```
 //!
 //! The leader rejects this while the old member answers at its address: then this data directory is a copy of a running
@@ -20,22 +20,23 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{Disk, OpenMode, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::{MemberId, derive_member_id};
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo, Replacement};
+use holdfast_store::wal::{self, WalOpenError};
 
-use super::identity::{IdentityError, NodeIdentity};
+use super::data_dir::identity::{IdentityError, NodeIdentity};
 use super::open::spawn_disk_work;
 use super::startup::router::{SwappableRouter, reject_early_request};
 use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
-use crate::env::{Disk, OpenMode, sometimes};
+use crate::net::{self, Dialer};
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
 use crate::ops::{LEADER_CAPABLE_STATES, STILL_RUNNING};
 use crate::raft::peer_client;
-use crate::rt;
-use crate::types::{MemberId, derive_member_id};
-use crate::wal::{self, WalOpenError};
 
 pub const REJOINING: &str = "REJOINING";
 const REJOINED: &str = "REJOINED";
@@ -71,7 +72,7 @@ pub fn is_needed(error: &StartError) -> bool {
 pub async fn run(
     settings: &Settings,
     io: &Io,
-    (tls, router): (&rt::PeerTls, &SwappableRouter),
+    (dialer, router): (&Dialer, &SwappableRouter),
     error: StartError,
 ) -> Result<(), StartError> {
     if bootstrap::other_urls(settings).is_empty() {
@@ -87,7 +88,7 @@ pub async fn run(
     let mut reported = "no answer of the other members".to_owned();
     let replacing = async {
         loop {
-            match replace(settings, tls, known.as_ref()).await {
+            match replace(settings, dialer, known.as_ref()).await {
                 Ok(()) => return,
                 Err(reason) if reason == reported => {}
                 Err(reason) => {
@@ -160,8 +161,8 @@ fn empty(disk: &dyn Disk, dirs: &[std::path::PathBuf; 2]) -> io::Result<()> {
 }
 
 /// Has the leader add a successor of this member. Safe to repeat.
-async fn replace(settings: &Settings, tls: &rt::PeerTls, known: Option<&NodeIdentity>) -> Result<(), String> {
-    let answers = bootstrap::query_peers(settings, tls, HelloRequest::default()).await;
+async fn replace(settings: &Settings, dialer: &Dialer, known: Option<&NodeIdentity>) -> Result<(), String> {
+    let answers = bootstrap::query_peers(settings, dialer, HelloRequest::default()).await;
     let is_ours = |answer: &HelloResponse| known.is_none_or(|known| known.cluster.0 == answer.cluster_id);
     let leads = |answer: &HelloResponse| answer.leader != 0 && answer.leader == answer.member_id && is_ours(answer);
     let (url, leader) =
@@ -180,7 +181,7 @@ async fn replace(settings: &Settings, tls: &rt::PeerTls, known: Option<&NodeIden
         history_id: leader.history_id,
     };
     let change = Some(Change::Replace(Replacement { old_id, new_id, peer_urls }));
-    let mut client = peer_client(rt::connect(&url, tls).map_err(|status| status.to_string())?);
+    let mut client = peer_client(net::connect(&url, dialer).map_err(|status| status.to_string())?);
     let changing =
         client.change_members(ChangeMembersRequest { envelope: Some(envelope), change, is_replacement: false });
     let answer = rt::timeout(CHANGE_TIMEOUT, Box::pin(changing)).await.map_err(|_| "membership change timed out")?;
@@ -203,8 +204,9 @@ fn started_member_at(leader: &HelloResponse, urls: &[String]) -> u64 {
 mod tests {
     use std::path::PathBuf;
 
+    use holdfast_base::env::FaultyDisk;
+
     use super::*;
-    use crate::env::FaultyDisk;
 
     #[test]
     fn interrupted_removal_is_finished_and_spares_other_files() {

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_base::types::{FeatureLevel, Limits, MemberRole, TlsSettings};
+use holdfast_store::auth::AuthSettings;
+use holdfast_store::wal::WalOptions;
+
 use crate::api::AuditSettings;
-use crate::auth::AuthSettings;
 use crate::gateway::HttpAccess;
 use crate::ops::{ArchiveSettings, AutoCompaction, LearnerPromotion, Placement};
 use crate::raft::Timing;
-use crate::types::{FeatureLevel, Limits, MemberRole, TlsSettings};
-use crate::wal::WalOptions;
 
 /// Whether a node bootstraps a cluster or joins one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::rt::watch::WatchSender as _;
+
 use super::Node;
 use crate::ops::{Archiver, Deadline};
-use crate::rt;
-use crate::rt::watch::WatchSender as _;
 
 /// Timeout for the leadership transfer at shutdown.
 const TRANSFER_TIMEOUT_MS: u64 = 2_000;

@@ -1,28 +1,28 @@
 //! Replaces a state that cannot be opened, before the node starts. Log and vote stay.
 //!
 //! If the log has every entry, an empty state is enough: it is filled as after a crash. Otherwise another member sends
-//! a snapshot. `raft/state_repair.rs` repairs damage that is found later.
+//! a snapshot. `raft/repair/state_repair.rs` repairs damage that is found later.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::metrics::RepairMetrics;
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberId};
 use holdfast_proto::peer::HelloRequest;
 use holdfast_proto::status_text::START_NEEDS_REPAIR;
+use holdfast_store::storage::{EngineError, Store};
+use holdfast_store::wal;
 
 use super::open::{OpenContext, ResolvedIdentity, open_log, spawn_disk_work};
 use super::restore::marker;
 use super::startup::status::StartupStatus;
 use super::{StartError, bootstrap};
-use crate::metrics::RepairMetrics;
 use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::raft::{Attempts, MemberList, PeerPool, SnapshotReceiver, fetch_snapshot, try_each_peer};
-use crate::rt;
-use crate::storage::{EngineError, Store};
-use crate::types::{LogId, MemberId};
-use crate::wal;
 
 /// What recovery needs to know of the log.
 struct LogSummary {
@@ -134,7 +134,7 @@ async fn fetch_from_any(
     let mut attempts = Attempts::default();
     loop {
         // Also finds members whose addresses are no longer in the log.
-        let answers = bootstrap::query_peers(settings, peers.tls(), HelloRequest::default()).await;
+        let answers = bootstrap::query_peers(settings, peers.dialer(), HelloRequest::default()).await;
         bootstrap::learn_addresses(peers, answers.iter().map(|(_url, answer)| answer));
         if peers.others().is_empty() && bootstrap::other_urls(settings).is_empty() {
             return None;

@@ -13,11 +13,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
 use holdfast_proto::log::outcome;
+use holdfast_store::state::command;
+use holdfast_store::storage::Store;
 use parking_lot::Mutex;
 use tonic::Code;
 use tonic::transport::Endpoint;
@@ -28,10 +32,6 @@ use crate::node::io::{EXIT_HALTED, Io};
 use crate::node::settings::Settings;
 use crate::ops::Deadline;
 use crate::raft::Acknowledged;
-use crate::rt;
-use crate::state::command;
-use crate::storage::Store;
-use crate::types::MemberId;
 
 /// Environment variable that selects the task to panic in the child process.
 const CHILD_BREAKS: &str = "HOLDFAST_TEST_CHILD_BREAKS";
@@ -170,6 +170,6 @@ async fn shutdown_saves_the_acknowledged_positions() {
     let (member, data_dir_id) = (node.ops().member_id().0, 7);
     node.ops().peers().acknowledged().record(member, data_dir_id, Default::default());
     node.stop().await;
-    let saved = Acknowledged::load(&crate::env::RealDisk, &folder.path().join("data"), 1).unwrap();
+    let saved = Acknowledged::load(&holdfast_base::env::RealDisk, &folder.path().join("data"), 1).unwrap();
     assert_eq!(saved.of(member).map(|record| record.data_dir_id), Some(data_dir_id));
 }

@@ -4,23 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use holdfast_base::metrics::{RejectionReason, StateMetrics};
+use holdfast_base::rt;
+use holdfast_base::types::{KeyRange, Limits, Priority, RangeEnd, RequestClass};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Command, Outcome, Policy};
 use holdfast_proto::v1::switch::Feature;
 use holdfast_proto::v1::{LimitStatus, Switch};
+use holdfast_store::auth::{self, Caller, RequiredAccess};
+use holdfast_store::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
 use parking_lot::Mutex;
 use prost::Message;
 
 use super::proposal_queue::Lane;
 use super::{Ops, OpsError, WriteDeadlines};
-use crate::admission::{
-    BatchLimit, Hold, NotAdmitted, OverRate, Pacer, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize,
-};
-use crate::auth::{self, Caller, RequiredAccess};
-use crate::metrics::{RejectionReason, StateMetrics};
-use crate::policy::{self, PolicyCache, describe_switch, describe_tenant, is_of_tenant, tenant_of};
-use crate::rt;
-use crate::types::{KeyRange, Limits, Priority, RangeEnd, RequestClass};
+use crate::admission::{Hold, NotAdmitted, OverRate, Pacer, Rates, ReleaseAllowance, Tenants, WriteGate, WriteSize};
+use crate::apply::BatchLimit;
 
 /// A member counts as overloaded from this many rejections on, until there is none for this time.
 const OVERLOAD_REJECTIONS_MIN: u64 = 50;

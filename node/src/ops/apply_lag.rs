@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use holdfast_base::rt;
 use parking_lot::Mutex;
 
 use super::{Deadline, Ops};
-use crate::rt;
 
 /// The lag is counted in ticks, so that a process that was paused does not wake up as lagging.
 const TICK: Duration = Duration::from_millis(100);

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::AlarmType;
 
 use super::catch_up::CatchUp;
@@ -22,7 +23,6 @@ use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::topology::{MemberHealth, TopologyMember};
 use super::{NodeState, Problem, Remedy, SpaceLevel};
 use crate::raft;
-use crate::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
@@ -510,7 +510,7 @@ mod tests {
     #[test]
     fn leading_witness_is_not_reported_as_an_election() {
         let mut members = members("a:? b:lagging c:witness*");
-        members[2].entry.member.role = crate::types::MemberRole::Witness;
+        members[2].entry.member.role = holdfast_base::types::MemberRole::Witness;
         let summary = assess(&members, &[members.iter().map(|member| member.entry.id).collect()], None).summary();
         assert!(summary.starts_with("CATCHING UP: 2 of 3 voters up; writes wait until a data member"), "{summary}");
     }

@@ -49,8 +49,9 @@ impl CacheBypass {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::rt::TestRng;
+
     use super::*;
-    use crate::rt::TestRng;
 
     const LOOKUPS: usize = 20_000;
     const CACHED_KEYS: usize = 1000;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use holdfast_base::types::ByteSize;
 use holdfast_proto::peer::HelloResponse;
 
 use super::{NodeState, Remedy};
-use crate::types::ByteSize;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUp {

@@ -7,17 +7,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_proto::v1::switch::Feature;
+use holdfast_store::mvcc;
+use holdfast_store::state::command;
 use tokio::sync::Notify;
 
 use super::gc_holds::{GcHold, GcHolds};
 use super::{AutoCompaction, Deadline, Ops, OpsError};
-use crate::env::sometimes;
-use crate::mvcc;
-use crate::rt;
-use crate::state::command;
-use crate::types::Revision;
 
 /// History rows per GC step.
 const GC_STEP_ROWS_MAX: usize = 1000;
@@ -27,7 +27,8 @@ const GC_STEP_INTERVAL: Duration = Duration::from_millis(2);
 const GC_HOLD_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval for GC and flushes.
 const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// GC pauses this long in a damaged state, because a merge (`raft/state_merge/`) needs the rows that it started with.
+/// GC pauses this long in a damaged state, because a merge (`raft/repair/state_merge/`) needs the rows that it started
+/// with.
 const GC_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Maximum unflushed tombstones, in any column: scans step over them, until a flush drops them.
 const UNFLUSHED_DELETIONS_MAX: u64 = 10_000;
@@ -134,7 +135,7 @@ pub async fn run_gc(ops: Ops, gc_wakeups: GcWakeups) {
                 }
                 rt::sleep(GC_POLL_INTERVAL).await;
             }
-            // `raft/state_repair.rs` replaces the state.
+            // `raft/repair/state_repair.rs` replaces the state.
             Err(_) if ops.store().damage().is_some() => rt::sleep(GC_POLL_INTERVAL).await,
             Err(error) => {
                 ops.inner.halt.trigger(&format!("mvcc gc failed: {error}"));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::rt;
+use holdfast_base::rt;
 
 /// A time on this node's monotonic clock.
 #[derive(Clone, Copy, Debug)]

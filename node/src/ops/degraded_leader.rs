@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+
 use super::{Ops, TransferReason};
-use crate::rt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before the next attempt. Doubles up to `RETRY_INTERVAL_MAX`.

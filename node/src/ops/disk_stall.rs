@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+
 use super::Ops;
-use crate::rt;
 
 const TICK: Duration = Duration::from_millis(50);
 /// Delay before retrying a failed leadership transfer. Doubles each time.

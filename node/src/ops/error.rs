@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::mvcc::ReadError;
+use holdfast_base::types::MemberId;
+use holdfast_store::mvcc::ReadError;
+use holdfast_store::storage::{EngineError, is_no_space};
+
 use crate::raft::{MemberChangeError, RaftStopped, ReadIndexError, WriteError};
-use crate::storage::{EngineError, is_no_space};
-use crate::types::MemberId;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpsError {

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
 use holdfast_proto::log::{Command, outcome};
+use holdfast_store::state::command;
+use holdfast_store::storage;
 
 use super::{Deadline, Ops, OpsError};
 use crate::raft::MemberList;
-use crate::rt;
-use crate::state::command;
-use crate::storage;
-use crate::types::FeatureLevel;
 
 /// How long the initial members wait for one another. Later ones may belong to a rolling upgrade.
 const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);

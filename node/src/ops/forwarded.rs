@@ -1,13 +1,13 @@
 //! The leader's side of writes that another member forwards.
 
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
 use holdfast_proto::log::Outcome;
 use holdfast_proto::peer::ProposeResponse;
 use prost::Message as _;
 
 use super::proposal_queue::{CommandBatch, Lane, ProposalOrigin, ProposalResult};
 use super::{Deadline, Ops, OpsError, WriteDeadlines};
-use crate::env::{mutant_active, sometimes};
-use crate::rt;
 
 /// Outcomes in one response. Far below the limit for messages between members, which would fail all of them.
 const OUTCOMES_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -1,4 +1,4 @@
-//! Keeps GC from deleting the history that transactions in flight may still read (`state/deferred.rs`).
+//! Keeps GC from deleting the history that transactions in flight may still read (`state/txn/deferred.rs`).
 //!
 //! A hold is taken before the proposal, at the last compaction that GC has seen. The transaction reads nothing older.
 //! Later holds are taken at later compactions, so a stream of transactions does not stop GC.
@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use holdfast_base::types::Revision;
 use parking_lot::Mutex;
-
-use crate::types::Revision;
 
 /// Ends when dropped.
 pub struct GcHold {

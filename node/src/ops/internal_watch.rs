@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::types::Priority;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use holdfast_store::watch::{Step, StreamOptions, WatchStream};
 use tokio::sync::Notify;
 
 use super::{Ops, OpsError};
-use crate::types::Priority;
-use crate::watch::{Step, StreamOptions, WatchStream};
 
 /// Internal watchers request no progress notices.
 const NO_PROGRESS: Duration = Duration::from_secs(3600);

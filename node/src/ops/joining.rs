@@ -7,9 +7,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_store::state;
+
 use super::Ops;
 use crate::raft::MemberList;
-use crate::{rt, state};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// For this long after the start, requests wait: most members join at once, and many clients repeat no write.

@@ -14,14 +14,15 @@
 use std::future::Future;
 use std::time::Duration;
 
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer::peer_client::PeerClient;
 use tonic::Status;
 
 use super::{Deadline, Ops, OpsError};
-use crate::env::sometimes;
+use crate::net;
 use crate::raft::{MemberChangeError, Purpose};
-use crate::rt;
-use crate::types::MemberId;
 
 /// Retry interval while there is no leader.
 pub(super) const LEADER_WAIT: Duration = Duration::from_millis(50);
@@ -39,13 +40,13 @@ pub(super) enum WhenReplaced {
 
 impl Ops {
     /// Client for another member, at the URL that worked last.
-    pub fn client_of(&self, id: MemberId) -> Result<PeerClient<rt::Channel>, OpsError> {
+    pub fn client_of(&self, id: MemberId) -> Result<PeerClient<net::Channel>, OpsError> {
         self.peers().forwarding_client(id).map_err(|_no_url| OpsError::NoLeader)
     }
 
     /// Records a failed call. If connecting failed, the next call tries the next URL.
     pub(super) fn note_failure(&self, id: MemberId, status: &Status) {
-        if rt::NotConnected::is_cause_of(status) {
+        if net::NotConnected::is_cause_of(status) {
             self.peers().record_failure(id.0, Purpose::Forwarding);
         }
     }

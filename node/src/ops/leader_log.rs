@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::rt;
-use crate::types::MemberId;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderEvent {

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+
 use super::{Ops, TransferReason};
-use crate::rt;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls in a row in which a preferred member must be healthy. Doubles if leadership comes back soon, because a member

@@ -12,13 +12,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer::HelloRequest;
 
 use super::propose::with_timeout;
 use super::{Deadline, Ops};
 use crate::raft::is_quorum;
-use crate::rt;
-use crate::types::MemberId;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT_MS: u64 = 1000;

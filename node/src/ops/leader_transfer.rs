@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 
 use super::{Deadline, Ops, OpsError, SpaceLevel, SpaceStatus};
 use crate::raft::{Leadership, MemberChangeError};
-use crate::rt;
-use crate::types::MemberId;
 
 /// Status timeout of candidates. Writes continue meanwhile.
 const CANDIDATE_STATUS_TIMEOUT_MS: u64 = 1000;
@@ -155,7 +155,7 @@ impl Ops {
         candidate.disk_wait < self.stall_threshold() / 2
     }
 
-    /// Returns the term that the transfer ends. `raft/failed_transfer.rs` logs whether the target took over.
+    /// Returns the term that the transfer ends. `raft/election/failed_transfer.rs` logs whether the target took over.
     async fn start_transfer(&self, to: MemberId, reason: TransferReason) -> Result<u64, OpsError> {
         let Leadership { term, leader, is_leader } = self.replica().leadership();
         if !is_leader {

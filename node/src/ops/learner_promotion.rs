@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{MemberId, MemberRole};
+
 use super::Ops;
 use crate::raft::{MemberChange, MemberEntry};
-use crate::rt;
-use crate::types::{MemberId, MemberRole};
 
 const TICK: Duration = Duration::from_secs(1);
 /// Maximum lag in sync, in entries. Under load this many are in flight.

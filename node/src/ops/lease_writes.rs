@@ -10,11 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_base::codec::message::decode_batch;
+use holdfast_base::types::LeaseId;
 use holdfast_proto::log::command::Request;
 use parking_lot::Mutex;
-
-use crate::codec::message::decode_batch;
-use crate::types::LeaseId;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct LeaseWrites {

@@ -10,24 +10,23 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, LeaseId, MemberId};
 use holdfast_proto::log::{Batch, Outcome, outcome};
 use holdfast_proto::peer;
+use holdfast_store::lease::LeaseTable;
+use holdfast_store::state::command;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::Notify;
 use tonic::Status;
 
 use super::leader_call::{LEADER_WAIT, WhenReplaced};
-use super::proposal_queue::CommandBatch;
-use super::proposal_queue::Lane;
+use super::proposal_queue::{CommandBatch, Lane};
 use super::propose::{NewEntry, with_timeout, write_entry};
 use super::{Deadline, Ops, OpsError};
-use crate::env::{mutant_active, sometimes};
-use crate::lease::LeaseTable;
 use crate::raft::EncodedBatch;
-use crate::rt;
-use crate::state::command;
-use crate::types::{FeatureLevel, LeaseId, MemberId};
 
 /// Maximum leases per expiry command.
 const EXPIRE_BATCH_MAX: usize = 1000;
@@ -326,7 +325,7 @@ fn is_rejection(outcome: &Outcome) -> bool {
     matches!(outcome.result, Some(outcome::Result::Rejection(_)))
 }
 
-/// The keys of one expiry command, each with its [`crate::types::deletion_weight`].
+/// The keys of one expiry command, each with its [`holdfast_base::types::deletion_weight`].
 #[derive(Debug, Default)]
 struct KeyBudget {
     /// Without those of small leases.
@@ -410,8 +409,9 @@ async fn expire(ops: &Ops, term: u64) -> Expiry {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_store::lease::LeaseChange;
+
     use super::*;
-    use crate::lease::LeaseChange;
 
     #[test]
     fn lease_is_not_reported_as_expired_when_leadership_is_lost() {

@@ -14,14 +14,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::rt;
+use holdfast_base::types::{RequestClass, Revision};
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
+use holdfast_store::lock::{self, QueuePosition, QueuedKey};
 
 use super::internal_watch::InternalWatch;
 use super::{Deadline, Ops, OpsError, read_kind};
-use crate::lock::{self, QueuePosition, QueuedKey};
-use crate::rt;
-use crate::types::{RequestClass, Revision};
 
 /// Timeout of a read barrier.
 const CATCH_UP_MS: u64 = 5_000;
@@ -38,7 +38,7 @@ pub struct LockWaiter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockWait {
+pub enum LockOutcome {
     /// First in the queue at this revision.
     Acquired(Revision),
     /// The key was deleted, possibly with its lease.
@@ -47,14 +47,14 @@ pub enum LockWait {
 
 impl Ops {
     /// Resolves when the key is first, or deleted. Has no timeout: drop the future to give up.
-    pub async fn wait_for_lock(&self, waiter: &LockWaiter) -> Result<LockWait, OpsError> {
+    pub async fn wait_for_lock(&self, waiter: &LockWaiter) -> Result<LockOutcome, OpsError> {
         self.catch_up(waiter.created).await?;
         loop {
             let position = self.position(waiter).await?;
             if !position.exists {
-                return Ok(LockWait::KeyDeleted);
+                return Ok(LockOutcome::KeyDeleted);
             }
-            let Some(predecessor) = position.predecessor else { return Ok(LockWait::Acquired(position.revision)) };
+            let Some(predecessor) = position.predecessor else { return Ok(LockOutcome::Acquired(position.revision)) };
             let from = position.revision.next();
             let mut follow = InternalWatch::open(
                 self,

@@ -1,11 +1,12 @@
 //! Problems with which a member goes on serving: files that cannot be read, and a wall clock that is wrong.
 
+use holdfast_base::rt;
 use holdfast_proto::peer::HelloResponse;
 use holdfast_proto::utc_text;
+use holdfast_store::state;
 
 use super::{Ops, Problem, Remedy};
 use crate::raft::{MemberEntry, MemberList};
-use crate::{rt, state};
 
 /// The answers that are compared may be a second apart.
 const DIFFERENCE_MS_MAX: u64 = 3000;

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, MemberId, MemberRole};
 use holdfast_proto::peer;
 use holdfast_proto::peer::change_members_request::Change;
+use holdfast_store::state;
 
 use super::leader_call::WhenReplaced;
 use super::leader_log::{LeaderEvent, LeaderLog};
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
+use crate::net;
 use crate::raft::{Member, MemberChange, MemberChangeError, MemberEntry, MemberList, member_from_wire, member_to_wire};
-use crate::rt;
-use crate::state;
-use crate::types::{FeatureLevel, MemberId, MemberRole};
 
 /// How long the leader has to confirm a restarted member.
 const CONFIRM_TIMEOUT_MS: u64 = 1_000;
@@ -80,7 +81,7 @@ impl Ops {
                     let mut client = self.client_of(leader)?;
                     let answer = match client.change_members(with_timeout(request, deadline)).await {
                         Ok(answer) => answer.into_inner(),
-                        Err(status) if rt::NotConnected::is_cause_of(&status) => {
+                        Err(status) if net::NotConnected::is_cause_of(&status) => {
                             self.note_failure(leader, &status);
                             return Err(OpsError::NoLeader);
                         }
@@ -231,7 +232,7 @@ pub async fn run_status_log(ops: Ops) {
         if let Some(event) = leader_log.update(ops.replica().elected_leader(), is_in_touch, rt::now(), leader_timeout) {
             log_leader_event(&ops, event);
         }
-        let now = super::topology::zone_warnings(&members);
+        let now = super::zone_layout::zone_warnings(&members);
         if now != logged {
             for warning in &now {
                 tracing::warn!(

@@ -63,6 +63,7 @@ mod upstreams;
 mod watch_steps;
 #[cfg(test)]
 mod wire_names_tests;
+mod zone_layout;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -72,6 +73,8 @@ use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::{Command, Outcome, outcome};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+
+use crate::net;
 
 pub use admission::Requester;
 pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
@@ -83,7 +86,7 @@ pub use error::OpsError;
 pub use internal_watch::InternalWatch;
 pub use leader_transfer::{LEADER_CAPABLE_STATES, TransferReason};
 pub use leases::LeaseTtl;
-pub use lock_wait::{LockWait, LockWaiter};
+pub use lock_wait::{LockOutcome, LockWaiter};
 pub use membership::{STALE_INCARNATION, STILL_RUNNING, change_error_name, change_from_wire, publish_change};
 pub use monitor::Monitor;
 pub use node_state::NodeState;
@@ -94,20 +97,21 @@ pub use reads::{ReadKind, range_kind, read_kind};
 pub use settings::{AutoCompaction, LearnerPromotion, Placement};
 pub use topology::{MemberHealth, Topology, TopologyMember};
 
+use holdfast_base::env::{Disk, DiskLock, Halt};
+use holdfast_base::metrics::{ReplicationMetrics, SpaceMetrics, StateMetrics};
+use holdfast_base::rt;
+use holdfast_base::types::{Limits, LogId, MemberId, Revision};
+use holdfast_store::auth::AuthCache;
+use holdfast_store::lease::LeaseTable;
+use holdfast_store::mvcc;
+use holdfast_store::policy::PolicyCache;
+use holdfast_store::state::KeyCounts;
+use holdfast_store::storage::{EngineError, Store, Usage};
+use holdfast_store::watch::WatchHub;
+
 use self::proposal_queue::{Lane, ProposalOrigin, ProposalQueue};
-use crate::admission::BatchLimit;
-use crate::apply::{ApplySteps, CorruptEntries, KeyCounts, Markers, PendingParts};
-use crate::auth::AuthCache;
-use crate::env::{Disk, DiskLock, Halt};
-use crate::lease::LeaseTable;
-use crate::metrics::{ReplicationMetrics, SpaceMetrics, StateMetrics};
-use crate::mvcc;
-use crate::policy::PolicyCache;
+use crate::apply::{ApplySteps, BatchLimit, CorruptEntries, Markers, PendingParts};
 use crate::raft::{BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Timing};
-use crate::rt;
-use crate::storage::{EngineError, Store, Usage};
-use crate::types::{Limits, LogId, MemberId, Revision};
-use crate::watch::WatchHub;
 
 pub struct OpsDeps {
     pub replica: Replica,
@@ -308,7 +312,7 @@ impl Ops {
         halt.supervise("upstreams", upstreams::run(ops.clone()));
         halt.supervise("degraded-leader", degraded_leader::run(ops.clone()));
         halt.supervise("audit-markers", audit::run_metadata_hashes(ops.clone()));
-        if rt::KEEPS_CONNECTIONS {
+        if net::KEEPS_CONNECTIONS {
             halt.supervise("leader-reachability", leader_reachability::run(ops.clone()));
         }
         halt.supervise_job("removal-monitor", removal::run(ops.clone()));

@@ -1,10 +1,10 @@
 //! The declared state of a member.
 
+use holdfast_base::types::LogId;
 use holdfast_proto::status_text::READ_STALLED;
 
 use super::{Ops, SpaceLevel};
-use crate::raft::AdmissionMode;
-use crate::types::LogId;
+use crate::raft::GateMode;
 
 /// State of a node, as shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Ops {
         if self.store().damage().is_some() {
             return NodeState::StateCorrupt;
         }
-        if self.replica().admission().mode() == AdmissionMode::Paused {
+        if self.replica().entry_gate().mode() == GateMode::Paused {
             return NodeState::SpacePaused;
         }
         if self.space().is_full {

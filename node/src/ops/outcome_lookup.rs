@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use futures::future::{FutureExt as _, select_ok};
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberId};
 use holdfast_proto::log::Part;
 use holdfast_proto::peer;
 
 use super::Ops;
 use crate::apply::{PartOutcome, PendingPart};
-use crate::env::sometimes;
-use crate::rt;
-use crate::types::{LogId, MemberId};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);

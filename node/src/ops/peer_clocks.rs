@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use parking_lot::Mutex;
 
 use super::Deadline;
-use crate::rt;
-use crate::types::MemberId;
 
 /// The other clock may be slower than this member's by one part in this many.
 const DRIFT_DIVISOR: u32 = 100;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use tonic::Status;
 
 use super::{Deadline, Ops};
-use crate::rt;
-use crate::types::MemberId;
 
 /// So that operators get an answer in a second, also if a member is frozen.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(600);

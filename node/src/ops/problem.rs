@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use holdfast_base::types::MemberId;
+
 use super::NodeState;
-use crate::types::MemberId;
 
 /// The first command to type, and the section with the procedure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

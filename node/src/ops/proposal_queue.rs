@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use holdfast_base::rt;
+use holdfast_base::types::Limits;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::{Batch, Command, Outcome};
 use holdfast_proto::peer::ProposeRequest;
@@ -12,8 +14,6 @@ use prost::Message;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{Deadline, OpsError, WriteDeadlines};
-use crate::rt;
-use crate::types::Limits;
 
 /// A lingering batch checks this often whether it is full. A wakeup for each command would cost more.
 pub const LINGER_STEP: Duration = Duration::from_millis(2);

@@ -24,6 +24,9 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::log::Batch;
 use holdfast_proto::metadata::{DETAIL, NOT_PROPOSED};
 use holdfast_proto::peer;
@@ -37,12 +40,10 @@ use super::proposal_queue::{
     command_count,
 };
 use super::{Deadline, Ops, OpsError, WriteDeadlines};
-use crate::admission::BATCHES_IN_FLIGHT_MIN;
+use crate::apply::BATCHES_IN_FLIGHT_MIN;
 use crate::apply::{PartOutcome, PendingPart};
-use crate::env::{mutant_active, sometimes};
-use crate::raft::{AdmissionMode, EncodedBatch, Leadership, REMOVED, WriteError};
-use crate::rt;
-use crate::types::MemberId;
+use crate::net;
+use crate::raft::{EncodedBatch, GateMode, Leadership, REMOVED, WriteError};
 
 /// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
 const IN_FLIGHT_FORWARDS_MAX: usize = 1;
@@ -424,7 +425,7 @@ fn known_answer(outcome: Option<PartOutcome>, leaders: Answer) -> Answer {
 
 /// Whether this member applies entries, and so finds outcomes itself.
 fn is_applying(ops: &Ops) -> bool {
-    ops.inner.corrupt_entries.is_empty() && ops.replica().admission().mode() != AdmissionMode::Paused
+    ops.inner.corrupt_entries.is_empty() && ops.replica().entry_gate().mode() != GateMode::Paused
 }
 
 /// Whether apply also waits for neither a repair nor disk space.
@@ -455,7 +456,7 @@ fn forward_error(status: &Status) -> OpsError {
             _ => OpsError::NotLeader { leader: None },
         };
     }
-    if rt::NotConnected::is_cause_of(status) || never_sent(status) {
+    if net::NotConnected::is_cause_of(status) || never_sent(status) {
         OpsError::NoLeader
     } else {
         OpsError::OutcomeUnknown

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Deadline, Ops};
-use crate::rt;
-use crate::types::Revision;
 
 /// Twice the lag from which a member passes its calls on.
 const WAIT_MAX: Duration = Duration::from_secs(2);

@@ -4,17 +4,17 @@
 //! its own state has applied it. Reads that arrive during a round share the next one. With three voters, a
 //! follower's request is confirmation enough (`Replica::read_index_for`).
 
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberId};
+use holdfast_proto::peer;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Code;
 
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
-use crate::env::{mutant_active, sometimes};
-use crate::raft::{AdmissionMode, REMOVED};
-use crate::rt;
-use crate::types::{LogId, MemberId};
-use holdfast_proto::peer;
+use crate::raft::{GateMode, REMOVED};
 
 const QUEUED_READS_MAX: usize = 65_536;
 /// Timeout of a ReadIndex request.
@@ -149,7 +149,7 @@ async fn run_round(ops: &Ops, until: Deadline) -> Result<(), OpsError> {
         sometimes!(ReadOnFollower);
         index_from_leader(ops, deadline).await?
     };
-    if ops.replica().admission().mode() == AdmissionMode::Paused && ops.replica().applied().index < position.index {
+    if ops.replica().entry_gate().mode() == GateMode::Paused && ops.replica().applied().index < position.index {
         return Err(OpsError::Paused);
     }
     // Do not request a new index on timeout: it would only be higher.

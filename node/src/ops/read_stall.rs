@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_base::rt;
+
 use super::Ops;
-use crate::rt;
 
 /// Time is counted in ticks, so that a process that was paused does not wake up as stalled.
 const TICK: Duration = Duration::from_millis(200);

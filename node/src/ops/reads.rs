@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt::{self, NotRun, ReadAttempt, ReadInfo, ReadPlace};
+use holdfast_base::types::{Priority, RequestClass};
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::switch::Feature;
+use holdfast_store::storage::{CountedView, EngineError, NonBlockingView, View};
 
 use super::{Deadline, Ops, OpsError};
-use crate::rt::{self, NotRun, ReadAttempt, ReadInfo, ReadPlace};
-use crate::storage::{CountedView, EngineError, NonBlockingView, View};
-use crate::types::{Priority, RequestClass};
 
 /// What a read may touch while large ranges are switched off: about 10,000 keys with their values.
 const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;

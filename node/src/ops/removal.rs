@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 
 use super::{Deadline, Ops};
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::types::MemberId;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

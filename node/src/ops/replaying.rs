@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::LogId;
+use holdfast_store::auth::AuthState;
+use holdfast_store::state::CountScope;
+use holdfast_store::storage::{Column, Store};
 use parking_lot::Mutex;
 
 use super::{Deadline, Ops};
-use crate::apply::CountScope;
-use crate::auth::AuthState;
-use crate::rt;
-use crate::storage::{Column, Store};
-use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// For this long after the start, requests wait: most replays are shorter, and many clients repeat no write.

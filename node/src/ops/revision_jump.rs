@@ -4,10 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_store::mvcc;
+use holdfast_store::state::{RevisionJump, command};
 
 use super::{Deadline, Ops};
-use crate::state::{RevisionJump, command};
-use crate::{mvcc, rt};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT_MS: u64 = 1_000;

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{MemberId, MemberRole};
+
 use super::Ops;
 use crate::raft::{MemberEntry, MemberList};
-use crate::rt;
-use crate::types::{MemberId, MemberRole};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DOC: &str = "docs/operate/zones.md#standbys";

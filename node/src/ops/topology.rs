@@ -5,20 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::{ByteSize, MemberId};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
 use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
+use holdfast_store::policy;
 
 use super::availability::{self, Assessment, Availability};
 use super::catch_up::CatchUp;
 use super::disk_space::{is_above_quota, quota_warnings};
 use super::leader_transfer::LAG_ENTRIES_MAX;
 use super::propose::with_timeout;
+use super::zone_layout::zone_warnings;
 use super::{Deadline, NodeState, Ops, Problem, Remedy, SpaceLevel, SpaceStatus, standby};
-use crate::raft::{CriticalZone, Incarnation, Member, MemberEntry, MemberList, member_to_wire};
-use crate::types::{ByteSize, MemberId, MemberRole};
-use crate::{policy, rt};
+use crate::raft::{Incarnation, Member, MemberEntry, MemberList, member_to_wire};
 
 /// Then a member counts as unreachable.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -143,7 +145,12 @@ impl Ops {
             secret_digest: self.peers().secrets().own_digest(),
             missing_entries: self.missing_entries(),
             transfers: self.replica().snapshot_transfers(),
-            snapshot_rejection: self.replica().admission().snapshot_rejection().map(|it| it.reason).unwrap_or_default(),
+            snapshot_rejection: self
+                .replica()
+                .entry_gate()
+                .snapshot_rejection()
+                .map(|it| it.reason)
+                .unwrap_or_default(),
             witness_purged_index: if self.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
             ..Default::default()
@@ -283,49 +290,6 @@ impl Ops {
 fn leader_of(answers: &[Option<peer::HelloResponse>]) -> Option<MemberId> {
     let knowing = answers.iter().flatten().filter(|hello| hello.leader != 0);
     knowing.max_by_key(|hello| hello.raft_term).map(|hello| MemberId(hello.leader))
-}
-
-pub fn zone_warnings(members: &MemberList) -> Vec<String> {
-    let voters = members.voters().count();
-    if voters < 2 {
-        // Obvious for a single member.
-        return Vec::new();
-    }
-    let mut warnings: Vec<String> = match voters {
-        // However they are spread, both are needed.
-        2 => vec![format!("zone loss breaks quorum: there are only 2 voters; {}", third_voter_advice(members))],
-        _ => members.quorum_critical_zones().into_iter().map(spread_advice).collect(),
-    };
-    // Initial members have a name before they publish zone and client URLs.
-    let without = members.voters().filter(|voter| voter.member.zone.is_empty() && !voter.member.client_urls.is_empty());
-    let names: Vec<&str> = without.map(|voter| voter.member.name.as_str()).collect();
-    if !names.is_empty() {
-        warnings.push(format!(
-            "voters without zone: {} of {voters} ({}); start them with --zone",
-            names.len(),
-            names.join(", ")
-        ));
-    }
-    warnings
-}
-
-fn third_voter_advice(members: &MemberList) -> String {
-    let Some(learner) = members.learners().find(|learner| learner.member.role == MemberRole::Data) else {
-        return "add a voter in another zone".to_owned();
-    };
-    let promote = format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id);
-    let zones = || members.voters().chain([learner]).map(|it| &it.member.zone).filter(|zone| !zone.is_empty());
-    // The promotion comes first, because a second learner is rejected by default.
-    match zones().map(|zone| (zones().filter(|other| *other == zone).count(), zone)).max() {
-        Some((2, zone)) => format!("{promote}; then replace a voter in {zone} with one in a third zone"),
-        Some((3, zone)) => format!("{promote}; then replace two voters in {zone}, so that each has its own zone"),
-        _ => promote,
-    }
-}
-
-fn spread_advice(CriticalZone { name, voters, all_voters }: CriticalZone) -> String {
-    let advice = "spread them so that no zone has half or more";
-    format!("zone loss breaks quorum: {name} has {voters} of {all_voters} voters; {advice}")
 }
 
 /// Without tenants and reasons, because the topology does not need the role root.
@@ -499,6 +463,8 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::types::MemberRole;
+
     use super::*;
 
     #[test]

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::MemberId;
 use tokio::sync::Notify;
 
 use super::leader_transfer::LEADER_CAPABLE_STATES;
 use super::peer_clocks::PeerClocks;
 use super::{Deadline, Ops};
-use crate::raft::{AdmissionMode, MemberEntry};
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::types::MemberId;
+use crate::raft::{GateMode, MemberEntry};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Then a member is no upstream.
@@ -68,7 +68,7 @@ impl Ops {
     pub fn is_degraded(&self) -> bool {
         self.inner.apply_lag.is_lagging()
             || self.inner.read_monitor.is_stalled()
-            || self.replica().admission().mode() == AdmissionMode::Paused
+            || self.replica().entry_gate().mode() == GateMode::Paused
             || !self.inner.corrupt_entries.is_empty()
             || self.store().damage().is_some()
     }

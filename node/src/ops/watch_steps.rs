@@ -9,12 +9,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::Priority;
+use holdfast_store::watch::{CachedState, Step, WatchError, WatchStream};
 use tokio::sync::Semaphore;
 
 use super::{Ops, OpsError};
-use crate::rt;
-use crate::types::Priority;
-use crate::watch::{CachedState, Step, WatchError, WatchStream};
 
 /// Streams that read history concurrently. After an outage hundreds of clients resume at once, and Raft needs the CPU
 /// more.

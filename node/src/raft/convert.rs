@@ -6,7 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use bytes::Bytes;
+use holdfast_base::codec::message::decode_all_fields;
+use holdfast_base::env::mutant_active;
+use holdfast_base::types::{FeatureLevel, LogId, Vote};
 use holdfast_proto::peer;
+use holdfast_store::wal::{RawEntry, Wal};
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::{AnyError, EntryPayload};
@@ -14,10 +18,6 @@ use prost::Message;
 
 use super::types::{EncodedBatch, Member, OpenraftEntry, OpenraftLogId, OpenraftMembership, OpenraftVote, TypeConfig};
 use crate::apply::entry::{KIND_BATCH, KIND_BLANK, KIND_MEMBERSHIP, unknown_kind};
-use crate::codec::message::decode_all_fields;
-use crate::env::mutant_active;
-use crate::types::{FeatureLevel, LogId, Vote};
-use crate::wal::{RawEntry, Wal};
 
 fn invalid(detail: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail.into())

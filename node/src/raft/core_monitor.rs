@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::Halt;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use openraft::errors::Fatal;
 
 use super::Raft;
 use super::invariants::{Invariants, RaftIndexes};
 use super::types::OpenraftLogId;
-use crate::env::Halt;
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
 
 /// How long to wait for a panic in openraft's core to halt the node with its own message.
 const PANIC_REASON_WAIT: Duration = Duration::from_secs(1);

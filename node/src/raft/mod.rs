@@ -12,57 +12,19 @@
 //!
 //! Only this folder uses openraft. `start.rs` explains the settings.
 
-mod acknowledged;
-mod append_stream;
-mod bootstrap_record;
-mod candidacy;
-mod checkpoints;
-mod commit_piggyback;
-#[cfg(test)]
-mod conformance;
 mod convert;
 mod core_monitor;
-mod election_backoff;
-mod entry_admission;
-mod entry_copies;
-mod entry_inquiry;
-mod entry_repair;
-mod failed_transfer;
-mod file_digests;
-mod flow;
-mod flusher;
-mod follower_backlog;
-mod fsync_monitor;
-mod heartbeat;
-mod index_sync;
+mod election;
 mod invariants;
-mod joint_consensus;
-mod keep_connected;
-mod leadership;
-mod log_store;
-mod member_replacement;
-mod member_secrets;
+mod log;
 mod membership;
-mod membership_reconciler;
-mod network;
-mod peer_urls;
-mod peers;
-mod purge_hold;
-mod reachability;
-mod receivers;
+mod repair;
 mod runtime;
-mod second_bootstrap;
-mod service;
 mod snapshot;
-mod snapshot_fallback;
 mod start;
 mod state_machine;
-mod state_merge;
-mod state_repair;
-mod step_down;
+mod transport;
 mod types;
-mod wall_clocks;
-mod witness_log;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -74,36 +36,37 @@ use openraft::ServerState;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 
-pub use acknowledged::{AckSaver, Acknowledged, HistoryMismatch, StaleDisk};
-pub use bootstrap_record::{BootstrapRecord, Incarnation};
-pub use checkpoints::LogSizeLimits;
 pub use convert::{member_from_wire, member_to_wire};
-pub use entry_admission::{AdmissionMode, EntryAdmission};
-pub use entry_copies::{EntryCopy, is_uncommitted};
-pub use entry_repair::salvage_wanted;
-pub use fsync_monitor::FsyncMonitor;
-pub use leadership::{Leadership, is_quorum};
+pub use election::leadership::{Leadership, is_quorum};
+pub use log::entry_gate::{EntryGate, GateMode};
+pub use log::fsync_monitor::FsyncMonitor;
+pub use log::purge_hold::PurgeHold;
+pub use log::snapshot_fallback::is_applied;
+pub use membership::acknowledged::{AckSaver, Acknowledged, HistoryMismatch, StaleDisk};
+pub use membership::bootstrap_record::{BootstrapRecord, Incarnation};
+pub use membership::reconciler::PendingMemberChange;
 pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry, MemberList};
-pub use membership_reconciler::PendingMemberChange;
-pub use peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
-pub use purge_hold::PurgeHold;
-pub use reachability::{STARTING, STARTING_STATE};
-pub use service::RaftService;
+pub use repair::entry_copies::{EntryCopy, is_uncommitted};
+pub use repair::entry_repair::salvage_wanted;
+pub use snapshot::checkpoints::LogSizeLimits;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
-pub use snapshot_fallback::is_applied;
+pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
+pub use transport::reachability::{STARTING, STARTING_STATE};
+pub use transport::service::RaftService;
 pub use types::{EncodedBatch, Member};
 
+use election::candidacy::Candidacy;
+use election::failed_transfer::{LeaderTransfer, StartedTransfer};
+use holdfast_base::env::{Disk, Halt};
+use holdfast_base::metrics::{Metrics, PeerMetrics};
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::{LogId, MemberId};
+use holdfast_store::wal::Wal;
+use log::snapshot_fallback::SnapshotFallback;
+
 use crate::apply::{Applier, CommitIndex, CorruptEntries};
-use crate::env::{Disk, Halt};
-use crate::metrics::{Metrics, PeerMetrics};
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
-use crate::types::{LogId, MemberId};
-use crate::wal::Wal;
-use candidacy::Candidacy;
-use checkpoints::Checkpoints;
-use failed_transfer::{StartedTransfer, Transfer};
-use snapshot_fallback::SnapshotFallback;
+use snapshot::checkpoints::Checkpoints;
 use state_machine::StateMachineAdapter;
 use types::TypeConfig;
 
@@ -229,13 +192,13 @@ pub struct Replica {
     applied: rt::watch::Receiver<LogId>,
     /// With corrupt entries, a member votes and acknowledges, but does not lead.
     corrupt_entries: CorruptEntries,
-    admission: EntryAdmission,
+    entry_gate: EntryGate,
     candidacy: Candidacy,
     started_transfer: StartedTransfer,
     snapshot_fallback: SnapshotFallback,
-    active_changes: membership_reconciler::ActiveChanges,
+    active_changes: membership::reconciler::ActiveChanges,
     /// Members that this leader is publishing.
-    publishing: membership_reconciler::ActiveChanges,
+    publishing: membership::reconciler::ActiveChanges,
     fsync_monitor: FsyncMonitor,
     /// Members that leave heartbeats unanswered for this long count as not started.
     leader_timeout: Duration,
@@ -269,7 +232,7 @@ impl Replica {
         batch: EncodedBatch,
         term: u64,
     ) -> Result<impl Future<Output = Result<u64, WriteError>> + Send + use<>, WriteError> {
-        if self.is_leader() && !self.admission.admits_proposal(batch.0.len() as u64) {
+        if self.is_leader() && !self.entry_gate.admits_proposal(batch.0.len() as u64) {
             return Err(WriteError::NoSpace);
         }
         let (responder, committed) = ProgressResponder::complete_only();
@@ -355,22 +318,22 @@ impl Replica {
     pub fn repair_corrupt_entries(&self) {
         // In this order, so that an entry that is being restored is not listed again.
         let known = self.corrupt_entries.list();
-        let found = self.log.corrupt_entries().into_iter().map(crate::wal::CorruptEntry::log_id);
+        let found = self.log.corrupt_entries().into_iter().map(holdfast_store::wal::CorruptEntry::log_id);
         found
             .filter(|log_id| known.binary_search(log_id).is_err())
             .for_each(|log_id| self.snapshot_fallback.add(log_id));
     }
 
     /// Which entries this member accepts.
-    pub fn admission(&self) -> &EntryAdmission {
-        &self.admission
+    pub fn entry_gate(&self) -> &EntryGate {
+        &self.entry_gate
     }
 
     /// Sets which entries this member accepts. A paused one cannot lead, as leaders must write.
-    pub fn set_admission_mode(&self, mode: AdmissionMode) {
-        let before = self.admission.mode();
-        self.admission.set_mode(mode);
-        if (before == AdmissionMode::Paused) != (mode == AdmissionMode::Paused) {
+    pub fn set_gate_mode(&self, mode: GateMode) {
+        let before = self.entry_gate.mode();
+        self.entry_gate.set_mode(mode);
+        if (before == GateMode::Paused) != (mode == GateMode::Paused) {
             self.candidacy.update();
         }
     }
@@ -387,7 +350,7 @@ impl Replica {
         }
         self.raft.trigger().transfer_leader(to.0).await.map_err(|error| RaftStopped(error.to_string()))?;
         // Fails if the node is stopping.
-        let _no_receiver = self.started_transfer.send(Some(Transfer { term, to, reason }));
+        let _no_receiver = self.started_transfer.send(Some(LeaderTransfer { term, to, reason }));
         Ok(())
     }
 
@@ -440,7 +403,7 @@ impl Replica {
     /// Rejects further messages from peers, then stops Raft. Cancel-safe.
     pub async fn shutdown(&self) {
         // By itself, openraft ends the leader's stream only at the next entry.
-        self.admission.close();
+        self.entry_gate.close();
         rt::sleep(ANSWER_TIME).await;
         if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(%error, "raft shutdown failed");

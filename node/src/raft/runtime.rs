@@ -1,4 +1,4 @@
-//! openraft's async runtime: [`crate::rt`] with supervision of panics.
+//! openraft's async runtime: [`holdfast_base::rt`] with supervision of panics.
 //!
 //! openraft detects a failure of its core, but not a panic in its other tasks, for example one that replicates to a
 //! follower. So a panic in any of them halts the node. Tasks inherit their node's [`Halt`] from the task that started
@@ -8,10 +8,9 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
+use holdfast_base::env::Halt;
+use holdfast_base::rt::Rt;
 use openraft_rt::{AsyncRuntime, OptionalSend};
-
-use crate::env::Halt;
-use crate::rt::Rt;
 
 tokio::task_local! {
     static HALT: Halt;

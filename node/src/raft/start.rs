@@ -3,29 +3,32 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use holdfast_base::env::Disk;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::WatchReceiver as _;
+use holdfast_base::types::{MemberId, MemberRole};
+use holdfast_store::wal::Wal;
 use openraft::{Config, ServerState, SnapshotPolicy};
 
-use super::candidacy::Candidacy;
-use super::checkpoints::{self, Checkpoints};
-use super::entry_admission::EntryAdmission;
-use super::log_store::LogStore;
-use super::network::PeerNetwork;
-use super::peers::PeerPool;
-use super::reachability::PeerReachability;
+use super::election::candidacy::Candidacy;
+use super::election::failed_transfer;
+use super::log::LogStore;
+use super::log::entry_gate::EntryGate;
+use super::log::snapshot_fallback::{SnapshotFallback, run_snapshot_fallback};
+use super::membership::reconciler;
+use super::repair::state_repair::StateRepair;
+use super::repair::witness_log::WitnessLog;
+use super::snapshot::checkpoints::{self, Checkpoints};
 use super::snapshot::{SnapshotReceiver, remove_abandoned};
-use super::snapshot_fallback::{SnapshotFallback, run_snapshot_fallback};
 use super::state_machine::StateMachineAdapter;
-use super::state_repair::StateRepair;
-use super::witness_log::WitnessLog;
-use super::{Raft, RaftStopped, Replica, ReplicaDeps, Timing};
-use super::{convert, core_monitor, failed_transfer, keep_connected, membership_reconciler, runtime};
+use super::transport::keep_connected;
+use super::transport::network::PeerNetwork;
+use super::transport::peers::PeerPool;
+use super::transport::reachability::PeerReachability;
+use super::{Raft, RaftStopped, Replica, ReplicaDeps, Timing, convert, core_monitor, runtime};
 use crate::apply::entry::KIND_MEMBERSHIP;
 use crate::apply::{Applier, ApplyWorker, CommitIndex, CorruptEntries};
-use crate::env::Disk;
-use crate::rt;
-use crate::rt::watch::WatchReceiver as _;
-use crate::types::{MemberId, MemberRole};
-use crate::wal::Wal;
+use crate::net;
 
 /// openraft's settings, and why they differ from the defaults.
 fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRole) -> Config {
@@ -93,12 +96,12 @@ fn membership_check(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>) -> impl
     }
 }
 
-fn candidacy(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>, admission: &EntryAdmission) -> Candidacy {
+fn candidacy(raft: &Raft, log: &Arc<Wal>, applier: &Arc<Applier>, entry_gate: &EntryGate) -> Candidacy {
     let elections = raft.clone();
     Candidacy::new(
         applier.corrupt_entries.clone(),
         Arc::clone(&applier.stops.is_blocked),
-        admission.clone(),
+        entry_gate.clone(),
         membership_check(raft, log, applier),
         move |is_on| elections.runtime_config().elect(is_on),
     )
@@ -153,7 +156,7 @@ impl Replica {
         let config = validated(raft_config(&deps.timing, &corrupt_entries, deps.peers.role()))?;
         let snapshot_fallback = SnapshotFallback::new(deps.applied.clone(), corrupt_entries.clone());
         deps.log.corrupt_entries().into_iter().for_each(|entry| snapshot_fallback.add(entry.log_id()));
-        let admission = EntryAdmission::new(Arc::clone(&deps.log));
+        let entry_gate = EntryGate::new(Arc::clone(&deps.log));
         let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
         let (wal, witness) = (Arc::clone(&deps.log), WitnessLog::of(&deps, &checkpoints));
         let (log, committed) = start_log_and_apply(&deps, &snapshot_fallback)?;
@@ -170,14 +173,14 @@ impl Replica {
             .map_err(|error| RaftStopped(error.to_string()))?;
         checkpoints.set_started();
         let status_changes = core_monitor::start(&raft, &halt);
-        if rt::KEEPS_CONNECTIONS {
+        if net::KEEPS_CONNECTIONS {
             halt.supervise_job("peer-connections", probe_peers(&raft, &deps.peers, reachability));
         }
         let leader_timeout = deps.timing.election_max() * 2;
         let (changes, fallback, peers) = (status_changes.clone(), snapshot_fallback.clone(), deps.peers.clone());
         let purging = run_snapshot_fallback(raft.clone(), changes, fallback, witness, peers, leader_timeout);
         halt.supervise("unreadable-entries", purging);
-        let candidacy = candidacy(&raft, &wal, &deps.applier, &admission);
+        let candidacy = candidacy(&raft, &wal, &deps.applier, &entry_gate);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
         halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
@@ -207,11 +210,11 @@ impl Replica {
             log: wal,
             applied: deps.applied,
             corrupt_entries,
-            admission,
+            entry_gate,
             candidacy,
             snapshot_fallback,
-            active_changes: membership_reconciler::ActiveChanges::default(),
-            publishing: membership_reconciler::ActiveChanges::default(),
+            active_changes: reconciler::ActiveChanges::default(),
+            publishing: reconciler::ActiveChanges::default(),
             fsync_monitor: log_disk,
             leader_timeout,
             peer_metrics: deps.metrics.peers,

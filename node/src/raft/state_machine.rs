@@ -4,19 +4,18 @@ use std::io;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use openraft::OptionalSend;
-use openraft::RaftSnapshotBuilder;
+use holdfast_base::metrics::DiskMetrics;
+use holdfast_base::rt;
+use holdfast_base::types::LogId;
+use holdfast_store::storage::is_no_space;
 use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
 
-use super::checkpoints::{self, Checkpoints, Snapshot};
 use super::convert;
 use super::snapshot::SnapshotFiles;
+use super::snapshot::checkpoints::{self, Checkpoints, Snapshot};
 use super::types::{OpenraftLogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::{Applier, CommitIndex};
-use crate::metrics::DiskMetrics;
-use crate::rt;
-use crate::storage::is_no_space;
-use crate::types::LogId;
 
 /// A state that is further behind the committed entries would soon need another checkpoint. So it gets one only if the
 /// log is large.

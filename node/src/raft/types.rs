@@ -3,11 +3,11 @@
 use std::fmt;
 
 use bytes::Bytes;
+use holdfast_base::types::{FeatureLevel, MemberRole};
 use openraft::vote::leader_id_std;
 
-use super::joint_consensus::MembershipStep;
+use super::membership::joint_consensus::MembershipStep;
 use super::runtime::RaftRuntime;
-use crate::types::{FeatureLevel, MemberRole};
 
 /// An encoded [`holdfast_proto::log::Batch`]: encoded once when proposed, decoded once by each member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::health::HealthCheckRequest;
@@ -18,12 +18,12 @@ use tonic_reflection::pb::{v1, v1alpha};
 use crate::server::{self, Server};
 use crate::web::Web;
 
-fn channel(server: &Server) -> rt::Channel {
+fn channel(server: &Server) -> net::Channel {
     channel_to(&server.web)
 }
 
-fn channel_to(web: &Web) -> rt::Channel {
-    rt::connect(&format!("http://{}", web.address), &rt::PeerTls::default()).unwrap()
+fn channel_to(web: &Web) -> net::Channel {
+    net::connect(&format!("http://{}", web.address), &Dialer::default()).unwrap()
 }
 
 fn about(service: &str) -> HealthCheckRequest {

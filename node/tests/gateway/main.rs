@@ -1,7 +1,7 @@
 //! The JSON gateway of a running node, tested with a plain HTTP client.
 //!
 //! ```text
-//! script.rs   tests/scripts/gateway/*.txt: requests with the answers of a real etcd
+//! script.rs   tests/gateway/scripts/*.txt: requests with the answers of a real etcd
 //! streams.rs  cases that scripts cannot express: slow readers, disconnecting clients, a stopping node
 //! health.rs   gRPC health checking and reflection on the same port
 //! range_stream.rs  KV.RangeStream, which is not available as JSON

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::authpb::Permission;
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
@@ -17,10 +18,10 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::server::{self, Server};
 
-type Kv = KvClient<rt::Channel>;
+type Kv = KvClient<net::Channel>;
 
-fn channel(server: &Server) -> rt::Channel {
-    rt::connect(&format!("http://{}", server.web.address), &rt::PeerTls::default()).unwrap()
+fn channel(server: &Server) -> net::Channel {
+    net::connect(&format!("http://{}", server.web.address), &Dialer::default()).unwrap()
 }
 
 fn kv(server: &Server) -> Kv {

@@ -111,7 +111,7 @@ fn differences(steps: &[Step], answers: &[String]) -> Vec<String> {
 }
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts/gateway")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/gateway/scripts")
 }
 
 fn scripts() -> Vec<(PathBuf, Vec<Step>)> {

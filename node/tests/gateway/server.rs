@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use holdfast_node::config::{CompatMode, Sources, resolve};
 use holdfast_node::node::Node;
 use holdfast_node::node::io::Io;
-use holdfast_node::storage::Store;
+use holdfast_store::storage::Store;
 use parking_lot::Mutex;
 use tempfile::TempDir;
 

@@ -20,7 +20,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["rocksdb", "librocksdb_sys"],
-        allowed: &["storage/rocks.rs", "storage/rocks/"],
+        allowed: &["storage/rocks/"],
         why: "the engine is a trait with two implementations; the simulator is built without RocksDB",
     },
     Rule {
@@ -31,17 +31,17 @@ const RULES: [Rule; 16] = [
     Rule {
         paths: &["tonic", "tonic_prost", "tonic_reflection"],
         // ops/ forwards requests to the leader, so it is a gRPC client of other members.
-        allowed: &["api/", "raft/", "ops/", "gateway/", "admin/", "rt/", "node.rs", "node/"],
+        allowed: &["api/", "raft/", "ops/", "gateway/", "admin/", "net/", "node/"],
         why: "only clients and servers may use gRPC; other code must not depend on the protocol",
     },
     Rule {
         paths: &["prost_reflect"],
-        allowed: &["api/reflection.rs", "gateway/"],
+        allowed: &["api/etcd/reflection.rs", "gateway/"],
         why: "dynamic messages are only for JSON and reflection; other code uses the generated types",
     },
     Rule {
         paths: &["axum", "hyper", "hyper_util", "tower", "tower_service"],
-        allowed: &["api/", "raft/", "gateway/", "admin/", "rt/", "node.rs", "node/"],
+        allowed: &["api/", "raft/", "gateway/", "admin/", "net/", "node/"],
         why: "only clients and servers may use HTTP",
     },
     Rule {
@@ -52,13 +52,12 @@ const RULES: [Rule; 16] = [
             "apply/",
             "raft/",
             "ops/",
-            "integrity/",
-            "backup/",
+            "net/",
+            "etcd_snapshot/",
             "archive/",
             "api/",
             "gateway/",
             "admin/",
-            "node.rs",
             "node/",
             "cli/",
             "main.rs",
@@ -67,31 +66,42 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["rustls", "rustls_native_certs", "tokio_rustls", "rcgen", "x509_parser"],
-        // rt/ makes the connections, tls/ their configuration.
-        allowed: &["tls/", "rt/"],
+        // net/ makes the connections, tls/ their configuration.
+        allowed: &["tls/", "net/"],
         why: "one module decides which certificates are trusted; other code does not depend on TLS",
     },
-    Rule { paths: &["madsim"], allowed: &["rt/"], why: "only rt may depend on whether the node is simulated" },
+    Rule {
+        paths: &["madsim"],
+        allowed: &["rt/", "net/sim/"],
+        why: "only the runtime and the network may depend on whether the node is simulated",
+    },
     Rule {
         paths: &["rand", "rand_core"],
-        allowed: &["rt/"],
+        allowed: &["rt/", "net/sim/"],
         why: "random numbers come from crate::rt, where the simulator seeds them",
     },
     Rule {
         paths: &["std::fs", "rustix::fs"],
-        // metrics/process.rs reads /proc, which is not a disk. rt/net/listener.rs removes Unix sockets.
-        allowed: &["env/real.rs", "storage/rocks.rs", "storage/rocks/", "metrics/process.rs", "rt/net/listener.rs"],
+        // metrics/process.rs reads /proc, which is not a disk. net/server/listener.rs removes Unix sockets.
+        allowed: &[
+            "env/real.rs",
+            "storage/rocks/mod.rs",
+            "storage/rocks/",
+            "metrics/process.rs",
+            "net/server/listener.rs",
+        ],
         why: "all files except RocksDB's use the Disk trait, so that the faulty disk can inject errors",
     },
     Rule {
         paths: &["std::time::Instant", "std::time::SystemTime"],
-        allowed: &["rt/"],
+        // hyper's timer has this type.
+        allowed: &["rt/", "net/server/head_timer.rs"],
         why: "clocks come from crate::rt, where the simulator can skew them",
     },
     Rule {
         paths: &["std::thread", "std::net::TcpStream", "std::net::TcpListener"],
-        allowed: &["rt/"],
-        why: "crate::rt provides threads and sockets; the simulator replaces them",
+        allowed: &["rt/", "net/"],
+        why: "rt provides threads, and net sockets; the simulator replaces them",
     },
     Rule {
         paths: &["prometheus"],
@@ -106,7 +116,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["clap", "serde_yaml_ng"],
-        allowed: &["config.rs", "config/", "cli/", "main.rs"],
+        allowed: &["config/", "cli/", "main.rs"],
         why: "only the top layer parses settings; the other layers get typed values",
     },
 ];
@@ -140,28 +150,34 @@ mod tests {
 
     #[test]
     fn forbidden_imports_are_found_in_every_form() {
-        assert_eq!(lines("node/src/mvcc/range.rs", "use tokio::sync::Mutex;\nfn f() -> tonic::Status {}"), [1, 2]);
+        assert_eq!(
+            lines("node/crates/store/src/mvcc/read/range.rs", "use tokio::sync::Mutex;\nfn f() -> tonic::Status {}"),
+            [1, 2]
+        );
         assert_eq!(lines("node/src/ops/read_index.rs", "use std::{\n    fs::File,\n    io,\n};"), [2]);
         assert_eq!(
             lines("node/src/ops/read_index.rs", "#[rocksdb::x]\nuse ::openraft::Raft;\nuse rand as dice;"),
             [1, 2, 3]
         );
-        assert_eq!(lines("node/src/state/apply.rs", "let now = std::time::Instant::now();"), [1]);
+        assert_eq!(lines("node/crates/store/src/state/apply.rs", "let now = std::time::Instant::now();"), [1]);
     }
 
     #[test]
     fn allowed_imports_pass() {
-        assert!(lines("node/src/storage/rocks.rs", "use rocksdb::DB;").is_empty());
-        assert!(lines("node/src/raft/network.rs", "use openraft::Raft; use tonic::Status;").is_empty());
-        assert!(lines("node/src/env/real.rs", "use std::fs::File;").is_empty());
-        assert!(lines("node/src/wal/log.rs", "use std::io; use std::time::Duration; // tokio::spawn").is_empty());
-        assert!(lines("node/src/wal/log.rs", "#[cfg(test)]\nmod tests { use rand::Rng; }").is_empty());
+        assert!(lines("node/crates/store/src/storage/rocks/mod.rs", "use rocksdb::DB;").is_empty());
+        assert!(lines("node/src/raft/transport/network.rs", "use openraft::Raft; use tonic::Status;").is_empty());
+        assert!(lines("node/crates/base/src/env/real.rs", "use std::fs::File;").is_empty());
+        assert!(
+            lines("node/crates/store/src/wal/log.rs", "use std::io; use std::time::Duration; // tokio::spawn")
+                .is_empty()
+        );
+        assert!(lines("node/crates/store/src/wal/log.rs", "#[cfg(test)]\nmod tests { use rand::Rng; }").is_empty());
         assert!(lines("client/src/kv.rs", "use tonic::Status;").is_empty());
     }
 
     #[test]
     fn name_with_same_prefix_is_allowed() {
-        assert!(lines("node/src/wal/log.rs", "use tokiola::x; use self::rand::y;").is_empty());
+        assert!(lines("node/crates/store/src/wal/log.rs", "use tokiola::x; use self::rand::y;").is_empty());
         assert!(!is_inside("rafter/x.rs", "raft/") && !is_inside("node.rs.rs", "node.rs"));
     }
 }

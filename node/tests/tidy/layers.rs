@@ -17,10 +17,7 @@ const LAYERS: [Layer; 9] = [
         modules: &["types", "codec", "env", "rt", "metrics", "tls"],
         why: "layer 1 has basic types and access to the system: it must not depend on the store",
     },
-    Layer {
-        modules: &["storage", "wal", "admission"],
-        why: "layer 2 stores and counts bytes: it must not interpret them",
-    },
+    Layer { modules: &["storage", "wal", "net"], why: "layer 2 stores and counts bytes: it must not interpret them" },
     Layer {
         modules: &["mvcc", "lock", "lease", "auth", "policy", "journal"],
         why: "layer 3 interprets rows with plain functions of a view, testable without a node",
@@ -34,7 +31,7 @@ const LAYERS: [Layer; 9] = [
         why: "layer 5 replicates commands: it must not depend on clients or their protocols",
     },
     Layer {
-        modules: &["ops", "integrity", "backup", "archive"],
+        modules: &["ops", "admission", "etcd_snapshot", "archive"],
         why: "layer 6 implements the operations of a node, independent of the client's protocol",
     },
     Layer { modules: &["api"], why: "layer 7 is the gRPC API, which the layers above also use" },
@@ -47,24 +44,27 @@ const LAYERS: [Layer; 9] = [
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
 const NEIGHBOURS: [(&str, &str, &str); 17] = [
+    ("ops", "admission", "writes wait for their turn"),
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
     ("rt", "types", "basic types of every layer"),
-    ("rt", "metrics", "connections are counted where they are accepted"),
     ("metrics", "types", "basic types of every layer"),
     ("tls", "types", "basic types of every layer"),
     ("tls", "env", "certificates are files"),
     ("tls", "metrics", "expiry dates of certificates"),
-    ("tls", "rt", "it fills the slots that connections read, and polls its files"),
+    ("tls", "rt", "it polls its files"),
     ("lock", "mvcc", "the order of a lock's keys is their create revision"),
     ("policy", "mvcc", "limits count keys and values"),
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
     ("ops", "archive", "a running member keeps the archive up to date"),
-    ("archive", "backup", "both read a temporary checkpoint"),
+    ("archive", "etcd_snapshot", "both read a temporary checkpoint"),
     ("auth", "lease", "attaching or revoking a lease needs write permission for its keys"),
 ];
+
+/// Rust puts them into the root of their crate.
+const EXPORTED_MACROS: [&str; 2] = ["mutant_active", "sometimes"];
 
 /// The top layer is one unit in several files.
 const TOP: usize = LAYERS.len() - 1;
@@ -84,7 +84,9 @@ pub fn check(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
     for named in named_paths(source) {
         let Some(inside_crate) = named.inside_crate(&module) else { continue };
-        let Some(target) = inside_crate.first() else { continue };
+        let Some(target) = inside_crate.first().filter(|name| !EXPORTED_MACROS.contains(&name.as_str())) else {
+            continue;
+        };
         if let Some(why) = layer_violation(own, own_layer, target) {
             let what = format!("`{own}` names `crate::{}`", inside_crate.join("::"));
             findings.push(Finding::new(&source.path, named.line, what, why));
@@ -120,23 +122,26 @@ mod tests {
     #[test]
     fn upwards_is_found_in_every_spelling() {
         let found = ["`wal` names `crate::raft::Node`"];
-        assert_eq!(whats("node/src/wal/log.rs", "use crate::raft::Node;"), found);
-        assert_eq!(whats("node/src/wal/log.rs", "use crate::{types::LogId, raft::{Node}};"), found);
-        assert_eq!(whats("node/src/wal/log.rs", "use super::super::raft::Node;"), found);
-        assert_eq!(whats("node/src/wal/log.rs", "fn f(node: &crate::raft::Node) {}"), found);
-        assert_eq!(whats("node/src/wal/mod.rs", "use super::raft::Node;"), found);
+        assert_eq!(whats("node/crates/store/src/wal/log.rs", "use crate::raft::Node;"), found);
+        assert_eq!(whats("node/crates/store/src/wal/log.rs", "use crate::{types::LogId, raft::{Node}};"), found);
+        assert_eq!(whats("node/crates/store/src/wal/log.rs", "use super::super::raft::Node;"), found);
+        assert_eq!(whats("node/crates/store/src/wal/log.rs", "fn f(node: &crate::raft::Node) {}"), found);
+        assert_eq!(whats("node/crates/store/src/wal/mod.rs", "use super::raft::Node;"), found);
     }
 
     #[test]
     fn sideways_needs_the_list() {
-        assert_eq!(whats("node/src/wal/log.rs", "use crate::storage::Batch;").len(), 1);
-        assert!(whats("node/src/codec/key.rs", "use crate::types::Revision;").is_empty());
+        assert_eq!(whats("node/crates/store/src/wal/log.rs", "use crate::storage::Batch;").len(), 1);
+        assert!(whats("node/crates/base/src/codec/key.rs", "use crate::types::Revision;").is_empty());
     }
 
     #[test]
     fn downwards_itself_and_tests_are_free() {
         assert!(whats("node/src/raft/log.rs", "use crate::{wal::Log, raft::Node}; use super::Node;").is_empty());
-        assert!(whats("node/src/wal/log.rs", "//! [`crate::raft`]\n#[cfg(test)]\nuse crate::raft::Node;").is_empty());
+        assert!(
+            whats("node/crates/store/src/wal/log.rs", "//! [`crate::raft`]\n#[cfg(test)]\nuse crate::raft::Node;")
+                .is_empty()
+        );
         assert!(whats("node/src/node.rs", "use crate::config::Config;").is_empty());
     }
 

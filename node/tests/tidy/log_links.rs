@@ -69,7 +69,7 @@ mod tests {
     #[test]
     fn explained_line_without_a_link_is_found() {
         let page = "the log has `disk slow`, then `disk full, node waiting`";
-        let found = |text: &str| check_source(&Source::new("node/src/wal/log.rs", text), page).len();
+        let found = |text: &str| check_source(&Source::new("node/crates/store/src/wal/log.rs", text), page).len();
         assert_eq!(found("tracing::warn!(took = f(\"doc\"), \"disk slow\");"), 1);
         assert_eq!(found("tracing::error!(\n    %error,\n    \"disk full\"\n);"), 1);
         assert_eq!(found("tracing::warn!(took = f(1), doc = DOC, \"disk slow\");"), 0);

@@ -17,13 +17,13 @@ struct Kind {
 
 const KINDS: [Kind; 2] = [
     Kind {
-        catalogue: "node/src/env/mutants.rs",
+        catalogue: "node/crates/base/src/env/mutants.rs",
         list: "mutants",
         macro_name: "mutant_active",
         why: "write mutant_active!(Name), so that a search finds every mutant, and use every name of the list",
     },
     Kind {
-        catalogue: "node/src/env/probe.rs",
+        catalogue: "node/crates/base/src/env/probe.rs",
         list: "probes",
         macro_name: "sometimes",
         why: "write sometimes!(Name), and use every name of the list: otherwise the report of paths that were never \
@@ -112,7 +112,7 @@ mod tests {
         let sources = [
             Source::new(KINDS[0].catalogue, "mutants! { A \"a\" \"b\" \"c\" B \"\" \"\" \"\" }"),
             Source::new(KINDS[1].catalogue, "probes! { P \"p\" }"),
-            Source::new("node/src/wal/log.rs", site),
+            Source::new("node/crates/store/src/wal/log.rs", site),
         ];
         check(&sources)
             .into_iter()
@@ -125,14 +125,17 @@ mod tests {
         let good =
             "use crate::env::{mutant_active, sometimes};\nif mutant_active!(A) || mutant_active!(B) { sometimes!(P); }";
         assert_eq!(found(good), [""; 0]);
-        assert_eq!(found("mutant_active!(A); sometimes!(P)"), ["node/src/env/mutants.rs:1 `B` is not used"]);
+        assert_eq!(
+            found("mutant_active!(A); sometimes!(P)"),
+            ["node/crates/base/src/env/mutants.rs:1 `B` is not used"]
+        );
         let other = "mutant_active!(A); mutant_active!(B); sometimes!(P);\nlet f = mutant_active(Mutant::A);";
-        assert_eq!(found(other), ["node/src/wal/log.rs:2 `mutant_active` in another form"]);
+        assert_eq!(found(other), ["node/crates/store/src/wal/log.rs:2 `mutant_active` in another form"]);
     }
 
     #[test]
     fn build_feature_is_found() {
         let requested = "#[cfg(feature = \"fast\")]\nmutant_active!(A); mutant_active!(B); sometimes!(P);";
-        assert_eq!(found(requested), ["node/src/wal/log.rs:1 uses a build feature"]);
+        assert_eq!(found(requested), ["node/crates/store/src/wal/log.rs:1 uses a build feature"]);
     }
 }

@@ -5,8 +5,17 @@ use crate::importers::is_inside;
 use crate::source::Source;
 
 /// In `node/src`. `storage/mod.rs` and `archive/mod.rs` exclude RocksDB and real stores from simulator builds.
-const ALLOWED: [&str; 7] =
-    ["archive/mod.rs", "rt/", "node/mod.rs", "node/io.rs", "lib.rs", "main.rs", "storage/mod.rs"];
+const ALLOWED: [&str; 9] = [
+    "archive/mod.rs",
+    "rt/",
+    "net/mod.rs",
+    "net/sim/",
+    "node/mod.rs",
+    "node/io.rs",
+    "lib.rs",
+    "main.rs",
+    "storage/mod.rs",
+];
 
 const WHY: &str = "the simulator must test the released code, so other files must not have variants for it";
 
@@ -26,8 +35,8 @@ mod tests {
     #[test]
     fn simulator_cfg_is_reported_outside_allowed_files() {
         let text = "#[cfg(not(madsim))]\nfn f() { if cfg!(madsim) {} }";
-        assert_eq!(check(&Source::new("node/src/wal/log.rs", text)).len(), 2);
-        assert!(check(&Source::new("node/src/rt/mod.rs", text)).is_empty());
-        assert!(check(&Source::new("node/src/wal/log.rs", "// cfg(madsim)")).is_empty());
+        assert_eq!(check(&Source::new("node/crates/store/src/wal/log.rs", text)).len(), 2);
+        assert!(check(&Source::new("node/crates/base/src/rt/mod.rs", text)).is_empty());
+        assert!(check(&Source::new("node/crates/store/src/wal/log.rs", "// cfg(madsim)")).is_empty());
     }
 }

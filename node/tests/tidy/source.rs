@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use crate::lexer::{Comment, Token, lex};
 
+const SERVER_FOLDERS: [&str; 3] = ["node/src/", "node/crates/base/src/", "node/crates/store/src/"];
+
 /// One `.rs` file.
 #[derive(Debug)]
 pub struct Source {
@@ -55,12 +57,13 @@ impl Source {
         (1..=self.text.lines().count()).filter(|line| !self.is_test_line(*line)).count()
     }
 
-    /// The path relative to `node/src`, if the file is there.
+    /// The path relative to `src`, if the file is in one of the server's crates. No two of them have a module of the
+    /// same name.
     pub fn in_node(&self) -> Option<&str> {
-        self.path.strip_prefix("node/src/")
+        SERVER_FOLDERS.iter().find_map(|folder| self.path.strip_prefix(folder))
     }
 
-    /// The module path: `["raft", "log_store"]` for `node/src/raft/log_store.rs`, empty for the crate's root.
+    /// The module path: `["raft", "log_store"]` for `node/src/raft/log/mod.rs`, empty for the crate's root.
     pub fn module(&self) -> Vec<String> {
         let inside = self.path.split_once("/src/").map_or(self.path.as_str(), |(_, inside)| inside);
         let mut parts: Vec<String> = inside.trim_end_matches(".rs").split('/').map(String::from).collect();
@@ -238,10 +241,10 @@ mod tests {
     #[test]
     fn module_declared_for_tests_is_test_code_in_its_own_file() {
         let mut sources = [
-            Source::new("node/src/wal/mod.rs", "#[cfg(test)]\nmod golden;\nmod log;"),
-            Source::new("node/src/wal/golden.rs", "x"),
-            Source::new("node/src/wal/golden/runner.rs", "x"),
-            Source::new("node/src/wal/log.rs", "x"),
+            Source::new("node/crates/store/src/wal/mod.rs", "#[cfg(test)]\nmod golden;\nmod log;"),
+            Source::new("node/crates/store/src/wal/golden.rs", "x"),
+            Source::new("node/crates/store/src/wal/golden/runner.rs", "x"),
+            Source::new("node/crates/store/src/wal/log.rs", "x"),
         ];
         mark_test_modules(&mut sources);
         assert_eq!(sources.map(|source| source.is_test_file()), [false, true, true, false]);
@@ -249,7 +252,7 @@ mod tests {
 
     #[test]
     fn module_paths() {
-        assert_eq!(Source::new("node/src/raft/log_store.rs", "").module(), ["raft", "log_store"]);
+        assert_eq!(Source::new("node/src/raft/log/mod.rs", "").module(), ["raft", "log_store"]);
         assert_eq!(Source::new("node/src/raft/mod.rs", "").module(), ["raft"]);
         assert!(Source::new("node/src/lib.rs", "").module().is_empty());
     }

@@ -16,11 +16,11 @@ const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
 const PLAIN: [(&str, usize, &str); 19] = [
-    ("api/backup.rs", 1, "one request of an operator: its stream ends without a result"),
-    ("api/large_response.rs", 1, "frees one response if its client stops reading"),
-    ("api/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
-    ("api/snapshot_stream.rs", 1, "ends one download if its client stops reading"),
-    ("backup/temporary_checkpoint.rs", 1, "removes one checkpoint, as the next start would"),
+    ("api/holdfast/backup.rs", 1, "one request of an operator: its stream ends without a result"),
+    ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
+    ("api/etcd/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
+    ("api/etcd/snapshot_stream.rs", 1, "ends one download if its client stops reading"),
+    ("etcd_snapshot/temporary_checkpoint.rs", 1, "removes one checkpoint, as the next start would"),
     ("cli/allocator.rs", 1, "without it, the allocator's own timer returns freed pages"),
     ("cli/dev.rs", 1, "prints the log of a member of `holdfast dev`"),
     ("env/halt.rs", 3, "the supervision itself"),
@@ -28,17 +28,17 @@ const PLAIN: [(&str, usize, &str); 19] = [
     ("ops/membership.rs", 1, "one membership change, awaited by its caller"),
     ("ops/propose.rs", 1, "waits for the commit of one entry, awaited by its caller"),
     ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
-    ("ops/disk_space.rs", 1, "one leadership transfer, repeated while space is short"),
-    ("raft/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
-    ("raft/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
-    ("raft/service.rs", 1, "installs one snapshot, awaited by its caller"),
-    ("apply/key_counts.rs", 1, "counts the keys once; without that, each deletion counts its own"),
-    ("storage/damage.rs", 1, "saves one marker; without it, a read after the next start finds the damage again"),
+    ("ops/disk_space/mod.rs", 1, "one leadership transfer, repeated while space is short"),
+    ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
+    ("raft/transport/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
+    ("raft/transport/service.rs", 1, "installs one snapshot, awaited by its caller"),
+    ("state/key_counts.rs", 1, "counts the keys once; without that, each deletion counts its own"),
+    ("storage/store/damage.rs", 1, "saves one marker; without it, a read after the next start finds the damage again"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),
 ];
 
-/// Modules that define these functions.
-const RUNTIME: [&str; 2] = ["rt/", "raft/runtime.rs"];
+/// Modules that define these functions, or whose tasks each serve one connection.
+const RUNTIME: [&str; 3] = ["rt/", "net/", "raft/runtime.rs"];
 
 pub fn check(source: &Source) -> Vec<Finding> {
     let Some(inside) =
@@ -78,6 +78,6 @@ mod tests {
             lines("node/src/ops/leases.rs", "halt.supervise(run()); #[cfg(test)] mod t { fn g() { rt::spawn(x); } }")
                 .is_empty()
         );
-        assert!(lines("node/src/rt/net/accept.rs", "rt::spawn(accept());").is_empty());
+        assert!(lines("node/src/net/server/accept.rs", "rt::spawn(accept());").is_empty());
     }
 }

@@ -46,7 +46,8 @@ pub fn names(source: &Source) -> Vec<Finding> {
 
 /// Whether panics are banned in the file: test code may panic, released code may not.
 fn ships(source: &Source) -> bool {
-    ["node/src/", "client/src/", "client/ctl/src/", "proto/src/"].iter().any(|folder| source.path.starts_with(folder))
+    let folders = ["node/src/", "node/crates/", "client/src/", "client/ctl/src/", "proto/src/"];
+    folders.iter().any(|folder| source.path.starts_with(folder))
 }
 
 pub fn panics(source: &Source) -> Vec<Finding> {
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     fn source(text: &str) -> Source {
-        Source::new("node/src/wal/log.rs", text)
+        Source::new("node/crates/store/src/wal/log.rs", text)
     }
 
     #[test]
@@ -157,7 +158,7 @@ mod tests {
         assert_eq!(at("node/src/raft/utils.rs"), 1);
         assert_eq!(at("node/src/common/mod.rs"), 1);
         assert_eq!(at("node/src/raft/impl_log.rs"), 1);
-        assert_eq!(at("node/src/raft/log_store.rs"), 0);
+        assert_eq!(at("node/src/raft/log/mod.rs"), 0);
     }
 
     #[test]

@@ -14,14 +14,32 @@ struct Crate {
     why: &'static str,
 }
 
-const OURS: [&str; 5] = ["holdfast_proto", "holdfast_node", "holdfast_client", "holdfast_ctl", "holdfast_jepsen"];
+const OURS: [&str; 7] = [
+    "holdfast_proto",
+    "holdfast_base",
+    "holdfast_store",
+    "holdfast_node",
+    "holdfast_client",
+    "holdfast_ctl",
+    "holdfast_jepsen",
+];
 
 /// A crate inside the folder of another one comes before it.
-const CRATES: [Crate; 5] = [
+const CRATES: [Crate; 7] = [
     Crate { folder: "proto/", knows: &["holdfast_proto"], why: "the protocol must not depend on its users" },
     Crate {
+        folder: "node/crates/base/",
+        knows: &["holdfast_proto", "holdfast_base"],
+        why: "all other crates of the server build on it",
+    },
+    Crate {
+        folder: "node/crates/store/",
+        knows: &["holdfast_proto", "holdfast_base", "holdfast_store"],
+        why: "the data and its rules must be testable without a running member",
+    },
+    Crate {
         folder: "node/",
-        knows: &["holdfast_proto", "holdfast_node"],
+        knows: &["holdfast_proto", "holdfast_base", "holdfast_store", "holdfast_node"],
         why: "if the server used its own client, tests could not separate their errors",
     },
     Crate {
@@ -138,9 +156,9 @@ mod tests {
     #[test]
     fn forbidden_crate_in_code_is_reported() {
         let found = |path: &str, text: &str| crates_in_code(&Source::new(path, text)).len();
-        assert_eq!(found("client/src/lib.rs", "use holdfast_node::types::Revision;"), 1);
-        assert_eq!(found("node/src/api/kv.rs", "fn f(x: holdfast_client::Client) {}"), 1);
-        assert_eq!(found("node/src/api/kv.rs", "use holdfast_proto::log;"), 0);
+        assert_eq!(found("client/src/lib.rs", "use holdfast_base::types::Revision;"), 1);
+        assert_eq!(found("node/src/api/etcd/kv.rs", "fn f(x: holdfast_client::Client) {}"), 1);
+        assert_eq!(found("node/src/api/etcd/kv.rs", "use holdfast_proto::log;"), 0);
         assert_eq!(found("jepsen-style-tests/src/lib.rs", "use holdfast_node::x; use holdfast_client::y;"), 0);
     }
 

@@ -19,8 +19,8 @@ use crate::bench::campaign::{
 };
 use crate::bench::cluster::BenchCluster;
 use crate::bench::error::BenchError;
+use crate::bench::host::machine::Machine;
 use crate::bench::load::{RequestError, add_errors};
-use crate::bench::machine::Machine;
 use crate::bench::table::ms;
 use crate::bench::target::{BenchKind, BenchTarget, Ceiling};
 

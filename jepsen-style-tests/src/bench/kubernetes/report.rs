@@ -198,7 +198,7 @@ mod tests {
     use super::super::schedule::tests::plan;
     use super::*;
     use crate::bench::campaign::BackgroundLoad;
-    use crate::bench::machine::Machine;
+    use crate::bench::host::machine::Machine;
     use crate::bench::target::BenchTarget;
 
     fn run(kind: BenchKind, round: u32, scale: f64, p99_us: u32) -> KubernetesRun {

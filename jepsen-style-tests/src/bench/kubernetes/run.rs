@@ -24,9 +24,9 @@ use super::requests::{self, EVENT_BYTES, LEASE_BYTES, NAMESPACES, RandomValues, 
 use super::schedule::{Action, MeasuredOperation, Schedule, ScheduledRequest, WriteKind};
 use super::watches::{MeasurementWindow, OpenWatches, WatchTotals};
 use crate::bench::error::BenchError;
+use crate::bench::host::proc_stat;
 use crate::bench::latency::{Latencies, Percentiles};
 use crate::bench::load::{ErrorCount, RequestError, add_errors};
-use crate::bench::proc_stat;
 
 /// Shorter than that of Kubernetes, to bound the number of requests in flight.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

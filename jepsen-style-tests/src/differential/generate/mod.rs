@@ -18,7 +18,7 @@ mod watches;
 
 use std::collections::VecDeque;
 
-use holdfast_node::rt::TestRng;
+use holdfast_base::rt::TestRng;
 use holdfast_proto::etcdserverpb as pb;
 
 use self::auth::DiffPlan;

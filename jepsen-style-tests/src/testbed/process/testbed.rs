@@ -4,14 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net::{self, Dialer};
 use parking_lot::Mutex;
 
 use super::cluster::ProcessCluster;
 use super::cluster_spec::{ProcessClusterSpec, Server};
-use super::disk::SmallDisk;
+use super::faults::disk::SmallDisk;
+use super::faults::node_disk::NodeDisk;
 use super::faults::{FaultableCluster, NodeSlot};
-use super::node_disk::NodeDisk;
 use crate::checker::monotonic::{RaftRole, StatusSample};
 use crate::nemesis::{Fault, FaultClass, FaultPlan};
 use crate::testbed::{FaultResult, NodeIndex, StateHash, Testbed};
@@ -146,8 +147,8 @@ impl Testbed for ProcessTestbed {
         self.info.lock().zones[node].clone()
     }
 
-    fn channel(&self, node: NodeIndex) -> rt::Channel {
-        rt::connect(&self.info.lock().endpoints[node], &rt::PeerTls::default()).expect("a well-formed address")
+    fn channel(&self, node: NodeIndex) -> net::Channel {
+        net::connect(&self.info.lock().endpoints[node], &Dialer::default()).expect("a well-formed address")
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()> {

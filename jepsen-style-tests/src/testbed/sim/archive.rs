@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::env::FaultyDisk;
 use holdfast_node::archive::{
     Archive, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace, hash_keys,
 };
-use holdfast_node::env::FaultyDisk;
-use holdfast_node::mvcc;
 use holdfast_node::ops::ArchiveSettings;
-use holdfast_node::storage::MemoryEngineFactory;
 use holdfast_proto::v1::{BackupStatusResponse, RestoreTarget};
+use holdfast_store::mvcc;
+use holdfast_store::storage::MemoryEngineFactory;
 use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
@@ -160,7 +160,7 @@ pub(super) async fn check_campaign(
                 found => return Err(format!("restore to {target}: {key} = {value} at {revision}, found {found:?}")),
             }
         }
-        let hash = |engine: &dyn holdfast_node::storage::Engine| hash_keys(&*engine.view(), at, &Progress::default());
+        let hash = |engine: &dyn holdfast_store::storage::Engine| hash_keys(&*engine.view(), at, &Progress::default());
         // Fails if the member has compacted the revision.
         if hash(&*server.ops().store().engine()).is_ok_and(|live| hash(&*restored.engine).ok() != Some(live)) {
             return Err(format!("restore to {target}: the keys differ from those of n{}", node + 1));

@@ -8,22 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_base::env::{CrashPolicy, FaultyDisk, Halt};
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
 use holdfast_node::api::AuditSettings;
-use holdfast_node::auth::AuthSettings;
-use holdfast_node::env::{CrashPolicy, FaultyDisk, Halt};
 use holdfast_node::gateway::HttpAccess;
+use holdfast_node::net::{self, Dialer};
 use holdfast_node::node::io::Io;
 use holdfast_node::node::settings::{ClusterState, Keepalive, Settings};
 use holdfast_node::node::{Node, StartError};
 use holdfast_node::ops::{AutoCompaction, LearnerPromotion};
 use holdfast_node::raft::{MemberList, Timing};
-use holdfast_node::storage::{BufferedEngineFactory, MemoryEngineFactory};
-use holdfast_node::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
-use holdfast_node::{mvcc, rt};
 use holdfast_proto::etcdserverpb::MoveLeaderRequest;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_store::auth::AuthSettings;
+use holdfast_store::mvcc;
+use holdfast_store::storage::{BufferedEngineFactory, MemoryEngineFactory};
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId;
@@ -211,7 +213,7 @@ impl SimCluster {
     }
 
     /// For use on the client's machine.
-    pub fn admin(index: NodeIndex) -> ClusterClient<rt::Channel> {
+    pub fn admin(index: NodeIndex) -> ClusterClient<net::Channel> {
         ClusterClient::new(Self::channel(index))
     }
 
@@ -266,12 +268,12 @@ impl SimCluster {
     }
 
     /// For use on the client's machine.
-    pub fn channel(index: NodeIndex) -> rt::Channel {
-        rt::connect(&url(index, CLIENT_PORT), &rt::PeerTls::default()).expect("a well-formed address")
+    pub fn channel(index: NodeIndex) -> net::Channel {
+        net::connect(&url(index, CLIENT_PORT), &Dialer::default()).expect("a well-formed address")
     }
 
     /// For use on the client's machine.
-    pub fn kv(index: NodeIndex) -> KvClient<rt::Channel> {
+    pub fn kv(index: NodeIndex) -> KvClient<net::Channel> {
         KvClient::new(Self::channel(index))
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_base::types::{FeatureLevel, MemberRole};
 use holdfast_node::ops::{ArchiveSettings, Placement};
 use holdfast_node::raft::LogSizeLimits;
-use holdfast_node::types::{FeatureLevel, MemberRole};
-use holdfast_node::wal::WalOptions;
+use holdfast_store::wal::WalOptions;
 
 use super::object_store::FaultyObjectStore;
 use crate::nemesis::ClusterSpec;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_node::env::{Disk, FaultyDisk};
-use holdfast_node::rt;
+use holdfast_base::env::{Disk, FaultyDisk};
+use holdfast_base::rt;
 
 use super::LOG_SLOTS;
 use crate::nemesis::CorruptionTarget;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_node::types::{AuditLimits, Limits};
+use holdfast_base::types::{AuditLimits, Limits};
 
 /// Memtables are flushed during a campaign.
 pub const MEMTABLE_BYTES_MAX: usize = 64 * 1024;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
@@ -83,7 +84,7 @@ async fn list(cluster: &SimCluster, by: NodeIndex) -> Option<Vec<Member>> {
 async fn call<T, F>(
     cluster: &SimCluster,
     by: NodeIndex,
-    call: impl FnOnce(ClusterClient<rt::Channel>) -> F + Send + 'static,
+    call: impl FnOnce(ClusterClient<net::Channel>) -> F + Send + 'static,
 ) -> Option<T>
 where
     T: Send + 'static,

@@ -37,9 +37,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "mutants")]
-use holdfast_node::env::mutants;
-use holdfast_node::env::mutants::Mutant;
-use holdfast_node::env::probe::{self, Probe};
+use holdfast_base::env::mutants;
+use holdfast_base::env::mutants::Mutant;
+use holdfast_base::env::probe::{self, Probe};
 use parking_lot::Mutex;
 
 use crate::campaign;

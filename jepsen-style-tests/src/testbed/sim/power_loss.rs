@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::rt;
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
 use madsim::runtime::Handle;
 
 use super::SimCluster;

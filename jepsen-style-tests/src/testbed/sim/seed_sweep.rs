@@ -6,7 +6,7 @@ use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use holdfast_node::env::probe::Probe;
+use holdfast_base::env::probe::Probe;
 use parking_lot::Mutex;
 
 use super::CampaignResult;

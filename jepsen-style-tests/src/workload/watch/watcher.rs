@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
-use holdfast_node::rt;
+use holdfast_base::rt;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use holdfast_proto::mvccpb::{self, event::EventType};
+use holdfast_proto::mvccpb;
+use holdfast_proto::mvccpb::event::EventType;
 use parking_lot::Mutex;
 use tonic::Streaming;
 
@@ -101,7 +103,7 @@ fn request_progress(open: &mut Open) {
 }
 
 /// Sets `session.from` to the start revision. `None` if the server did not create the watch.
-async fn open(channel: rt::Channel, session: &mut Session) -> Option<Open> {
+async fn open(channel: net::Channel, session: &mut Session) -> Option<Open> {
     let (mut requests, queue) = mpsc::channel(4);
     let mut range_end = session.prefix.clone().into_bytes();
     // Every prefix ends with a slash.
@@ -165,7 +167,7 @@ pub async fn watch_full_history(mut client: Client, record: Arc<Mutex<Record>>) 
     }
 }
 
-async fn all_of(channel: rt::Channel, name: String) -> Result<Session, String> {
+async fn all_of(channel: net::Channel, name: String) -> Result<Session, String> {
     let mut session = session(name, &format!("{NAME}/"), Filter::All, PrevKvOption::Requested, FIRST_REVISION);
     let created = rt::timeout(CALL_TIMEOUT, open(channel, &mut session)).await.map_err(|_| "watch creation timeout")?;
     let mut open = created.ok_or("watch not created")?;

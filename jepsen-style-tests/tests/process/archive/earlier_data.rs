@@ -1,11 +1,11 @@
 //! What an earlier cluster has left: its revisions, its log, its directories and its archive.
 
 use futures::StreamExt as _;
+use holdfast_base::env::RealDisk;
 use holdfast_client::Error;
 use holdfast_jepsen::testbed::process::{
     CommandOutput, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
 };
-use holdfast_node::env::RealDisk;
 
 use super::fixture::{Store, archived, expect, started};
 
@@ -135,7 +135,7 @@ async fn restored_member_with_a_damaged_state_never_serves_an_empty_one() {
             let line = format!("snapshot restore {file} {member} --initial-cluster {}", members.join(","));
             expect(&tool(&holdfast_bin(), line), 0, &[]);
         }
-        let state = holdfast_node::storage::Store::current_dir(&RealDisk, cluster.data_dir(0)).unwrap();
+        let state = holdfast_store::storage::Store::current_dir(&RealDisk, cluster.data_dir(0)).unwrap();
         let name = std::fs::read_to_string(state.join("CURRENT")).unwrap();
         let manifest = std::fs::File::options().write(true).open(state.join(name.trim())).unwrap();
         manifest.set_len(manifest.metadata().unwrap().len() * halves / 2).unwrap();

@@ -98,7 +98,7 @@ pub async fn archived(cluster: &ProcessCluster) -> BackupStatusResponse {
 
 /// The start of a second in which nothing was written before this call returned, as a target.
 pub async fn next_second() -> String {
-    let now_ms = holdfast_node::rt::wall_unix_ms();
+    let now_ms = holdfast_base::rt::wall_unix_ms();
     tokio::time::sleep(Duration::from_millis(1010 - now_ms % 1000)).await;
     holdfast_client::proto::utc_text(now_ms + 1000)
 }

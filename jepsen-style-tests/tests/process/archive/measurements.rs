@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use holdfast_base::rt;
 use holdfast_client::proto::v1::RestoreTarget;
 use holdfast_client::{Client, Put, Txn};
 use holdfast_node::archive::{Archive, Progress, Workspace};
 use holdfast_node::node::io::Io;
-use holdfast_node::{mvcc, rt};
+use holdfast_store::mvcc;
 use rand::{Rng as _, RngExt as _};
 
 use super::fixture::{Store, archived, ctl, expect, started};

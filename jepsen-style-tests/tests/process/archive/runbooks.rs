@@ -204,7 +204,7 @@ async fn runbooks_bring_back_the_data() {
     assert!(machines.follow("docs/operate/kubernetes.md").contains("precious"));
     assert_eq!(machines.revision().await, saved, "a planned move keeps the revisions");
 
-    // `operator/applicable.rs` has such an entry.
+    // `operator/repair/applicable.rs` has such an entry.
     machines.follow("docs/runbooks/entry-cannot-be-applied.md");
     assert!(machines.follow("docs/operate/snapshots.md").contains("precious"));
     assert!(machines.revision().await > lost);

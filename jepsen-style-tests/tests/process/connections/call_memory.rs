@@ -5,11 +5,13 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use holdfast_base::rt;
 use holdfast_client::proto::etcdserverpb::watch_client::WatchClient;
-use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::{self, CancelRequest, CreateRequest};
+use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion;
+use holdfast_client::proto::etcdserverpb::watch_request::RequestUnion::{CancelRequest, CreateRequest};
 use holdfast_client::proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Request, Status, Streaming};
 
@@ -27,8 +29,8 @@ impl Member {
         Self(ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-call-memory-bytes", "16MiB")).await)
     }
 
-    fn connect(&self) -> WatchClient<rt::Channel> {
-        WatchClient::new(rt::connect(&self.0.endpoint(0), &rt::PeerTls::default()).unwrap())
+    fn connect(&self) -> WatchClient<net::Channel> {
+        WatchClient::new(net::connect(&self.0.endpoint(0), &Dialer::default()).unwrap())
     }
 
     /// Sends the head of a long request over HTTP/1.1, and the start of its body.
@@ -68,7 +70,7 @@ fn watch_request(request: RequestUnion) -> WatchRequest {
 
 /// Opens a stream, and reads the reply to each request.
 async fn open(
-    client: &mut WatchClient<rt::Channel>,
+    client: &mut WatchClient<net::Channel>,
     requests: Vec<RequestUnion>,
 ) -> Result<Streaming<WatchResponse>, Status> {
     let count = requests.len();

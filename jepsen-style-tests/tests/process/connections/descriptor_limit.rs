@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
+use holdfast_base::env::{DescriptorBudget, raise_open_files_limit};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, holdfastctl_bin, skip};
-use holdfast_node::env::{DescriptorBudget, raise_open_files_limit};
 
 use super::{metric, server_behind};
 

@@ -1,10 +1,10 @@
 //! Compares the linearizability search with a checker that tries every order, on small histories.
 
+use holdfast_base::rt::TestRng;
 use holdfast_jepsen::checker::linearizable::{CONFIGURATIONS_MAX, CheckResult, Explanation, check};
 use holdfast_jepsen::checker::model::Model as _;
 use holdfast_jepsen::history::register::{Content, RegisterAction, RegisterModel};
 use holdfast_jepsen::history::{Completion, Operation, Process};
-use holdfast_node::rt::TestRng;
 
 const HISTORIES: u64 = 4000;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use holdfast_jepsen::testbed::process::{NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -21,7 +21,7 @@ fn demanding_watch() -> tonic::Request<impl futures::Stream<Item = WatchRequest>
     request
 }
 
-async fn serving_status(channel: &rt::Channel) -> Result<ServingStatus, String> {
+async fn serving_status(channel: &net::Channel) -> Result<ServingStatus, String> {
     let response = HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await;
     response.map(|answer| answer.into_inner().status()).map_err(|status| status.to_string())
 }
@@ -40,7 +40,7 @@ async fn member_without_quorum_rejects_clients() {
 
 /// Pauses all other members.
 async fn expect_leaderless(cluster: &mut ProcessCluster, left: NodeIndex) {
-    let channel = rt::connect(&cluster.endpoint(left), &rt::PeerTls::default()).expect("a well-formed URL");
+    let channel = net::connect(&cluster.endpoint(left), &Dialer::default()).expect("a well-formed URL");
     let wait_for_status = |wanted| {
         let channel = &channel;
         until(WAIT_TIMEOUT, "the member's health status", move || async move {

@@ -4,11 +4,11 @@ use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use holdfast_base::rt::TestRng;
 use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{
     End, ProcessCluster, ProcessClusterSpec, Rule, WAIT_TIMEOUT, run, server_behind, skip, until,
 };
-use holdfast_node::rt::TestRng;
 use tempfile::TempDir;
 
 /// 12 Mbit/s.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::{SinkExt as _, StreamExt as _};
 use holdfast_client::{AttachedKeys, JoinAs};
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT};
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::etcdserverpb::LeaseKeepAliveRequest;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 
@@ -24,7 +24,7 @@ async fn lease_renewed_through_a_follower_survives_a_paused_leader() {
     client.put("session", "alive").lease(id).await.expect("a key of the lease");
 
     let (mut requests, stream) = futures::channel::mpsc::channel(1);
-    let channel = rt::connect(&cluster.endpoint(follower), &rt::PeerTls::default()).expect("a well-formed URL");
+    let channel = net::connect(&cluster.endpoint(follower), &Dialer::default()).expect("a well-formed URL");
     let answers = LeaseClient::new(channel).lease_keep_alive(stream).await.expect("a stream");
     let mut answers = answers.into_inner();
     let mut longest = Duration::ZERO;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use futures::{Stream, StreamExt as _};
 use holdfast_client::{Client, JoinAs, Options};
 use holdfast_jepsen::testbed::process::{JoinMode, NodeIndex, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
@@ -73,7 +73,7 @@ async fn removed_member_rejects_clients() {
     cluster.remove_member(removed).await;
     // The removed member does not receive this write.
     cluster.client_of(leader, WAIT_TIMEOUT).put("key", "x").await.expect("a write");
-    let channel = rt::connect(&cluster.endpoint(removed), &rt::PeerTls::default()).expect("a well-formed URL");
+    let channel = net::connect(&cluster.endpoint(removed), &Dialer::default()).expect("a well-formed URL");
     let begun = Instant::now();
     let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
     let rejected = KvClient::new(channel).range(request).await.expect_err("it does not know");
@@ -90,7 +90,7 @@ async fn removed_member_ends_streams_and_reports_its_state() {
     cluster.wait_published(removed).await;
     let client = cluster.client_of(leader, WAIT_TIMEOUT);
     let (lease, other) = (client.lease_grant(600).await.expect("a lease").id, client.lease_grant(600).await);
-    let channel = rt::connect(&cluster.endpoint(removed), &rt::PeerTls::default()).expect("a well-formed URL");
+    let channel = net::connect(&cluster.endpoint(removed), &Dialer::default()).expect("a well-formed URL");
     let lock = |lease| LockRequest { name: "lock".into(), lease };
     LockClient::new(channel.clone()).lock(lock(lease)).await.expect("the lock is free");
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, http_get, metric_value, until,
 };
-use holdfast_node::rt;
+use holdfast_node::net::{self, Dialer};
 use holdfast_proto::peer::raft_client::RaftClient;
 use holdfast_proto::peer::{Envelope, LogId, Membership, SnapshotFile, SnapshotOffer, Vote};
 use rand::Rng as _;
@@ -31,7 +31,7 @@ async fn snapshot_that_a_member_has_already_needs_no_disk_space() {
             files: vec![SnapshotFile { name: "huge".to_owned(), length: 1 << 60, ..SnapshotFile::default() }],
             ..SnapshotOffer::default()
         };
-        let channel = rt::connect(&cluster.peer_url(follower), &rt::PeerTls::default()).expect("a well-formed URL");
+        let channel = net::connect(&cluster.peer_url(follower), &Dialer::default()).expect("a well-formed URL");
         let answer = RaftClient::new(channel).offer_snapshot(offer).await;
         answer.map(|answer| answer.into_inner().vote == vote).map_err(|status| status.code())
     };

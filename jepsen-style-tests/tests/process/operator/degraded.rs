@@ -4,9 +4,8 @@ use std::path::Path;
 
 use futures::TryStreamExt as _;
 use futures::channel::mpsc;
+use holdfast_base::env::RealDisk;
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, http_get, until};
-use holdfast_node::env::RealDisk;
-use holdfast_node::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, ScanStep, Store};
 use holdfast_proto::etcdserverpb::auth_client::AuthClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
@@ -18,6 +17,7 @@ use holdfast_proto::etcdserverpb::{
     HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
+use holdfast_store::storage::{Batch, Column, EngineFactory, RocksEngineFactory, Scan, ScanStep, Store};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
 

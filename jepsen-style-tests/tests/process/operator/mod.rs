@@ -1,39 +1,22 @@
 //! Mistakes of operators and faults of disks must lead to a clear message, without loss of acknowledged writes.
 
-mod access;
-mod applicable;
-mod audit;
 mod auth;
 mod clients;
-mod corruption;
 mod data_dir;
 mod degraded;
 mod dev;
-mod disk_full;
-mod engine_resume;
+mod disks;
 mod foreign_cluster;
 mod gameday;
-mod hanging_disk;
 mod invalid_start;
-mod journal;
-mod jwt;
 mod learners;
-mod log_output;
-mod low_disk_space;
 mod no_quorum;
+mod observe;
 mod permissions;
-mod probe;
-mod quota;
-mod reclaim;
 mod reference;
+mod repair;
 mod roles;
-mod self_repair;
-mod stale_disk;
-mod state_merge;
-mod status;
-mod survivor;
 mod tools;
-mod traces;
 mod upgrade;
 
 use std::net::TcpListener;
@@ -41,7 +24,7 @@ use std::net::TcpListener;
 use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run, until,
 };
-use log_output::OutputFault;
+use observe::log_output::OutputFault;
 
 /// Starts `holdfastctl` at once. The result is its output, and panics unless the exit code is `code`.
 fn ctl(cluster: &ProcessCluster, args: &[&str], code: i32) -> impl Future<Output = String> + use<> {
@@ -95,27 +78,27 @@ async fn data_dir_of_another_node_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damaged_identity_is_restored_from_its_copy() {
-    corruption::identity(stopped_node(3).await).await;
+    repair::corruption::identity(stopped_node(3).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_wal_fails_startup() {
-    corruption::log_gone(stopped_node(3).await);
+    repair::corruption::log_gone(stopped_node(3).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_damaged_votes_stop_the_start() {
-    corruption::both_votes(stopped_node(3).await);
+    repair::corruption::both_votes(stopped_node(3).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_damaged_vote_is_rebuilt() {
-    corruption::one_vote(stopped_node(3).await).await;
+    repair::corruption::one_vote(stopped_node(3).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_named_offline_without_a_change() {
-    corruption::verified_offline(stopped_node(3).await);
+    repair::corruption::verified_offline(stopped_node(3).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,15 +108,15 @@ async fn unreadable_directory_is_reported() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_full_log_output_disk() {
-    log_output::leader_keeps_serving(OutputFault::DiskFull).await;
+    observe::log_output::leader_keeps_serving(OutputFault::DiskFull).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_closed_log_pipe() {
-    log_output::leader_keeps_serving(OutputFault::ReaderGone).await;
+    observe::log_output::leader_keeps_serving(OutputFault::ReaderGone).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_blocked_log_pipe() {
-    log_output::leader_keeps_serving(OutputFault::ReaderStalled).await;
+    observe::log_output::leader_keeps_serving(OutputFault::ReaderStalled).await;
 }

@@ -3,8 +3,8 @@
 use holdfast_client::JoinAs;
 use holdfast_jepsen::testbed::process::{ProcessClusterSpec, expect_status};
 
-use super::corruption::{expect_values, wait_logs_purged, write_values};
-use super::status::endpoints;
+use super::observe::status::endpoints;
+use super::repair::corruption::{expect_values, wait_logs_purged, write_values};
 use super::{ctl, expect_in_order, start_with_all_features};
 
 #[tokio::test(flavor = "multi_thread")]

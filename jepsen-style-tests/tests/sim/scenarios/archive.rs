@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, read, settings, status};
 use holdfast_jepsen::testbed::sim::{self, ClusterOptions, SimCluster, StoreFaults, Trace};
-use holdfast_node::env::CrashPolicy;
 use holdfast_node::ops::ArchiveSettings;
-use holdfast_node::rt;
-use holdfast_node::types::Revision;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
 use madsim::rand::{Rng as _, thread_rng};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::rt;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use holdfast_proto::peer::{Acknowledged, HelloRequest};
 use madsim::net::NetSim;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_base::env::{CrashPolicy, Disk};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::{CrashPolicy, Disk};
 use madsim::rand::{Rng, thread_rng};
 
 use super::basic::{Acked, check_everything, put_many, put_without};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
 use holdfast_node::raft::MemberList;
-use holdfast_node::rt;
 use holdfast_proto::etcdserverpb::MemberAddRequest;
 
 use super::basic::{Acked, check_everything, put_many, put_without};

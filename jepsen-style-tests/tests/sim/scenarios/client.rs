@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
+use holdfast_base::rt::{self, nemesis};
 use holdfast_client::{Channel, Client, Connector, Limit, Options, Tenant};
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, SimCluster, Trace};
-use holdfast_node::rt::{self, nemesis};
 use madsim::net::NetSim;
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::{Instant, sleep};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::probe::{self, Probe};
+use holdfast_base::rt;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::probe::{self, Probe};
 use holdfast_node::raft::EncodedBatch;
-use holdfast_node::rt;
-use holdfast_node::state::command;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::log::Batch;
+use holdfast_store::state::command;
 use madsim::time::sleep;
 use prost::Message as _;
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::flip;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, LOG_SLOTS, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::rt;
-use holdfast_node::storage::{Batch, Column, Scan, ScanStep, Store};
-use holdfast_node::wal::WalOptions;
 use holdfast_proto::v1::audited_member::Result as MemberResult;
 use holdfast_proto::v1::{AuditResult, AuditedMember};
+use holdfast_store::storage::{Batch, Column, Scan, ScanStep, Store};
+use holdfast_store::wal::WalOptions;
 
 use super::basic::{Acked, check_everything, put_many, put_without};
 use super::changes::wait_for;

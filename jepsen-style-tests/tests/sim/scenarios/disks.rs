@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::env::probe::{self, Probe};
+use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::env::probe::{self, Probe};
-use holdfast_node::rt::nemesis;
 
 use super::basic::{Acked, check_everything, put_many, put_with_timeout, put_without, read};
 use crate::under_many_seeds;

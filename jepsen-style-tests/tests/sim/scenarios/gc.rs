@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
-use holdfast_node::mvcc;
 use holdfast_proto::etcdserverpb::CompactionRequest;
+use holdfast_store::mvcc;
 use madsim::time::sleep;
 use tonic::Code;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt::nemesis;
+use holdfast_base::types::LeaseId;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
 use holdfast_node::ops::{Deadline, TransferReason};
-use holdfast_node::rt::nemesis;
-use holdfast_node::types::LeaseId;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use madsim::net::NetSim;

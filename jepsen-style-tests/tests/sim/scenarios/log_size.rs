@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt::nemesis;
+use holdfast_base::types::MemberRole;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
 use holdfast_node::ops::{Availability, Deadline};
 use holdfast_node::raft::LogSizeLimits;
-use holdfast_node::rt::nemesis;
-use holdfast_node::types::MemberRole;
 use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::time::sleep;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::corrupt_both_votes;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
 use holdfast_node::raft::MemberList;
 use madsim::rand::{Rng, thread_rng};
 

@@ -4,15 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use holdfast_base::env::Disk as _;
+use holdfast_base::rt::nemesis;
+use holdfast_base::types::LeaseId;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::STATE_DIR;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::env::Disk as _;
 use holdfast_node::ops::Deadline;
-use holdfast_node::rt::nemesis;
-use holdfast_node::storage::{Batch, Column};
-use holdfast_node::types::LeaseId;
 use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_store::storage::{Batch, Column};
 use madsim::net::NetSim;
 use madsim::time::sleep;
 

@@ -7,16 +7,16 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::env::CrashPolicy;
 use holdfast_node::node::Node;
-use holdfast_node::rt;
-use holdfast_node::storage::{Column, Scan};
-use holdfast_node::types::FeatureLevel;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::FinishUpgradeRequest;
 use holdfast_proto::v1::upgrade_client::UpgradeClient;
+use holdfast_store::storage::{Column, Scan};
 use madsim::rand::{Rng, thread_rng};
 
 use super::basic::{Acked, check_everything, put_many, put_without};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::rt::nemesis;
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};

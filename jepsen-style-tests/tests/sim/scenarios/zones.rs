@@ -3,13 +3,13 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::types::MemberRole;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::flip;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::env::CrashPolicy;
 use holdfast_node::ops::Placement;
-use holdfast_node::storage::{Column, Scan};
-use holdfast_node::types::MemberRole;
+use holdfast_store::storage::{Column, Scan};
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::sleep;
 

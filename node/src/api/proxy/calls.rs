@@ -7,8 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use holdfast_proto::metadata::NOT_PROPOSED;
+use holdfast_store::state::validate;
 use http::{Request, Response};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -19,13 +23,11 @@ use tonic::body::Body;
 use super::methods::{self, MethodKind};
 use super::replay::ReplayableRequest;
 use super::{Proxy, SendError};
-use crate::api::response_stream::trailers;
-use crate::api::rpc::RequestHead;
-use crate::api::{ClientKind, grpc_status, message_bytes_max, txn_shape};
-use crate::env::{mutant_active, sometimes};
-use crate::rt;
-use crate::state::validate;
-use crate::types::MemberId;
+use crate::api::call::RequestHead;
+use crate::api::wire::response_stream::trailers;
+use crate::api::wire::txn_shape;
+use crate::api::{ClientKind, grpc_status, message_bytes_max};
+use crate::net;
 
 /// Delay before a waiting read tries the upstreams again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,7 +40,7 @@ pub type DirectCall =
 
 /// This member's own services.
 pub struct LocalServices {
-    pub router: rt::Handler,
+    pub router: net::Handler,
     pub direct: Box<DirectCall>,
 }
 
@@ -91,9 +93,9 @@ impl UnaryCall {
 
 impl Proxy {
     /// A handler for the client port, in front of this member's own services.
-    pub fn wrap(self: Arc<Self>, local: LocalServices) -> rt::Handler {
+    pub fn wrap(self: Arc<Self>, local: LocalServices) -> net::Handler {
         let local = Arc::new(local);
-        rt::Handler::new(move |request| {
+        net::Handler::new(move |request| {
             if matches!(request.uri().path(), KEEP_ALIVE | WATCH) {
                 return Box::pin(Arc::clone(&self).open_stream(request, local.router.clone()).map(Ok));
             }
@@ -163,7 +165,7 @@ impl Proxy {
 
     /// Passes a whole stream on if this member cannot authorize its client. Otherwise renewals go to the leader
     /// anyway, and `watch/relay.rs` moves watches.
-    async fn open_stream(self: Arc<Self>, request: Request<Body>, local: rt::Handler) -> Response<Body> {
+    async fn open_stream(self: Arc<Self>, request: Request<Body>, local: net::Handler) -> Response<Body> {
         let ops = self.context.ops();
         ops.hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
         let is_replaying = ops.is_replaying();

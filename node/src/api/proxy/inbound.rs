@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, MemberId, Revision};
 use holdfast_proto::peer::ProxiedCall;
 use http::{HeaderValue, request};
 use prost::Message as _;
@@ -11,11 +13,10 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::{ACCEPTED, PROXIED_CALL, Proxied, client_address};
-use crate::api::authenticator::Credentials;
-use crate::api::rpc::RpcContext;
+use crate::api::call::ApiContext;
+use crate::api::call::authenticator::Credentials;
+use crate::net;
 use crate::ops::Ops;
-use crate::rt;
-use crate::types::{FeatureLevel, MemberId, Revision};
 
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -32,13 +33,13 @@ impl InboundCalls {
 
 /// A handler for the peer port, which gives proxied calls to `services` and all others to `peer_services`.
 pub fn accept_proxied(
-    context: RpcContext,
+    context: ApiContext,
     calls: InboundCalls,
-    services: rt::Handler,
-    peer_services: rt::Handler,
-) -> rt::Handler {
+    services: net::Handler,
+    peer_services: net::Handler,
+) -> net::Handler {
     let log_limit = Arc::new(rt::LogLimit::new(REJECTION_LOG_INTERVAL));
-    rt::Handler::new(move |request| {
+    net::Handler::new(move |request| {
         if !request.headers().contains_key(PROXIED_CALL) {
             return peer_services.handle(request);
         }
@@ -64,7 +65,7 @@ pub(super) fn is_rejection(status: &Status) -> bool {
 }
 
 /// Replaces the identity of the sending member by that of its client.
-async fn admit(context: &RpcContext, head: &mut request::Parts, log_limit: &rt::LogLimit) -> Result<(), Status> {
+async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::LogLimit) -> Result<(), Status> {
     let metadata = MetadataMap::from_headers(head.headers.clone());
     let call = metadata.get_bin(PROXIED_CALL).and_then(|value| ProxiedCall::decode(value.to_bytes().ok()?).ok());
     let call = call.ok_or_else(|| Status::failed_precondition("holdfast: invalid proxied call"))?;
@@ -88,8 +89,8 @@ async fn admit(context: &RpcContext, head: &mut request::Parts, log_limit: &rt::
         served_revision: Revision(call.served_revision),
     });
     match call.certificate_name {
-        Some(common_name) => extensions.insert(rt::ClientCertificate { common_name }),
-        None => extensions.remove::<rt::ClientCertificate>(),
+        Some(common_name) => extensions.insert(net::ClientCertificate { common_name }),
+        None => extensions.remove::<net::ClientCertificate>(),
     };
     if call.is_token_valid
         && let Credentials::Token(token) = Credentials::from_request(&metadata, extensions)

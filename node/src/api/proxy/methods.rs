@@ -1,6 +1,6 @@
 //! Which methods are passed on, and when they may be repeated.
 
-use crate::api::transport::REQUEST_ENCODING;
+use crate::api::wire::transport::REQUEST_ENCODING;
 
 /// What a method does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,24 +32,27 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt as _;
 
+use crate::net;
+
 pub use calls::LocalServices;
 pub use inbound::{InboundCalls, accept_proxied};
 
+use holdfast_base::metrics::GrpcMetrics;
+use holdfast_base::types::{MemberId, Revision};
+
 use self::methods::MethodKind;
-use super::authenticator::{Credentials, TOKEN_FIELDS};
-use super::rpc::RpcContext;
-use super::shutdown::TerminationSignal;
+use super::call::ApiContext;
+use super::call::authenticator::{Credentials, TOKEN_FIELDS};
+use super::call::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
-use crate::metrics::GrpcMetrics;
+use crate::net::PROXIED_CALL;
 use crate::ops::Deadline;
 use crate::raft::Purpose;
-use crate::rt::{self, PROXIED_CALL};
-use crate::types::{MemberId, Revision};
 
 /// Response metadata of an upstream that accepted the call. Its value is the upstream's revision after the call, or 1
 /// from older versions.
 const ACCEPTED: &str = "holdfast-proxied";
-/// Calls at upstreams. Each buffers up to the stream window of [`rt::Windows::PROXIED`].
+/// Calls at upstreams. Each buffers up to the stream window of [`net::Windows::PROXIED`].
 const CALLS_MAX: usize = 2048;
 /// The same for streams and waits for locks, which must leave the permits of short calls alone.
 const STREAMS_MAX: usize = 4096;
@@ -76,7 +79,7 @@ pub fn client_address(extensions: &Extensions) -> Option<SocketAddr> {
 }
 
 pub struct Proxy {
-    context: RpcContext,
+    context: ApiContext,
     stopping: TerminationSignal,
     call_permits: Arc<Semaphore>,
     stream_permits: Arc<Semaphore>,
@@ -84,7 +87,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(context: &RpcContext, options: &ApiOptions) -> Arc<Self> {
+    pub fn new(context: &ApiContext, options: &ApiOptions) -> Arc<Self> {
         Arc::new(Self {
             context: context.clone(),
             stopping: TerminationSignal::new(context, options),
@@ -132,9 +135,9 @@ impl ProxyClient {
     }
 
     /// The transport for a generated gRPC client. Only for reads: its errors do not show whether a call was executed.
-    pub fn channel(&self, upstream: MemberId) -> rt::Channel {
+    pub fn channel(&self, upstream: MemberId) -> net::Channel {
         let client = self.clone();
-        rt::Channel::new(tower::service_fn(move |request| {
+        net::Channel::new(tower::service_fn(move |request| {
             let client = client.clone();
             async move { client.send(upstream, request).await.map_err(|_| grpc_status::upstream_lost()) }
         }))
@@ -149,7 +152,7 @@ impl ProxyClient {
         let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| SendError::NotAccepted)?;
         let channel = peers.channel_to(upstream.0, Purpose::Proxy).map_err(|_| SendError::NotAccepted)?;
         // The header was rounded up to a millisecond.
-        let left = rt::timeout_of(request.headers()).map(|left| left.saturating_sub(Duration::from_millis(1)));
+        let left = net::timeout_of(request.headers()).map(|left| left.saturating_sub(Duration::from_millis(1)));
         request.headers_mut().extend(self.headers(upstream, left.map(Deadline::after)));
         // HTTP/2 counts 32 bytes for each pair.
         let pairs = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
@@ -158,7 +161,7 @@ impl ProxyClient {
             return Err(SendError::NotAccepted);
         }
         let response = channel.oneshot(request).await.map_err(|status| {
-            if !rt::NotConnected::is_cause_of(&status) {
+            if !net::NotConnected::is_cause_of(&status) {
                 return SendError::NoResponse;
             }
             peers.record_failure(upstream.0, Purpose::Proxy);

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::stream;
+use holdfast_base::rt;
 use http::{Method, Request, Uri, Version};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
@@ -9,9 +10,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
-use crate::api::rpc::RequestHead;
-use crate::api::transport::{PREFIX_BYTES, REQUEST_ENCODING};
-use crate::rt::{self, TIMEOUT_HEADER, parse_timeout};
+use crate::api::call::RequestHead;
+use crate::api::wire::transport::{PREFIX_BYTES, REQUEST_ENCODING};
+use crate::net::{TIMEOUT_HEADER, parse_timeout};
 
 /// The header has at most eight digits.
 const TIMEOUT_MS_MAX: u128 = 99_999_999;

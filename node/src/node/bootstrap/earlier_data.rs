@@ -13,16 +13,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::Disk;
+use holdfast_base::rt;
+use holdfast_store::wal::Wal;
+
 use crate::archive::Archive;
-use crate::env::Disk;
-use crate::node::identity::NodeIdentity;
+use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::restore::marker::{self, RestoreMarker};
 use crate::node::settings::Settings;
 use crate::node::{StartError, has_data};
-use crate::rt;
-use crate::wal::Wal;
 
 /// The value of `--confirm-new-cluster` for all signs.
 const CONFIRM_ALWAYS: &str = "always";

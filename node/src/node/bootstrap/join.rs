@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, MemberRole};
 use holdfast_proto::peer::{HelloRequest, HelloResponse, MemberInfo};
 
 use super::{BootstrapError, check_feature_level, other_urls, query_peers, recency};
+use crate::net::Dialer;
 use crate::node::StartError;
-use crate::node::identity::NodeIdentity;
+use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::Settings;
-use crate::rt;
-use crate::types::{ClusterId, FeatureLevel, MemberId, MemberRole};
 
 const ATTEMPTS: u32 = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,13 +26,13 @@ pub struct Joined {
 }
 
 /// Requests this node's identity from the members of an existing cluster.
-pub async fn join(settings: &Settings, tls: &rt::PeerTls) -> Result<Joined, StartError> {
+pub async fn join(settings: &Settings, dialer: &Dialer) -> Result<Joined, StartError> {
     let mut outcome = Err(BootstrapError::NoPeerReachable { urls: other_urls(settings) });
     let mut newest: Option<HelloResponse> = None;
     let mut with_leader = settings.clone();
     for _ in 0..ATTEMPTS {
         let mut has_leader_answered = false;
-        for (_url, answer) in query_peers(&with_leader, tls, HelloRequest::default()).await {
+        for (_url, answer) in query_peers(&with_leader, dialer, HelloRequest::default()).await {
             if let Some(first) = newest.as_ref().filter(|first| first.cluster_id != answer.cluster_id) {
                 let (first, second) = (ClusterId(first.cluster_id), ClusterId(answer.cluster_id));
                 return Err(BootstrapError::ConflictingClusters { first, second }.into());

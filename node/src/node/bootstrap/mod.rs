@@ -11,15 +11,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, derive_cluster_id, derive_member_id};
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
 use tonic::Response;
 
+use super::data_dir::identity::NodeIdentity;
+use crate::net::{self, Dialer};
 use crate::node::settings::{ClusterState, Settings};
 use crate::raft::{Member, PeerPool, peer_client};
-use crate::rt;
-use crate::types::{ClusterId, FeatureLevel, MemberId, UnsupportedLevel, derive_cluster_id, derive_member_id};
-
-use super::identity::NodeIdentity;
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -134,25 +134,21 @@ pub fn other_urls(settings: &Settings) -> Vec<String> {
 }
 
 /// Sends a Hello to every member in [`other_urls`]. Omits those that do not answer.
-pub async fn query_peers(
-    settings: &Settings,
-    tls: &rt::PeerTls,
-    question: HelloRequest,
-) -> Vec<(String, HelloResponse)> {
-    let answers = query_all_peers(settings, tls, question).await;
+pub async fn query_peers(settings: &Settings, dialer: &Dialer, question: HelloRequest) -> Vec<(String, HelloResponse)> {
+    let answers = query_all_peers(settings, dialer, question).await;
     answers.into_iter().filter_map(|(url, answer)| Some((url, answer.ok()?))).collect()
 }
 
 /// The same, with the reasons of those that do not answer.
 async fn query_all_peers(
     settings: &Settings,
-    tls: &rt::PeerTls,
+    dialer: &Dialer,
     question: HelloRequest,
 ) -> Vec<(String, Result<HelloResponse, String>)> {
     let urls = other_urls(settings);
     let queries = urls.iter().map(|url| async move {
         let answer = async {
-            let mut client = peer_client(rt::connect(url, tls).map_err(|error| error.to_string())?);
+            let mut client = peer_client(net::connect(url, dialer).map_err(|error| error.to_string())?);
             let answered =
                 rt::timeout(HELLO_TIMEOUT, client.hello(question)).await.map_err(|_| "timeout".to_owned())?;
             answered.map(Response::into_inner).map_err(|status| status.message().to_owned())

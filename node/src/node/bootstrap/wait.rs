@@ -17,19 +17,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::{ClusterId, MemberId};
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse};
 
 use super::earlier_data::EarlierData;
 use super::{BootstrapError, check_feature_level, initial_cluster, query_all_peers};
+use crate::net::{self, Dialer};
 use crate::node::StartError;
-use crate::node::identity::NodeIdentity;
+use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::Settings;
 use crate::node::startup::status::StartupStatus;
 use crate::ops::{STALE_INCARNATION, publish_change};
 use crate::raft::{BootstrapRecord, Incarnation, Member, peer_client};
-use crate::rt;
-use crate::types::{ClusterId, MemberId};
 
 /// Interval between queries to the other members.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
@@ -132,7 +133,7 @@ impl InitialMember {
     async fn register(
         &self,
         settings: &Settings,
-        tls: &rt::PeerTls,
+        dialer: &Dialer,
         leader: u64,
         urls: &[String],
     ) -> Result<bool, StartRejection> {
@@ -149,7 +150,7 @@ impl InitialMember {
         let envelope = Envelope { cluster_id, from_member, to_member: leader, ..Envelope::default() };
         let change: Change = publish_change(self.member, &this_member);
         for url in urls {
-            let Ok(channel) = rt::connect(url, tls) else { continue };
+            let Ok(channel) = net::connect(url, dialer) else { continue };
             let request =
                 ChangeMembersRequest { envelope: Some(envelope), change: Some(change.clone()), is_replacement: false };
             let call = async move { peer_client(channel).change_members(request).await };
@@ -216,7 +217,7 @@ fn describe_silent(settings: &Settings, failed: &[(String, String)]) -> String {
 /// reports to clients and probes why it waits. With `earlier_data`, it may only join a cluster that exists.
 pub async fn wait_for_bootstrap_quorum(
     settings: &Settings,
-    tls: &rt::PeerTls,
+    dialer: &Dialer,
     initial_member: &InitialMember,
     earlier_data: Option<EarlierData>,
     status: &StartupStatus,
@@ -226,7 +227,7 @@ pub async fn wait_for_bootstrap_quorum(
     loop {
         let (mut answers, mut failed) = (Vec::new(), Vec::new());
         if initial_member.initial_members.len() > 1 {
-            for (url, answer) in query_all_peers(settings, tls, initial_member.hello_request()).await {
+            for (url, answer) in query_all_peers(settings, dialer, initial_member.hello_request()).await {
                 match answer {
                     Ok(hello) => answers.push((url, hello)),
                     Err(error) => failed.push((url, error)),
@@ -250,7 +251,7 @@ pub async fn wait_for_bootstrap_quorum(
         }
         let step = match initial_member.decide(&answers) {
             Ok(StartDecision::Register { leader: Some((leader, urls)) }) => {
-                match initial_member.register(settings, tls, leader, &urls).await {
+                match initial_member.register(settings, dialer, leader, &urls).await {
                     Ok(true) => {
                         // An old candidate may still count a vote that this member gave before it lost its disk.
                         rt::sleep(2 * settings.timing.election_max()).await;

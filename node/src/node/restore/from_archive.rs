@@ -7,16 +7,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_base::env::{Disk, OpenMode};
+use holdfast_base::rt;
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id};
 use holdfast_proto::v1::RestoreTarget;
+use holdfast_store::state;
+use holdfast_store::storage::Store;
 
 use super::marker::{BOOTSTRAP_LOG_ID, RestoreMarker};
 use super::{NewDataDir, NewRevisions, RestoreError, check_member, membership, reject_old_wal, write_marker};
 use crate::archive::{Archive, ArchiveError, Progress, Restored, Workspace};
-use crate::env::{Disk, OpenMode};
 use crate::node::io::Io;
-use crate::storage::Store;
-use crate::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id};
-use crate::{rt, state};
 
 /// Holds the state until it is installed.
 const WORKSPACE: &str = "restored.tmp";

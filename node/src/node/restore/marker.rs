@@ -21,12 +21,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::codec::checksum::{append_checksum, strip_checksum};
-use crate::env::{Disk, read_file_if_exists};
+use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
+use holdfast_base::env::{Disk, read_file_if_exists};
+use holdfast_base::types::LogId;
+
 use crate::node::StartError;
-use crate::node::identity::NodeIdentity;
+use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::{ClusterState, Settings};
-use crate::types::LogId;
 
 pub const FILE: &str = "RESTORE";
 /// The log position of the entry that bootstraps a cluster.

@@ -24,17 +24,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use holdfast_base::codec::hex;
+use holdfast_base::env::{Disk, LOST_AND_FOUND, OpenMode};
+use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id, derive_member_id};
 use holdfast_proto::peer::{MemberInfo, Membership, VoterSet};
+use holdfast_store::state::{self, ApplyError, ClockBehind, CommittedPayload, StateMachine};
+use holdfast_store::storage::{EngineError, Store};
+use holdfast_store::wal::Wal;
 
 use crate::archive::ArchiveError;
-use crate::backup::{DigestCheck, ImportError, ImportSummary, SnapshotError, SnapshotReader, import};
-use crate::codec::hex;
-use crate::env::{Disk, LOST_AND_FOUND, OpenMode};
+use crate::etcd_snapshot::{DigestCheck, ImportError, ImportSummary, SnapshotError, SnapshotReader, import};
 use crate::node::io::Io;
-use crate::state::{self, ApplyError, ClockBehind, CommittedPayload, StateMachine};
-use crate::storage::{EngineError, Store};
-use crate::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id, derive_member_id};
-use crate::wal::Wal;
 pub use from_archive::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
 use marker::{BOOTSTRAP_LOG_ID, FILE, RestoreMarker};
 pub use revisions::NewRevisions;

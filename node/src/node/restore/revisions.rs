@@ -1,10 +1,11 @@
 //! The operator's choice of the revisions of a restored cluster.
 
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
+use holdfast_store::state::RevisionJump;
+use holdfast_store::storage::Engine;
+
 use super::RestoreError;
-use crate::rt;
-use crate::state::RevisionJump;
-use crate::storage::Engine;
-use crate::types::Revision;
 
 /// Of a suggested `--bump-revision`, for the writes that no backup has.
 const LOST_REVISIONS_MAX: i64 = 1_000_000_000;

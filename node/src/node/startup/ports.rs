@@ -9,6 +9,8 @@ use std::time::Duration;
 use axum::extract::{Request as HttpRequest, State};
 use axum::response::{IntoResponse, Response as HttpResponse};
 use futures::Stream;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::health_server::{Health, HealthServer};
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
@@ -17,10 +19,8 @@ use tonic::{Request, Response, Status};
 
 use super::router::{SwappableRouter, reject, reject_early_request};
 use super::status::StartupStatus;
-use crate::admin;
 use crate::api::ClientKind;
-use crate::rt;
-use crate::rt::watch::{WatchReceiver as _, WatchSender as _};
+use crate::{admin, net};
 
 /// How long a request may wait for the node to open.
 const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ const STARTUP_WAIT_MAX: Duration = Duration::from_secs(5);
 const STARTUP_WAIT_DIVISOR: u32 = 5;
 
 /// The routes of the open node; `None` before.
-type OpenRoutes = Option<rt::Handler>;
+type OpenRoutes = Option<net::Handler>;
 
 /// Routers of the client and metrics ports, served from the start. Connections made early remain valid.
 pub struct StartupPorts {
@@ -60,16 +60,16 @@ impl StartupPorts {
         &self.status
     }
 
-    pub fn client_routes(&self) -> rt::Handler {
+    pub fn client_routes(&self) -> net::Handler {
         self.clients.routes()
     }
 
-    pub fn metrics_routes(&self) -> rt::Handler {
+    pub fn metrics_routes(&self) -> net::Handler {
         self.metrics.routes()
     }
 
     /// Switches to the node's routes, also for waiting requests.
-    pub fn open(self, client: rt::Handler, metrics: axum::Router) {
+    pub fn open(self, client: net::Handler, metrics: axum::Router) {
         self.clients.replace(client.clone());
         self.metrics.replace(metrics);
         // There may be no waiting request.
@@ -81,7 +81,7 @@ async fn wait_until_open(
     State((opened, status)): State<(rt::watch::Receiver<OpenRoutes>, StartupStatus)>,
     request: HttpRequest,
 ) -> HttpResponse {
-    rt::set_call_under_way(request.extensions());
+    net::set_call_under_way(request.extensions());
     match rt::timeout(wait_limit(&request), open(opened)).await {
         Ok(Some(routes)) => routes.handle(request.map(tonic::body::Body::new)).await.into_response(),
         // The node is not open in time, or failed to start.
@@ -90,7 +90,7 @@ async fn wait_until_open(
 }
 
 fn wait_limit(request: &HttpRequest) -> Duration {
-    let client_timeout = rt::timeout_of(request.headers());
+    let client_timeout = net::timeout_of(request.headers());
     let wait_max = STARTUP_WAIT_MAX.min(ClientKind::of(request.headers()).hold_max());
     client_timeout.map_or(wait_max, |requested| (requested / STARTUP_WAIT_DIVISOR).min(wait_max))
 }
@@ -135,32 +135,32 @@ impl Health for StartupHealth {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::metrics::ConnectionMetrics;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::metrics::ConnectionMetrics;
 
     async fn serve(
         startup_ports: &StartupPorts,
         connections_max: usize,
     ) -> (std::net::SocketAddr, oneshot::Sender<()>) {
-        let options = rt::ServerOptions {
+        let options = net::ServerOptions {
             is_peer_port: false,
-            connections: rt::Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
+            connections: net::Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
             streams_max: None,
             ping_interval: None,
             ping_timeout: Duration::from_secs(20),
-            windows: rt::Windows::CLIENTS,
+            windows: net::Windows::CLIENTS,
             partial_bytes_max: None,
             unsent_bytes_max: None,
         };
-        let bound = rt::bind(([127, 0, 0, 1], 0).into(), None).await.unwrap();
+        let bound = net::bind(([127, 0, 0, 1], 0).into(), None).await.unwrap();
         let address = bound.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let routes = startup_ports.client_routes();
-        rt::spawn(async move { rt::serve(bound, routes, options, async { _ = stopped.await }).await.unwrap() });
+        rt::spawn(async move { net::serve(bound, routes, options, async { _ = stopped.await }).await.unwrap() });
         (address, stop)
     }
 
@@ -208,7 +208,7 @@ mod tests {
             rt::sleep(Duration::from_millis(5)).await;
         }
         let put = axum::routing::post(async |body: String| body + " was read");
-        startup_ports.open(rt::Handler::from(axum::Router::new().route("/v3/kv/put", put)), axum::Router::new());
+        startup_ports.open(net::Handler::from(axum::Router::new().route("/v3/kv/put", put)), axum::Router::new());
         let mut answer = vec![0; 1024];
         let length = early.read(&mut answer).await.unwrap();
         let answer = String::from_utf8_lossy(&answer[..length]);

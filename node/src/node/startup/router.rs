@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use axum::extract::Request as HttpRequest;
 use axum::response::{IntoResponse, Response as HttpResponse};
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 use holdfast_proto::peer::peer_server::{Peer, PeerServer};
 use parking_lot::RwLock;
@@ -13,16 +15,14 @@ use tonic::{Request, Response, Status};
 
 use super::status::StartupStatus;
 use crate::api::ClientKind;
-use crate::gateway;
-use crate::node::identity::NodeIdentity;
+use crate::node::data_dir::identity::NodeIdentity;
 use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, STARTING_STATE};
-use crate::rt;
-use crate::types::MemberId;
+use crate::{gateway, net};
 
 /// A router whose routes can be replaced while it is served. Cheap to clone.
 #[derive(Clone)]
 pub struct SwappableRouter {
-    routes: Arc<RwLock<rt::Handler>>,
+    routes: Arc<RwLock<net::Handler>>,
 }
 
 impl SwappableRouter {
@@ -36,14 +36,14 @@ impl SwappableRouter {
     }
 
     /// Serves these routes from now on.
-    pub fn replace(&self, routes: impl Into<rt::Handler>) {
+    pub fn replace(&self, routes: impl Into<net::Handler>) {
         *self.routes.write() = routes.into();
     }
 
     /// The handler for the server. It always uses the current routes.
-    pub fn routes(&self) -> rt::Handler {
+    pub fn routes(&self) -> net::Handler {
         let routes = Arc::clone(&self.routes);
-        rt::Handler::new(move |request| routes.read().handle(request))
+        net::Handler::new(move |request| routes.read().handle(request))
     }
 }
 
@@ -65,7 +65,7 @@ pub async fn reject_early_request(request: HttpRequest) -> HttpResponse {
 
 /// Rejects a request in the format of its protocol: gRPC, JSON or text.
 pub fn reject(request: &HttpRequest, status: &StartupStatus, rejection: Status) -> HttpResponse {
-    if rt::is_grpc(request.headers()) {
+    if net::is_grpc(request.headers()) {
         let mut response: HttpResponse = rejection.into_http();
         ClientKind::of(request.headers()).make_repeatable(response.headers_mut());
         return response;

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::extract::Request as HttpRequest;
+use holdfast_base::env::Disk;
+use holdfast_base::rt;
 use holdfast_proto::peer::FetchEntriesRequest;
 use tokio::sync::Mutex;
 use tonic::server::Grpc;
@@ -14,9 +16,8 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::router::reject_early_request;
-use crate::env::Disk;
-use crate::node::identity::NodeIdentity;
-use crate::{raft, rt};
+use crate::node::data_dir::identity::NodeIdentity;
+use crate::raft;
 
 const FETCH_ENTRIES: &str = "/holdfast.peer.v1.Raft/FetchEntries";
 

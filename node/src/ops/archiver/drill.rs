@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
 use holdfast_proto::archive::Summary;
 use holdfast_proto::v1::{DrillReport, DrillRestore, RestoreTarget};
+use holdfast_store::mvcc;
 
 use super::maintenance::Inspected;
 use super::{Archiver, finish};
 use crate::archive::{Archive, ArchiveError, Progress, hash_keys};
-use crate::mvcc;
-use crate::rt;
-use crate::types::Revision;
 
 impl Archiver {
     /// Fails only if it is canceled or cannot begin: any other error is the result of the drill.

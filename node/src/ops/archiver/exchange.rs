@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::archive::archiver_client::ArchiverClient;
 use holdfast_proto::archive::{ExchangeRequest, MemberState, Summary};
 use tonic::Code;
@@ -13,8 +15,6 @@ use super::knowledge::{Failure, Roles};
 use crate::archive::Retention;
 use crate::ops::SpaceLevel;
 use crate::raft::Purpose;
-use crate::rt;
-use crate::types::MemberId;
 
 /// Also the timeout of a call.
 const INTERVAL: Duration = Duration::from_secs(1);

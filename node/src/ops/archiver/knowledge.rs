@@ -4,18 +4,18 @@ use std::cmp::max_by_key;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::archive::{Link, MemberState, Summary};
 
 use crate::archive::{Retention, is_future};
-use crate::rt;
-use crate::types::MemberId;
 
 /// Delay after a start, until the member has heard from the others.
 pub(super) const FIRST_DELAY: Duration = Duration::from_millis(1500);
 /// A member that has not answered for this long gets no role.
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(2500);
 
-pub(super) struct Knowledge {
+pub(super) struct ArchiveState {
     pub summary: Summary,
     /// The last state of each other member, and when it came.
     others: BTreeMap<MemberId, (MemberState, rt::Instant)>,
@@ -60,7 +60,7 @@ impl Failure {
     }
 }
 
-impl Knowledge {
+impl ArchiveState {
     pub fn new() -> Self {
         Self {
             summary: Summary::default(),
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn fact_from_the_future_is_replaced() {
-        let (mut knowledge, now) = (Knowledge::new(), rt::wall_unix_ms());
+        let (mut knowledge, now) = (ArchiveState::new(), rt::wall_unix_ms());
         for upkeep_unix_ms in [now - 5, now + 86_400_000, now, now - 9] {
             knowledge.merge(Summary { upkeep_unix_ms, ..Summary::default() });
         }
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn clock_that_is_ahead_does_not_hide_the_lag() {
-        let mut knowledge = Knowledge::new();
+        let mut knowledge = ArchiveState::new();
         let position = knowledge.summary.position.get_or_insert_default();
         position.link = Some(Link { index: 7, ..Link::default() });
         position.unix_ms = rt::wall_unix_ms() + 3_600_000;

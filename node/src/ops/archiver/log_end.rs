@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
+
 use super::Archiver;
 use crate::archive::{ArchiveError, LOG_END_INTERVAL};
 use crate::ops::Deadline;
-use crate::rt;
-use crate::types::FeatureLevel;
 
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 

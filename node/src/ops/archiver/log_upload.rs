@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::archive::{Damage, Link, Position, Summary};
+use holdfast_store::{mvcc, state};
 
 use super::Archiver;
 use super::knowledge::{FIRST_DELAY, Failure};
 use crate::archive::{Archive, ArchiveError, SEGMENT_BYTES, Segment, SegmentEntry, start_of_chain};
-use crate::env::{mutant_active, sometimes};
 use crate::ops::{Deadline, Ops};
-use crate::types::{LogId, Revision};
-use crate::{mvcc, rt, state};
 
 /// From the start of one upload to that of the next, unless entries are left over.
 const SEGMENT_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
 use holdfast_proto::archive::{Damage, Summary};
 use holdfast_proto::v1::{ArchiveInspection, ArchivedBase, PruneReport};
 
-use super::knowledge::{FIRST_DELAY, Failure, Knowledge, link_of};
+use super::knowledge::{ArchiveState, FIRST_DELAY, Failure, link_of};
 use super::{ArchiveSettings, Archiver};
 use crate::archive::{Archive, ArchiveError, BaseSource, Catalog, Progress, Verified, is_future};
-use crate::env::sometimes;
-use crate::rt;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Limits of a [`Backoff`]. A base reads the whole state, so it is not repeated often.
@@ -78,7 +78,7 @@ fn has_passed(interval: Duration, since_unix_ms: u64) -> bool {
 }
 
 /// In the order in which they run. `applied` is this member's last entry.
-fn due_tasks(knowledge: &Knowledge, settings: &ArchiveSettings, applied: u64) -> Vec<Task> {
+fn due_tasks(knowledge: &ArchiveState, settings: &ArchiveSettings, applied: u64) -> Vec<Task> {
     let summary = &knowledge.summary;
     if knowledge.link().is_none() {
         return Vec::new();
@@ -326,7 +326,7 @@ mod tests {
 
     /// Just after a listing, with a base at entry 5.
     fn due(base_unix_ms: u64, upkeep_unix_ms: u64, applied: u64) -> Vec<Task> {
-        let mut knowledge = Knowledge::new();
+        let mut knowledge = ArchiveState::new();
         knowledge.summary = Summary {
             position: Some(Position { link: Some(Link::default()), ..Position::default() }),
             base: Some(ArchivedBase { index: 5, created_unix_ms: base_unix_ms, ..ArchivedBase::default() }),

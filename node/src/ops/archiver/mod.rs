@@ -23,16 +23,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::metrics::ArchiveMetrics;
+use holdfast_base::rt;
+use holdfast_store::storage::EngineFactory;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::knowledge::Knowledge;
+use self::knowledge::ArchiveState;
 use super::Ops;
 use crate::archive::{Archive, ArchiveError, ObjectStore, Retention, StoreLocation, Workspace};
-use crate::metrics::ArchiveMetrics;
 use crate::raft::PurgeHold;
-use crate::rt;
-use crate::storage::EngineFactory;
 
 /// Space that restores into the scratch directory leave free: more than the log needs to be kept for the archive.
 const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
@@ -88,7 +88,7 @@ pub struct Archiver {
 
 struct Inner {
     deps: ArchiverDeps,
-    knowledge: Mutex<Knowledge>,
+    knowledge: Mutex<ArchiveState>,
     /// Held while a base is made, or retention runs.
     changing: Semaphore,
     requests: Arc<Semaphore>,
@@ -99,7 +99,7 @@ impl Archiver {
     pub async fn start(deps: ArchiverDeps) -> Self {
         let (changing, requests) = (Semaphore::new(1), Arc::new(Semaphore::new(REQUESTS_MAX)));
         let archiver =
-            Self { inner: Arc::new(Inner { deps, knowledge: Mutex::new(Knowledge::new()), changing, requests }) };
+            Self { inner: Arc::new(Inner { deps, knowledge: Mutex::new(ArchiveState::new()), changing, requests }) };
         if let Err(error) = archiver.remove_old_workspaces().await {
             tracing::warn!(dir = %archiver.settings().scratch_dir.display(), %error, "scratch removal failed");
         }

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::doctor_check::Result as CheckResult;
 use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
     ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, PruneReport, ReadArchivedKeysRequest, VerifyReport,
 };
+use holdfast_store::mvcc::RangeChunks;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Archiver, finish};
 use crate::archive::{Archive, ArchiveError, Progress, Restored};
-use crate::mvcc::RangeChunks;
-use crate::rt;
 
 impl Archiver {
     /// `None` while too many requests run.

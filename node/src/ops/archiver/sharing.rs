@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::archive::FindRequest;
 use holdfast_proto::archive::archiver_client::ArchiverClient;
 use holdfast_proto::v1::DoctorCheck;
@@ -15,8 +17,6 @@ use tonic::{Code, Status};
 use super::Archiver;
 use crate::archive::ArchiveError;
 use crate::raft::Purpose;
-use crate::rt;
-use crate::types::MemberId;
 
 /// Longer than the other member waits for its store.
 const FIND_TIMEOUT: Duration = Duration::from_secs(15);

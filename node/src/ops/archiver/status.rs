@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
 use holdfast_proto::utc_text;
-use holdfast_proto::v1::BackupStatusResponse;
-use holdfast_proto::v1::Switch;
 use holdfast_proto::v1::switch::Feature;
+use holdfast_proto::v1::{BackupStatusResponse, Switch};
+use holdfast_store::policy::describe_switch;
+use holdfast_store::state;
 
 use super::Archiver;
 use crate::ops::{Problem, Remedy};
-use crate::policy::describe_switch;
-use crate::types::FeatureLevel;
-use crate::{rt, state};
 
 /// As in the alerts.
 const LAG_MS_MAX: u64 = 10_000;

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::mutant_active;
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
+use holdfast_store::mvcc::{Chunk, ChunkPass, ChunkStep, CurrentCheck, HistoryPoint, KeyMeta, ReadError};
+use holdfast_store::storage::{Column, EngineError, View};
+use holdfast_store::{lease, state};
+
 use super::compare::ChunkAnswer;
-use crate::env::mutant_active;
-use crate::lease;
-use crate::mvcc::{Chunk, ChunkPass, ChunkStep, CurrentCheck, HistoryPoint, KeyMeta, ReadError};
 use crate::ops::{Ops, OpsError};
-use crate::storage::{Column, EngineError, View};
-use crate::types::Revision;
-use crate::{rt, state};
 
 /// A paced pass waits this many times as long as it works, so that it takes 2 % of a thread.
 const PACED_IDLE_FACTOR: u32 = 49;
@@ -79,7 +80,7 @@ impl Ops {
         let engine = self.store().engine();
         let view = engine.view();
         let is_applied = state::applied(&*view).ok()??.index >= index?;
-        crate::mvcc::revision(&*view).ok().filter(|_| is_applied)
+        holdfast_store::mvcc::revision(&*view).ok().filter(|_| is_applied)
     }
 
     async fn hash_in_steps(&self, request: &ChunkRequest) -> Result<ChunkAnswer, OpsError> {
@@ -146,10 +147,11 @@ fn check_attachment(view: &dyn View, key: &[u8], meta: &KeyMeta) -> Result<(), R
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::types::LeaseId;
+    use holdfast_store::mvcc::{EventRevision, Overlay};
+    use holdfast_store::storage::MetaRows;
+
     use super::*;
-    use crate::mvcc::{EventRevision, Overlay};
-    use crate::storage::MetaRows;
-    use crate::types::LeaseId;
 
     #[test]
     fn missing_attachment_is_damage_only_if_the_lease_exists() {

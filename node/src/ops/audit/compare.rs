@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_base::types::{MemberId, Revision};
 use holdfast_proto::v1::audited_member::Result as MemberResult;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use holdfast_store::mvcc::ChunkHash;
 
-use crate::mvcc::ChunkHash;
 use crate::raft::is_quorum;
-use crate::types::{MemberId, Revision};
 
 /// Ranges with differences that a result lists.
 const DIFFERENCES_MAX: usize = 100;

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_store::state;
+use holdfast_store::storage::{EngineError, Store};
 use parking_lot::Mutex;
 use prost::Message as _;
 
@@ -15,8 +18,6 @@ use super::compare::ChunkAnswer;
 use crate::apply::{MarkerPause, Markers};
 use crate::ops::proposal_queue::ProposalOrigin;
 use crate::ops::{CommandBatch, Deadline, Ops, OpsError};
-use crate::storage::{EngineError, Store};
-use crate::{rt, state};
 
 /// Results kept for concurrent audits.
 const RESULTS_MAX: usize = 16;

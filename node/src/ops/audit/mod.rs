@@ -3,11 +3,11 @@
 //! ```text
 //!   leader, daily, or a member on an operator's request (pass.rs)
 //!     for each 16 MiB of keys:   one member after the other: hash this range, of the history at <compaction, revision>
-//!                                (chunk.rs, mvcc/chunk_hash.rs)
+//!                                (chunk.rs, mvcc/integrity/chunk_hash.rs)
 //!                                equal to a majority of the voters?  (compare.rs)
 //!     leases, users, alarms:     the same, as of a marker in the log (metadata.rs)
 //!     at the end:                result ---> every member; a different one marks its state as damaged
-//!                                            raft/state_repair.rs replaces it by that of a verified member
+//!                                            raft/repair/state_repair.rs replaces it by that of a verified member
 //! ```
 //!
 //! - The hash of keys at an agreed point is equal whenever it is computed, so nothing pauses.
@@ -26,6 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::metrics::AuditMetrics;
+use holdfast_base::rt;
+use holdfast_base::types::{KeyRange, MemberId, RangeEnd};
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_client::AuditorClient;
 use holdfast_proto::v1::audited_member::Result as MemberResult;
@@ -39,10 +42,8 @@ use super::peer_query::PeerAnswers;
 use super::propose::with_timeout;
 use super::{Deadline, Ops, OpsError};
 use crate::apply::Markers;
-use crate::metrics::AuditMetrics;
+use crate::net;
 use crate::raft::Purpose;
-use crate::rt;
-use crate::types::{KeyRange, MemberId, RangeEnd};
 
 pub use chunk::Pace;
 pub use metadata::run as run_metadata_hashes;
@@ -152,7 +153,7 @@ impl Ops {
         LastAuditResponse { header: None, result, silent_members }
     }
 
-    fn auditor_of(&self, member: MemberId) -> Result<AuditorClient<rt::Channel>, tonic::Status> {
+    fn auditor_of(&self, member: MemberId) -> Result<AuditorClient<net::Channel>, tonic::Status> {
         self.peers().channel_to(member.0, Purpose::Forwarding).map(AuditorClient::new)
     }
 

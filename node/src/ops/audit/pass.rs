@@ -5,20 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use holdfast_base::env::safety_events::{self, SafetyEvent};
+use holdfast_base::rt;
+use holdfast_base::types::{KeyRange, MemberId, Revision};
 use holdfast_proto::peer;
 use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use holdfast_store::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
+use holdfast_store::state;
 use parking_lot::Mutex;
 
 use super::chunk::{ChunkRequest, Pace};
 use super::compare::{ChunkAnswer, add_range, compare, has_difference};
 use super::wire::{answer_from_wire, request_to_wire};
-use crate::env::safety_events::{self, SafetyEvent};
-use crate::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
 use crate::ops::propose::with_timeout;
 use crate::ops::{Deadline, Ops, OpsError};
 use crate::raft::MemberList;
-use crate::types::{KeyRange, MemberId, Revision};
-use crate::{rt, state};
 
 /// A paced member takes seconds for a chunk; one with a slow disk, minutes. Lost connections end a call sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -43,7 +44,7 @@ pub struct AuditPass {
     is_metadata_left: bool,
     /// Members that did not answer, and why. They are not queried again in this pass, because that takes time.
     absent: BTreeMap<MemberId, String>,
-    /// See [`crate::storage::Store::is_unconfirmed`].
+    /// See [`holdfast_store::storage::Store::is_unconfirmed`].
     unconfirmed: Mutex<BTreeSet<MemberId>>,
     result: AuditResult,
 }

@@ -2,13 +2,13 @@
 
 use std::fmt::Display;
 
+use holdfast_base::types::Revision;
 use holdfast_proto::peer;
 use holdfast_proto::peer::hash_chunk_response::Result as Answer;
+use holdfast_store::mvcc::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, HistoryPoint};
 
 use super::chunk::{ChunkRequest, Pace};
 use super::compare::ChunkAnswer;
-use crate::mvcc::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, HistoryPoint};
-use crate::types::Revision;
 
 pub fn request_to_wire(envelope: peer::Envelope, request: ChunkRequest) -> peer::HashChunkRequest {
     peer::HashChunkRequest {

@@ -14,19 +14,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use holdfast_base::env::sometimes;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use holdfast_proto::peer;
+use holdfast_store::state::{self, RaisedBy, command};
+use holdfast_store::storage::{EngineError, Usage};
 
 use super::level::{QUOTA_PERCENT_ENOUGH, is_above_quota};
 use super::{SpaceLevel, SpaceStatus};
-use crate::env::sometimes;
 use crate::ops::{Deadline, Ops};
 use crate::raft::MemberList;
-use crate::rt;
-use crate::state::{self, RaisedBy, command};
-use crate::storage::{EngineError, Usage};
-use crate::types::MemberId;
 
 /// The alarm's name in log lines.
 const ALARM: &str = "NOSPACE";

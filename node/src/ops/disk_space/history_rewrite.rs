@@ -1,11 +1,13 @@
 //! Frees the space of compacted history. The engine decides when (`storage/rocks/garbage.rs`); this task pauses it, and
 //! logs why space does not come back.
 
+use holdfast_base::rt;
+use holdfast_store::mvcc;
+use holdfast_store::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
+
 use super::level::ENOUGH_BYTES;
 use super::{Ops, OpsError, RECLAIM_DOC, RECLAIM_INTERVAL, RECLAIM_RETRY_INTERVAL};
 use crate::ops::gc_holds::GcHold;
-use crate::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
-use crate::{mvcc, rt};
 
 /// A checkpoint other than the newest is in use. That may also be one that is still offered to a member.
 const BACKUP: &str = "backup or snapshot offer in progress";

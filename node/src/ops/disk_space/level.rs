@@ -3,10 +3,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use holdfast_base::types::ByteSize;
 use holdfast_proto::peer;
-
-use crate::types::ByteSize;
-use crate::wal::FREE_BYTES_MIN;
+use holdfast_store::wal::FREE_BYTES_MIN;
 
 const MIB: u64 = 1024 * 1024;
 /// Below this, a member gives up leadership. Enough for log segments, a compaction and a checkpoint.

@@ -4,10 +4,11 @@
 use std::io;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_store::storage::{FLUSH_FREE_BYTES_MIN, is_no_space};
+
 use super::level::ENOUGH_BYTES;
 use super::{DOC, Ops, RECLAIM_DOC, RECLAIM_RETRY_INTERVAL};
-use crate::rt;
-use crate::storage::{FLUSH_FREE_BYTES_MIN, is_no_space};
 
 /// The checkpoint may keep this part of the free space while compactions run.
 const FREE_SPACE_DIVISOR: u64 = 16;

@@ -1,7 +1,8 @@
 //! Warns before the quota stops writes. Only the leader's quota counts, but any member with data may lead next.
 
+use holdfast_base::types::ByteSize;
+
 use crate::ops::{Problem, Remedy, TopologyMember};
-use crate::types::ByteSize;
 
 /// As in the alert `HoldfastQuotaNearlyFull`.
 const NEARLY_FULL_PERCENT: u128 = 80;

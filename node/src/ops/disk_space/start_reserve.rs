@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::env::{Disk, OpenMode};
+use holdfast_base::env::{Disk, OpenMode};
 
 const NAME: &str = "START-RESERVE";
 const BYTES: u64 = 4 * 1024 * 1024;
@@ -28,8 +28,9 @@ pub fn create(disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::env::FaultyDisk;
+
     use super::*;
-    use crate::env::FaultyDisk;
 
     #[test]
     fn start_on_a_full_disk_has_space() {

@@ -7,6 +7,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::metrics::TrafficMeter;
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer::monitor_client::MonitorClient;
 use holdfast_proto::peer::{JournalCursor, MemberTrafficRequest, NewEventsRequest};
 use holdfast_proto::v1::{MemberTraffic, TrafficResponse};
@@ -16,10 +19,8 @@ use tonic::Status;
 use self::traffic::Samples;
 use super::Ops;
 use crate::journal::Journal;
-use crate::metrics::TrafficMeter;
+use crate::net;
 use crate::raft::Purpose;
-use crate::rt;
-use crate::types::MemberId;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(2);
 const ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -106,7 +107,7 @@ impl Monitor {
         }
     }
 
-    fn client_of(&self, member: u64) -> Result<MonitorClient<rt::Channel>, Status> {
+    fn client_of(&self, member: u64) -> Result<MonitorClient<net::Channel>, Status> {
         self.ops().peers().channel_to(member, Purpose::Forwarding).map(MonitorClient::new)
     }
 

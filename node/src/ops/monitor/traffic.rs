@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
+use holdfast_base::metrics::{TrafficMeter, TrafficTotals};
+use holdfast_base::rt;
 use holdfast_proto::v1::TrafficSample;
 
 use super::Monitor;
-use crate::metrics::{TrafficMeter, TrafficTotals};
-use crate::rt;
 
 /// 3.5 MB.
 const SAMPLES_MAX: usize = 24 * 3600;
@@ -107,8 +107,9 @@ pub(super) async fn run(monitor: Monitor) {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::metrics::{Metrics, NodeLabels, RpcKind};
+
     use super::*;
-    use crate::metrics::{Metrics, NodeLabels, RpcKind};
 
     #[test]
     fn request_counts_once_before_and_after_its_sample_is_finished() {

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::rt;
+use holdfast_base::rt::watch::WatchSender as _;
+
 use super::SnapshotReceiver;
 use crate::apply::Applier;
-use crate::rt;
-use crate::rt::watch::WatchSender as _;
 
 /// Longer than a transfer may stall.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

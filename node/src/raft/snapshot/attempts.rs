@@ -1,12 +1,13 @@
-//! Tries one peer after the other for a snapshot, again and again, for `raft/state_repair.rs` and
+//! Tries one peer after the other for a snapshot, again and again, for `raft/repair/state_repair.rs` and
 //! `node/state_recovery.rs`.
 
 use std::future::Future;
 use std::time::Duration;
 
-use super::super::peers::PeerPool;
+use holdfast_base::rt;
+
 use super::FetchError;
-use crate::rt;
+use crate::raft::transport::peers::PeerPool;
 
 /// Delay before the peers are tried again. Doubles up to `RETRY_INTERVAL_MAX`, because they read all their data.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

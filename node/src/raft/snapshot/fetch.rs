@@ -15,18 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use holdfast_base::metrics::RepairMetrics;
+use holdfast_base::rt;
 use holdfast_proto::peer;
 use holdfast_proto::peer::snapshot_part::Part;
 use holdfast_proto::peer::snapshot_request::{Step, Wanted};
 use tonic::{Status, Streaming};
 
-use super::super::checkpoints::Snapshot;
-use super::super::peers::{PeerPool, Purpose};
 use super::super::types::OpenraftVote;
+use super::checkpoints::Snapshot;
 use super::receive::{IncomingSnapshot, SnapshotReceiver};
 use super::send::{chunks, offer_of};
-use crate::metrics::RepairMetrics;
-use crate::rt;
+use crate::raft::transport::peers::{PeerPool, Purpose};
 
 /// While a peer verifies its state, makes a checkpoint and digests its files, it sends signs of life.
 const PREPARING_INTERVAL: Duration = Duration::from_secs(2);
@@ -139,8 +139,9 @@ pub fn serve(
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::env::FaultyDisk;
+
     use super::*;
-    use crate::env::FaultyDisk;
 
     #[tokio::test]
     async fn next_attempt_uses_the_new_url_of_a_member_that_has_moved() {

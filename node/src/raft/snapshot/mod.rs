@@ -12,9 +12,12 @@
 
 mod abandoned;
 mod attempts;
-mod fetch;
+pub(super) mod checkpoints;
+pub(super) mod fetch;
+mod file_digests;
 mod rate_limit;
 mod receive;
+mod receivers;
 mod send;
 
 use std::io;
@@ -22,12 +25,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use file_digests::FileDigests;
+use holdfast_base::env::{Disk, OpenMode};
+use holdfast_store::storage::{CheckpointFile, Store};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-
-use super::file_digests::FileDigests;
-use crate::env::{Disk, OpenMode};
-use crate::storage::{CheckpointFile, Store};
 
 pub use abandoned::remove_abandoned;
 pub use attempts::{Attempts, try_each_peer};

@@ -8,11 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use holdfast_base::rt::{self, TokenBucket};
 use holdfast_proto::peer::SnapshotChunk;
 use parking_lot::Mutex;
-
-use crate::admission::TokenBucket;
-use crate::rt;
 
 /// Longer than the usual stalls of a disk, which a faster transfer would make worse.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -19,7 +19,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::codec::hex;
+use holdfast_base::env::{Disk, DiskFile, OpenMode, read_file_if_exists, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::ByteSize;
 use holdfast_proto::peer;
+use holdfast_store::storage::CheckpointFile;
+use holdfast_store::wal::FREE_BYTES_MIN;
 use parking_lot::Mutex;
 use prost::Message as _;
 use sha2::{Digest, Sha256};
@@ -27,12 +33,6 @@ use sha2::{Digest, Sha256};
 use super::super::convert;
 use super::super::types::{OpenraftVote, SnapshotMeta, StoredMembership};
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer, digest_file};
-use crate::codec::hex;
-use crate::env::{Disk, DiskFile, OpenMode, read_file_if_exists, sometimes};
-use crate::rt;
-use crate::storage::CheckpointFile;
-use crate::types::ByteSize;
-use crate::wal::FREE_BYTES_MIN;
 
 /// Marks a complete snapshot that is being installed. Cannot collide with transfer ids, which are hexadecimal.
 const INSTALLING_PREFIX: &str = "installing-";
@@ -499,8 +499,9 @@ fn transfer_id(meta: &SnapshotMeta, files: &[OfferedFile]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_base::env::{CrashPolicy, FaultyDisk};
+
     use super::*;
-    use crate::env::{CrashPolicy, FaultyDisk};
 
     fn offer(index: u64, data: &[u8]) -> peer::SnapshotOffer {
         peer::SnapshotOffer {

@@ -11,21 +11,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
+use holdfast_base::env::{Disk, OpenMode};
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, MemberId};
 use holdfast_proto::peer;
 use holdfast_proto::peer::raft_client::RaftClient;
+use holdfast_store::storage;
 use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tonic::Status;
 
-use super::super::checkpoints::Checkpoints;
 use super::super::convert;
-use super::super::peers::PeerPool;
-use super::super::reachability::PeerReachability;
 use super::super::types::{OpenraftVote, SnapshotMeta, TypeConfig};
+use super::checkpoints::Checkpoints;
 use super::{CHUNK_BYTES, DIGEST_MISMATCH, SnapshotFiles, chunk_buffer};
-use crate::env::{Disk, OpenMode};
-use crate::types::{FeatureLevel, MemberId};
-use crate::{rt, storage};
+use crate::net;
+use crate::raft::transport::peers::PeerPool;
+use crate::raft::transport::reachability::PeerReachability;
 
 /// Time for the receiver to answer an offer, besides reading the files it has.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +43,7 @@ const DIGEST_BYTES_PER_S_MIN: u64 = 16 * 1024 * 1024;
 /// The member that gets a snapshot.
 pub struct SnapshotTarget<'a> {
     pub member: u64,
-    pub client: RaftClient<rt::Channel>,
+    pub client: RaftClient<net::Channel>,
     pub peers: &'a PeerPool,
     pub log: &'a PeerReachability,
 }
@@ -256,12 +258,12 @@ fn read_chunk(disk: &dyn Disk, path: &Path, offset: u64, length: u64) -> io::Res
 mod tests {
     use std::path::PathBuf;
 
+    use holdfast_base::env::FaultyDisk;
+    use holdfast_base::rt::Rt;
+    use holdfast_store::storage::CheckpointFile;
     use openraft_rt::AsyncRuntime as _;
 
     use super::*;
-    use crate::env::FaultyDisk;
-    use crate::rt::Rt;
-    use crate::storage::CheckpointFile;
 
     #[test]
     fn transfer_times_out_only_without_progress() {

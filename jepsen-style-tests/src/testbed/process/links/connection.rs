@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use holdfast_node::rt::TestRng;
+use holdfast_base::rt::TestRng;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_node::rt::TestRng;
+use holdfast_base::rt::TestRng;
 
 /// TCP's shortest retransmission timeout.
 const RETRANSMISSION: Duration = Duration::from_millis(200);

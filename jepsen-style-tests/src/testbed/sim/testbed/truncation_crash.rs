@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::channel::mpsc;
-use holdfast_node::env::CrashPolicy;
-use holdfast_node::types::MemberId;
+use holdfast_base::env::CrashPolicy;
+use holdfast_base::types::MemberId;
 
 use super::SimTestbed;
 use crate::nemesis::{Fault, TruncationCrash};

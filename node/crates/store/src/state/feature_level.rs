@@ -1,0 +1,44 @@
+//! Raises the feature level of the cluster. See `types/feature_level.rs`.
+
+use holdfast_base::types::{FeatureLevel, MemberId, UnsupportedLevel};
+use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::log::{FeatureLevelRaised, RaiseFeatureLevel};
+use holdfast_proto::peer::MemberInfo;
+
+use super::command::error::CommandError;
+use super::meta;
+use crate::mvcc::Overlay;
+use crate::storage::{Column, feature_level, feature_level_row};
+
+/// Raises the level if every member, learners included, has published that it supports it. `supported` is that of this
+/// member, which may have returned to an earlier version since: then it must stop.
+pub(super) fn raise(
+    overlay: &mut Overlay<'_>,
+    supported: FeatureLevel,
+    request: &RaiseFeatureLevel,
+) -> Result<FeatureLevelRaised, CommandError> {
+    let before = feature_level(overlay)?;
+    let level = FeatureLevel(request.level);
+    if level <= before {
+        return Ok(FeatureLevelRaised { level_before: before.0, level: before.0 });
+    }
+    let members = meta::membership(overlay)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    let lacking: Vec<String> =
+        members.iter().filter(|member| member.feature_level < level.0).map(describe_member).collect();
+    if !lacking.is_empty() {
+        let detail = format!("level {level}: {}; upgrade and start them, or remove them", lacking.join(", "));
+        return Err(CommandError::rejected(Reason::FeatureLevelUnsupported, detail));
+    }
+    UnsupportedLevel::check(level, supported, &request.version)?;
+    let (key, value) = feature_level_row(level, &request.version);
+    overlay.put(Column::Meta, key, value);
+    Ok(FeatureLevelRaised { level_before: before.0, level: level.0 })
+}
+
+fn describe_member(member: &MemberInfo) -> String {
+    let (id, name) = (MemberId(member.id), &member.name);
+    match member.feature_level {
+        0 => format!("{name} ({id}) has not started"),
+        supported => format!("{name} ({id}) supports {supported}"),
+    }
+}

@@ -1,0 +1,456 @@
+//! The state machine: computes the effects of log entries.
+//!
+//! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command_context.rs`,
+//! `txn.rs` or a function in this file.
+
+use std::time::Duration;
+
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::types::{FeatureLevel, LeaseId, LogId, Revision};
+use holdfast_proto::etcdserverpb::{
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, ResponseHeader,
+};
+use holdfast_proto::log::auth_change::Change;
+use holdfast_proto::log::command::Request;
+use holdfast_proto::log::outcome::Result as Answer;
+use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::log::{
+    AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseCheckpoint, LeaseCheckpointed,
+    LeaseExpire, LeaseExpired, Outcome, Policy, PolicyChange, RaiseFeatureLevel, Rejection,
+};
+use prost::Message as _;
+
+use super::alarm::{Alarms, RaisedBy};
+use super::command::context::{CommandContext, lease_id};
+use super::command::error::CommandError;
+use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
+use super::idempotency::{self, KeyedWrite};
+use super::txn::read_budget::{ReadBudget, ResponseUse};
+use super::txn::{self, fencing};
+use super::{auth as users, command, feature_level, meta, policy as tenants, revision_jump, times, witness};
+use crate::auth::{self, AuthState, Caller};
+use crate::lease::{self, Checkpoint, LeaseChange};
+use crate::mvcc::{Overlay, ReadError, RevisionBounds};
+use crate::policy;
+use crate::storage::{Column, EngineError, View};
+
+/// Rows in memory after which no further entry joins an engine write. The size of an entry does not bound them: a
+/// deletion of 40 bytes may change millions.
+const WRITE_BYTES_MAX: usize = if cfg!(test) { 16 * 1024 } else { 16 * 1024 * 1024 };
+
+/// Larger outcomes of keyed writes stay in memory only for a caller.
+const UNAWAITED_OUTCOME_BYTES_MAX: usize = 1024;
+
+/// Without settings that change a result, and without state of its own, so that data members cannot differ.
+#[derive(Clone, Copy, Debug)]
+pub struct StateMachine {
+    /// It stops before the entry that raises the cluster above this level.
+    pub supported: FeatureLevel,
+    /// Skips all commands about keys and leases (`witness.rs`).
+    pub is_witness: bool,
+}
+
+impl Default for StateMachine {
+    fn default() -> Self {
+        Self { supported: FeatureLevel::SUPPORTED, is_witness: false }
+    }
+}
+
+impl StateMachine {
+    /// Computes the effects of consecutive entries. Writes nothing.
+    pub fn apply(&self, view: &dyn View, entries: &[CommittedEntry]) -> Result<Effects, ApplyError> {
+        self.apply_up_to(usize::MAX, view, entries, &|_| true)
+    }
+
+    /// The same for as many of the first entries as suit one engine write, at least one: see [`Effects::entry_count`].
+    ///
+    /// Commands read ranges and previous values only if `is_awaited`, and otherwise have no result. What they read can
+    /// be much more than the state.
+    pub fn apply_first(
+        &self,
+        view: &dyn View,
+        entries: &[CommittedEntry],
+        is_awaited: &dyn Fn(&Batch) -> bool,
+    ) -> Result<Effects, ApplyError> {
+        self.apply_up_to(WRITE_BYTES_MAX, view, entries, is_awaited)
+    }
+
+    fn apply_up_to(
+        &self,
+        bytes_max: usize,
+        view: &dyn View,
+        entries: &[CommittedEntry],
+        is_awaited: &dyn Fn(&Batch) -> bool,
+    ) -> Result<Effects, ApplyError> {
+        let mut run = ApplyRun::begin(view, *self)?;
+        for entry in entries {
+            if run.overlay.changed_bytes() > bytes_max {
+                break;
+            }
+            run.advance_to(entry.log_id)?;
+            let outcomes = match &entry.payload {
+                CommittedPayload::Blank => Vec::new(),
+                CommittedPayload::Membership(membership) => {
+                    meta::store_membership(&mut run.overlay, entry.log_id, membership);
+                    run.effects.membership = Some((entry.log_id, membership.clone()));
+                    Vec::new()
+                }
+                CommittedPayload::Commands(batch) => {
+                    run.is_awaited = is_awaited(batch);
+                    run.advance_clock(batch.leader_unix_ms)?;
+                    if batch.commands.len() > 1 {
+                        sometimes!(EntryShared);
+                    }
+                    if mutant_active!(ApplyOrderSwapped) && entries.len() > 1 {
+                        run.commands(entry.log_id, batch.commands.iter().rev())?.into_iter().rev().collect()
+                    } else {
+                        run.commands(entry.log_id, batch.commands.iter())?
+                    }
+                }
+            };
+            run.effects.outcomes.push(outcomes);
+        }
+        Ok(run.finish())
+    }
+}
+
+struct ApplyRun<'v> {
+    overlay: Overlay<'v>,
+    /// After the commands so far.
+    revision_bounds: RevisionBounds,
+    applied: Option<LogId>,
+    leader_unix_ms: u64,
+    alarms: Alarms,
+    auth: AuthState,
+    policy: Policy,
+    /// The time in the current entry. It may be earlier than `leader_unix_ms`.
+    stamp_unix_ms: u64,
+    machine: StateMachine,
+    /// The current entry's outcomes.
+    is_awaited: bool,
+    /// For all outcomes together.
+    reads: ReadBudget,
+    effects: Effects,
+}
+
+impl<'v> ApplyRun<'v> {
+    fn begin(view: &'v dyn View, machine: StateMachine) -> Result<Self, EngineError> {
+        Ok(Self {
+            overlay: Overlay::new(view),
+            revision_bounds: RevisionBounds::load(view)?,
+            applied: meta::applied(view)?,
+            leader_unix_ms: meta::leader_unix_ms(view)?,
+            alarms: Alarms::load(view)?,
+            auth: AuthState::load(view)?,
+            policy: policy::load(view)?,
+            stamp_unix_ms: 0,
+            machine,
+            is_awaited: true,
+            reads: ReadBudget::default(),
+            effects: Effects::default(),
+        })
+    }
+
+    /// Applying an entry twice or skipping one would make this member differ permanently.
+    fn advance_to(&mut self, given: LogId) -> Result<(), ApplyError> {
+        match self.applied {
+            Some(applied) if given.index != applied.index + 1 || given.term < applied.term => {
+                Err(ApplyError::OutOfOrder { applied, given })
+            }
+            _ => {
+                self.applied = Some(given);
+                Ok(())
+            }
+        }
+    }
+
+    /// The time never goes back, whatever the leaders' clocks do.
+    fn advance_clock(&mut self, leader_unix_ms: u64) -> Result<(), EngineError> {
+        if leader_unix_ms / 1000 > self.leader_unix_ms / 1000 && !self.machine.is_witness {
+            times::record(&mut self.overlay, leader_unix_ms, self.revision_bounds.revision)?;
+        }
+        self.leader_unix_ms = self.leader_unix_ms.max(leader_unix_ms);
+        self.stamp_unix_ms = leader_unix_ms;
+        idempotency::expire(&mut self.overlay, leader_unix_ms)
+    }
+
+    fn finish(mut self) -> Effects {
+        if let Some(applied) = self.applied {
+            meta::store_applied(&mut self.overlay, applied);
+            meta::store_leader_unix_ms(&mut self.overlay, self.leader_unix_ms);
+            self.revision_bounds.store(&mut self.overlay);
+            if self.machine.is_witness {
+                witness::mark(&mut self.overlay);
+            }
+        }
+        self.effects.revision = self.revision_bounds.revision;
+        self.effects.batch = self.overlay.into_batch();
+        self.effects
+    }
+
+    fn commands<'c>(
+        &mut self,
+        log_id: LogId,
+        commands: impl ExactSizeIterator<Item = &'c Command>,
+    ) -> Result<Vec<Outcome>, ApplyError> {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        self.effects.events.reserve(commands.len());
+        for command in commands {
+            outcomes.push(self.command(log_id, command)?);
+        }
+        Ok(outcomes)
+    }
+
+    fn command(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, ApplyError> {
+        self.overlay.savepoint();
+        self.reads
+            .begin_response(ResponseUse { is_awaited: self.is_awaited, is_stored: command.idempotency.is_some() });
+        let outcome = match self.outcome(log_id, command) {
+            Ok(outcome) => outcome,
+            Err(halt) => {
+                if self.overlay.rollback() {
+                    sometimes!(CommandRolledBack);
+                }
+                let result = Some(Answer::Rejection(to_rejection(halt, log_id)?));
+                return Ok(Outcome { result, ..Outcome::default() });
+            }
+        };
+        let is_surplus =
+            !self.is_awaited && command.idempotency.is_some() && outcome.encoded_len() > UNAWAITED_OUTCOME_BYTES_MAX;
+        // The command is executed all the same, as on the other members.
+        if is_surplus || !self.reads.is_complete() {
+            return Ok(Outcome::default());
+        }
+        let ranges = self.reads.keep_response();
+        let result = match outcome.result {
+            Some(Answer::Txn(response)) if !ranges.is_empty() => {
+                Some(Answer::DeferredTxn(DeferredTxn { response: Some(response), ranges }))
+            }
+            result => result,
+        };
+        Ok(Outcome { result, ..outcome })
+    }
+
+    /// Executes the command, unless it repeats an earlier one.
+    fn outcome(&mut self, log_id: LogId, command: &Command) -> Result<Outcome, CommandError> {
+        let request = command.request.as_ref().ok_or(CommandError::Unknown)?;
+        if self.machine.is_witness && !witness::executes(request) {
+            return Ok(Outcome::default());
+        }
+        // Authorize first, so that errors reveal nothing to unauthorized callers.
+        if self.auth.is_enabled {
+            let needs = auth::required_access_of_command(request, command.guard.as_ref());
+            users::check_access(&self.overlay, &self.auth, &Caller::from_wire(command.caller.as_ref()), &needs)?;
+        }
+        let mut keyed = KeyedWrite::of(&self.overlay, command)?;
+        if let Some(keyed) = &mut keyed {
+            // Before alarms and guards, which may have changed since the first attempt.
+            if let Some(stored) = keyed.find_outcome(&self.overlay)? {
+                return Ok(stored);
+            }
+            keyed.make_space(&mut self.overlay, self.stamp_unix_ms)?;
+        }
+        let answer = self.answer(log_id, command, request)?;
+        if let Some(keyed) = keyed {
+            keyed.store(&mut self.overlay, &answer, self.reads.is_storable())?;
+        }
+        self.effects.txns += u64::from(matches!(answer, Answer::Txn(_)));
+        Ok(Outcome { result: Some(answer), ..Outcome::default() })
+    }
+
+    fn answer(&mut self, log_id: LogId, command: &Command, request: &Request) -> Result<Answer, CommandError> {
+        self.alarms.check_alarms(request)?;
+        check_values(request, &command.value_checksums)?;
+        if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
+            fencing::check(&self.overlay, guard)?;
+        }
+        match request {
+            Request::Put(put) => {
+                let checksum = command.value_checksums[0];
+                self.with_context(|context| context.put(put, checksum)).map(Answer::Put)
+            }
+            Request::DeleteRange(delete) => {
+                self.with_context(|revising| revising.delete_range(delete)).map(Answer::DeleteRange)
+            }
+            Request::Txn(request) => {
+                self.with_context(|revising| txn::run(revising, request, &command.value_checksums)).map(Answer::Txn)
+            }
+            Request::Compact(request) => self.compact(request).map(Answer::Compact),
+            Request::JumpRevision(request) => self.jump(Revision(request.revision)).map(Answer::Compact),
+            Request::LeaseGrant(request) => self.grant(request).map(Answer::LeaseGrant),
+            Request::LeaseRevoke(request) => self.revoke(request).map(Answer::LeaseRevoke),
+            Request::LeaseExpire(request) => self.expire(log_id, request).map(Answer::LeaseExpire),
+            Request::LeaseCheckpoint(request) => self.checkpoint(request).map(Answer::LeaseCheckpoint),
+            Request::Alarm(request) => Ok(Answer::Alarm(self.alarm(request, raised_by(command)))),
+            Request::AuthChange(request) => self.change_auth(request).map(Answer::AuthChange),
+            Request::RaiseFeatureLevel(request) => self.raise_feature_level(request).map(Answer::RaiseFeatureLevel),
+            Request::PolicyChange(request) => self.change_policy(request).map(Answer::PolicyChange),
+        }
+    }
+
+    /// Runs a command that may create a revision.
+    fn with_context<R>(
+        &mut self,
+        write: impl FnOnce(&mut CommandContext<'_, 'v>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        let mut context = CommandContext::new(&mut self.overlay, self.revision_bounds, &self.reads);
+        let response = write(&mut context)?;
+        if let Some((revision_events, lease_key_changes)) = context.finish() {
+            tenants::count_events(&mut self.overlay, &self.policy, &revision_events.events)?;
+            self.revision_bounds.revision = revision_events.revision;
+            self.effects.events.push(revision_events);
+            self.effects.lease_key_changes.extend(lease_key_changes);
+        }
+        Ok(response)
+    }
+
+    fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, CommandError> {
+        let compacted = Revision(request.revision);
+        self.revision_bounds.check_compaction(compacted)?;
+        times::compact(&mut self.overlay, compacted)?;
+        self.revision_bounds.compacted = Some(compacted);
+        self.effects.compacted = Some(compacted);
+        Ok(CompactionResponse { header: self.header() })
+    }
+
+    /// Every member of a restored cluster may propose the jump. The first one counts.
+    fn jump(&mut self, revision: Revision) -> Result<CompactionResponse, CommandError> {
+        if !revision_jump::take(&mut self.overlay)? {
+            return Ok(CompactionResponse { header: self.header() });
+        }
+        self.revision_bounds.revision = revision.max(self.revision_bounds.revision.next());
+        self.compact(&CompactionRequest { revision: self.revision_bounds.revision.0, physical: false })
+    }
+
+    fn grant(&mut self, request: &LeaseGrantRequest) -> Result<LeaseGrantResponse, CommandError> {
+        let Some(id) = lease_id(request.id) else {
+            return Err(CommandError::rejected(Reason::LeaseNotFound, "lease ID is 0"));
+        };
+        if lease::granted(&self.overlay, id)?.is_some() {
+            return Err(CommandError::rejected(Reason::LeaseExists, format!("lease exists: {id}")));
+        }
+        let (row_key, row) = lease::lease_row(id, request.ttl);
+        self.overlay.put(Column::Lease, row_key, row);
+        self.effects.lease_changes.push(LeaseChange::Granted { id, ttl_s: request.ttl });
+        Ok(LeaseGrantResponse { header: self.header(), id: id.0, ttl: request.ttl, error: String::new() })
+    }
+
+    fn revoke(&mut self, request: &LeaseRevokeRequest) -> Result<LeaseRevokeResponse, CommandError> {
+        let id = LeaseId(request.id);
+        self.with_context(|context| {
+            context.check_lease(id)?;
+            context.end_lease(id)
+        })?;
+        self.effects.lease_changes.push(LeaseChange::Revoked { id });
+        Ok(LeaseRevokeResponse { header: self.header() })
+    }
+
+    /// Each lease ends at its own revision. Entries from another term have no effect, because a new leader may have
+    /// renewed the leases.
+    fn expire(&mut self, log_id: LogId, request: &LeaseExpire) -> Result<LeaseExpired, CommandError> {
+        let mut expired = LeaseExpired::default();
+        if log_id.term != request.leader_term {
+            sometimes!(ExpiryOfOldTerm);
+            return Ok(expired);
+        }
+        for id in request.lease_ids.iter().copied().map(LeaseId) {
+            if lease::granted(&self.overlay, id)?.is_none() {
+                continue;
+            }
+            sometimes!(LeaseExpired);
+            self.with_context(|context| context.end_lease(id))?;
+            self.effects.lease_changes.push(LeaseChange::Revoked { id });
+            expired.lease_ids.push(id.0);
+        }
+        Ok(expired)
+    }
+
+    fn checkpoint(&mut self, request: &LeaseCheckpoint) -> Result<LeaseCheckpointed, CommandError> {
+        for lease in &request.leases {
+            let checkpoint =
+                Checkpoint { id: LeaseId(lease.id), remaining: lease.remaining_ms.map(Duration::from_millis) };
+            if let Some(ttl_s) = lease::granted(&self.overlay, checkpoint.id)? {
+                let (row_key, row) = lease::checkpointed_row(checkpoint, ttl_s);
+                self.overlay.put(Column::Lease, row_key, row);
+                self.effects.lease_changes.push(LeaseChange::Checkpointed(checkpoint));
+            }
+        }
+        Ok(LeaseCheckpointed {})
+    }
+
+    fn alarm(&mut self, request: &AlarmRequest, by: RaisedBy) -> AlarmResponse {
+        let before = self.alarms.clone();
+        let alarms = self.alarms.apply(&mut self.overlay, request, by);
+        self.effects.alarms_changed |= self.alarms != before;
+        AlarmResponse { header: self.header(), alarms }
+    }
+
+    fn change_auth(&mut self, request: &AuthChange) -> Result<AuthChanged, CommandError> {
+        let mut state = self.auth.clone();
+        let header = self.header();
+        let changed = users::change(&mut self.overlay, &mut state, header, request)?;
+        self.auth = state;
+        self.effects.auth = Some(self.auth.clone());
+        if let Some(Change::UserDelete(deleted)) = &request.change {
+            self.effects.deleted_users.push(deleted.name.clone());
+        }
+        Ok(changed)
+    }
+
+    fn change_policy(&mut self, request: &PolicyChange) -> Result<Policy, CommandError> {
+        self.policy = tenants::change(&mut self.overlay, &self.revision_bounds, self.stamp_unix_ms, request)?;
+        self.effects.policy = Some(self.policy.clone());
+        Ok(policy::load_with_usage(&self.overlay)?)
+    }
+
+    fn raise_feature_level(&mut self, request: &RaiseFeatureLevel) -> Result<FeatureLevelRaised, CommandError> {
+        let raised = feature_level::raise(&mut self.overlay, self.machine.supported, request)?;
+        if FeatureLevel(raised.level_before) < FeatureLevel::TIME_INDEX {
+            times::record(&mut self.overlay, self.leader_unix_ms, self.revision_bounds.revision)?;
+        }
+        Ok(raised)
+    }
+
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader { revision: self.revision_bounds.revision.0, ..Default::default() })
+    }
+}
+
+fn raised_by(command: &Command) -> RaisedBy {
+    if command.raised_by_member { RaisedBy::Member } else { RaisedBy::Operator }
+}
+
+/// Rejects the whole command if a checksum is wrong or missing.
+fn check_values(request: &Request, checksums: &[u32]) -> Result<(), CommandError> {
+    let mut given = checksums.iter();
+    let mut damaged_key = None;
+    command::for_each_put(request, &mut |put| {
+        if given.next() != Some(&command::checksum_of(put)) && damaged_key.is_none() {
+            damaged_key = Some(put.key.clone());
+        }
+    });
+    match damaged_key {
+        None if given.next().is_none() => Ok(()),
+        None => Err(CommandError::rejected(Reason::ChecksumMismatch, "more checksums than values")),
+        Some(key) => {
+            let detail = format!("value checksum mismatch: key {}", key.escape_ascii());
+            Err(CommandError::rejected(Reason::ChecksumMismatch, detail))
+        }
+    }
+}
+
+/// The response to a failed command, unless the node must stop.
+fn to_rejection(halt: CommandError, log_id: LogId) -> Result<Rejection, ApplyError> {
+    let (reason, error) = match halt {
+        CommandError::Rejected(rejection) => return Ok(rejection),
+        CommandError::Unknown => return Err(ApplyError::UnknownCommand { log_id }),
+        CommandError::UnsupportedLevel(source) => return Err(ApplyError::UnsupportedLevel { log_id, source }),
+        CommandError::Read(error @ ReadError::Compacted { .. }) => (Reason::Compacted, error),
+        CommandError::Read(error @ ReadError::FutureRevision { .. }) => (Reason::FutureRevision, error),
+        CommandError::Read(source @ (ReadError::ChecksumMismatch { .. } | ReadError::Engine(_))) => {
+            return Err(ApplyError::Read { log_id, source });
+        }
+    };
+    Ok(Rejection { reason: reason as i32, detail: error.to_string() })
+}

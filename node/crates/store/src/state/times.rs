@@ -1,0 +1,112 @@
+//! The index from times to revisions, for restores to a time. Belongs to [`FeatureLevel::TIME_INDEX`].
+//!
+//! ```text
+//! Times:  Unix second u64, big-endian     the revision when that second began, i64
+//! ```
+//!
+//! The first entry of each second on the leader's clock adds a row. A compaction removes the rows of its history.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use holdfast_base::types::{FeatureLevel, Revision};
+
+use crate::mvcc::{Overlay, RevisionBounds};
+use crate::storage::{Column, EngineError, Scan, View, feature_level};
+
+/// Rows that one compaction removes. The next one removes the rest.
+const REMOVED_ROWS_MAX: usize = 100_000;
+
+/// The revision when the second began, and the second of the next commands (0: none). `None` if the index does not
+/// reach back that far.
+pub fn revision_at(view: &dyn View, unix_s: u64) -> Result<Option<(Revision, u64)>, EngineError> {
+    let key = unix_s.to_be_bytes();
+    // Without an earlier row, there may have been writes that the index has not seen.
+    if rows(view, Scan { from: &[], to: Some(&key), backwards: true }, 1, |_| true)?.is_empty() {
+        return Ok(None);
+    }
+    match rows(view, Scan { from: &key, to: None, backwards: false }, 1, |_| true)?.pop() {
+        Some((key, revision)) => Ok(Some((revision, key.first_chunk().map_or(0, |key| u64::from_be_bytes(*key))))),
+        None => Ok(Some((RevisionBounds::load(view)?.revision, 0))),
+    }
+}
+
+/// Adds the row of a second, if the cluster's level has the index.
+pub(super) fn record(overlay: &mut Overlay<'_>, unix_ms: u64, revision: Revision) -> Result<(), EngineError> {
+    if feature_level(overlay)? >= FeatureLevel::TIME_INDEX {
+        overlay.put(Column::Times, (unix_ms / 1000).to_be_bytes().to_vec(), revision.0.to_le_bytes().to_vec());
+    }
+    Ok(())
+}
+
+/// Removes the rows of compacted revisions, except the newest: it shows from when on the index is complete.
+pub(super) fn compact(overlay: &mut Overlay<'_>, compacted: Revision) -> Result<(), EngineError> {
+    let all = Scan { from: &[], to: None, backwards: false };
+    let mut old = rows(overlay, all, REMOVED_ROWS_MAX, |revision| revision < compacted)?;
+    old.pop();
+    old.into_iter().for_each(|(key, _)| overlay.delete(Column::Times, key));
+    Ok(())
+}
+
+/// Removes some rows. Returns whether there were any.
+pub(super) fn clear_some(overlay: &mut Overlay<'_>) -> Result<bool, EngineError> {
+    let some = rows(overlay, Scan { from: &[], to: None, backwards: false }, REMOVED_ROWS_MAX, |_| true)?;
+    some.iter().for_each(|(key, _)| overlay.delete(Column::Times, key.clone()));
+    Ok(!some.is_empty())
+}
+
+/// The first rows of the scan, as long as they are wanted.
+fn rows(
+    view: &dyn View,
+    scan: Scan<'_>,
+    rows_max: usize,
+    is_wanted: impl Fn(Revision) -> bool,
+) -> Result<Vec<(Bytes, Revision)>, EngineError> {
+    let (mut found, mut invalid) = (Vec::new(), None);
+    view.scan(Column::Times, scan, &mut |key, row| {
+        match row.try_into().map(|row| Revision(i64::from_le_bytes(row))) {
+            Ok(revision) if is_wanted(revision) => found.push((Bytes::copy_from_slice(key), revision)),
+            Ok(_) => return ControlFlow::Break(()),
+            Err(_) => invalid = Some(format!("invalid row: column times, key {}", key.escape_ascii())),
+        }
+        if invalid.is_none() && found.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    invalid.map_or(Ok(found), |detail| Err(EngineError::Corrupt { detail }))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_base::env::FaultyDisk;
+    use holdfast_base::types::LogId;
+    use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest};
+    use holdfast_proto::log::{Batch, Command};
+
+    use super::*;
+    use crate::state::{CommittedEntry, CommittedPayload, StateMachine, applied, command};
+    use crate::storage::{Engine, EngineFactory as _, MemoryEngineFactory};
+
+    fn apply(engine: &dyn Engine, leader_unix_ms: u64, command: Command) {
+        let index = applied(&*engine.view()).unwrap().map_or(0, |applied| applied.index + 1);
+        let batch = Batch { leader_unix_ms, commands: vec![command], parts: Vec::new() };
+        let entry = CommittedEntry { log_id: LogId { term: 1, index }, payload: CommittedPayload::Commands(batch) };
+        let effects = StateMachine::default().apply(&*engine.view(), &[entry]).unwrap();
+        engine.write(effects.batch).unwrap();
+    }
+
+    #[test]
+    fn times_resolve_from_the_raise_until_their_history_is_compacted() {
+        let engine = MemoryEngineFactory::new(std::sync::Arc::new(FaultyDisk::new(1))).open("/s".as_ref()).unwrap();
+        let put = || command::put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let at =
+            |seconds: [u64; 7]| seconds.map(|second| revision_at(&*engine.view(), second).unwrap().map(|(at, _)| at.0));
+        apply(&*engine, 8_000, put());
+        assert_eq!(at([9; 7]), [None; 7], "level 1 has no index");
+        apply(&*engine, 10_200, command::raise_feature_level(FeatureLevel::TIME_INDEX));
+        // Revisions 3 to 7. The clock of the fourth went back.
+        [10_500, 13_000, 13_999, 11_000, 15_000].into_iter().for_each(|unix_ms| apply(&*engine, unix_ms, put()));
+        let seconds = [10, 11, 12, 13, 14, 15, 16];
+        assert_eq!(at(seconds), [None, Some(3), Some(3), Some(3), Some(6), Some(6), Some(7)]);
+        apply(&*engine, 15_500, command::compact(CompactionRequest { revision: 6, physical: false }));
+        assert_eq!(at(seconds), [None, None, None, None, Some(6), Some(6), Some(7)]);
+    }
+}

@@ -1,0 +1,437 @@
+//! Audit log: administrative actions and denied requests, each with user, time, remote address and result.
+//!
+//! One JSON object per line, naming users, roles, members and methods. Never passwords, tokens, hashes, keys or values:
+//! handlers pass a description, not the request.
+//!
+//! ```text
+//!   gate, handlers ---> queue ---> writer, on a blocking thread ---> file, or standard error
+//! ```
+//!
+//! Any client can cause lines, so none of these may displace an administrative action. They fill at most half of the
+//! bounded queue, and the next line counts those lost. Texts are shortened. A second file, which rotates by itself, has
+//! a copy of the administrative actions.
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_base::env::{Disk, DiskFile, Halt, OpenMode, Output, Priority};
+use holdfast_base::metrics::GrpcMetrics;
+use holdfast_base::rt;
+use holdfast_base::types::{MemberId, Rfc3339};
+use serde_json::{Map, Value};
+use tokio::sync::mpsc;
+use tonic::Code;
+
+const QUEUED_RECORDS_MAX: usize = 8192;
+/// Lines per write.
+const BATCH_LINES_MAX: usize = 256;
+/// Of a name that a client has chosen.
+const NAME_BYTES_MAX: usize = 256;
+/// Of any text in a line.
+const TEXT_BYTES_MAX: usize = 1024;
+/// The default of `--audit-log-max-bytes`.
+pub const FILE_BYTES_MAX_DEFAULT: u64 = 64 * 1024 * 1024;
+
+/// Where the audit log goes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AuditSettings {
+    #[default]
+    Off,
+    Stderr,
+    /// At `bytes_max` the file is renamed to `<path>.1`, replacing the previous one. So is `<path>.admin`.
+    File {
+        path: PathBuf,
+        bytes_max: u64,
+    },
+}
+
+/// Decides whether a record is protected from floods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditKind {
+    /// A call that needs the role root, by a caller that has it. Successful or not.
+    AdminAction,
+    /// What any client can cause: a login, a denied request, a user's query about itself.
+    Access,
+}
+
+#[derive(Clone, Debug)]
+pub struct AuditRecord {
+    pub kind: AuditKind,
+    pub request: u64,
+    pub remote: Option<SocketAddr>,
+    /// The member that has passed the call on, and has reported `remote`.
+    pub via: Option<MemberId>,
+    /// Empty if anonymous.
+    pub user: String,
+    pub service: &'static str,
+    pub method: &'static str,
+    /// The object of the action, as described by the handler.
+    pub resource: String,
+    pub code: Code,
+    pub reason: String,
+    pub revision: i64,
+    pub auth_revision: u64,
+}
+
+/// Handle to the writer. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct AuditLog {
+    queue: Option<Arc<AuditQueue>>,
+}
+
+struct AuditQueue {
+    lines: mpsc::Sender<QueuedLine>,
+    member: String,
+    lost: Arc<LostLines>,
+}
+
+struct QueuedLine {
+    kind: AuditKind,
+    text: String,
+    /// The number that it reports, which counts again if this line is lost too.
+    lost_before: u64,
+}
+
+struct LostLines {
+    /// Dropped or not written, and in no queued line's number.
+    unreported: AtomicU64,
+    metrics: GrpcMetrics,
+}
+
+impl LostLines {
+    /// `reported` is the number that the lost lines would have reported.
+    fn add(&self, lines: u64, reported: u64) {
+        self.unreported.fetch_add(lines + reported, Ordering::AcqRel);
+        self.metrics.audit_lines_lost.inc_by(lines);
+    }
+}
+
+impl AuditLog {
+    pub fn start(
+        settings: &AuditSettings,
+        member: String,
+        disk: &Arc<dyn Disk>,
+        halt: &Halt,
+        metrics: GrpcMetrics,
+    ) -> Self {
+        if *settings == AuditSettings::Off {
+            return Self::default();
+        }
+        let (lines, waiting) = mpsc::channel(QUEUED_RECORDS_MAX);
+        let lost = Arc::new(LostLines { unreported: AtomicU64::new(0), metrics });
+        // The task ends when all services are dropped.
+        halt.supervise_job("audit-log", run_writer(settings.clone(), Arc::clone(disk), waiting, Arc::clone(&lost)));
+        Self { queue: Some(Arc::new(AuditQueue { lines, member, lost })) }
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    pub fn record(&self, record: AuditRecord) {
+        let Some(queue) = &self.queue else { return };
+        let has_space = record.kind == AuditKind::AdminAction || queue.lines.capacity() > QUEUED_RECORDS_MAX / 2;
+        if !has_space {
+            return queue.lost.add(1, 0);
+        }
+        let lost_before = queue.lost.unreported.swap(0, Ordering::AcqRel);
+        let (kind, text) = (record.kind, format_record(record, &queue.member, lost_before));
+        if queue.lines.try_send(QueuedLine { kind, text, lost_before }).is_err() {
+            queue.lost.add(1, lost_before);
+        }
+    }
+}
+
+/// Shortens a name for a description, so that it cannot displace the rest.
+pub fn shorten(name: &str) -> Cow<'_, str> {
+    shorten_to(name, NAME_BYTES_MAX)
+}
+
+fn shorten_to(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
+        return text.into();
+    }
+    let start = (0..=bytes_max).rev().find_map(|end| text.get(..end)).unwrap_or_default();
+    format!("{start}... ({} bytes)", text.len()).into()
+}
+
+fn format_record(record: AuditRecord, member: &str, lost: u64) -> String {
+    let outcome = match record.code {
+        Code::Ok => "ok",
+        // A change may have been proposed before.
+        Code::Cancelled | Code::DeadlineExceeded | Code::Unavailable => "unknown",
+        _ => "rejected",
+    };
+    let mut line = Map::new();
+    let mut add = |name: &str, value: Value| line.insert(name.to_owned(), value);
+    add("ts", Rfc3339 { unix_ms: rt::wall_unix_ms() }.to_string().into());
+    add("member", member.into());
+    add("request_id", record.request.into());
+    add("remote", record.remote.map_or(Value::Null, |remote| remote.to_string().into()));
+    if let Some(via) = record.via {
+        add("via_member", via.to_string().into());
+    }
+    add("user", shorten(&record.user).into());
+    add("method", format!("{}/{}", record.service, record.method).into());
+    add("about", shorten_to(&record.resource, TEXT_BYTES_MAX).into());
+    add("outcome", outcome.into());
+    add("code", format!("{:?}", record.code).into());
+    add("reason", shorten_to(&record.reason, TEXT_BYTES_MAX).into());
+    add("revision", record.revision.into());
+    add("auth_revision", record.auth_revision.into());
+    if lost > 0 {
+        add("lines_lost_before", lost.into());
+    }
+    format!("{}\n", Value::Object(line))
+}
+
+enum AuditSink {
+    Stderr(Output),
+    Files { all: RotatingFile, admin: RotatingFile },
+}
+
+impl AuditSink {
+    fn new(settings: &AuditSettings, disk: &Arc<dyn Disk>) -> Self {
+        match settings {
+            AuditSettings::Off | AuditSettings::Stderr => AuditSink::Stderr(Output::stderr()),
+            AuditSettings::File { path, bytes_max } => {
+                let file = |path| RotatingFile { disk: Arc::clone(disk), path, bytes_max: *bytes_max, open: None };
+                AuditSink::Files { all: file(path.clone()), admin: file(with_suffix(path, ".admin")) }
+            }
+        }
+    }
+
+    fn append(&mut self, text: &str) -> std::io::Result<()> {
+        match self {
+            AuditSink::Stderr(output) => {
+                text.split_inclusive('\n').for_each(|line| output.push(line.as_bytes(), Priority::High));
+                Ok(())
+            }
+            AuditSink::Files { all, .. } => all.append(text.as_bytes()),
+        }
+    }
+
+    fn copy_admin_actions(&mut self, text: &str) -> std::io::Result<()> {
+        match self {
+            AuditSink::Files { admin, .. } if !text.is_empty() => admin.append(text.as_bytes()),
+            AuditSink::Files { .. } | AuditSink::Stderr(_) => Ok(()),
+        }
+    }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Writes until all senders are dropped.
+async fn run_writer(
+    settings: AuditSettings,
+    disk: Arc<dyn Disk>,
+    mut waiting: mpsc::Receiver<QueuedLine>,
+    lost: Arc<LostLines>,
+) {
+    let mut sink = AuditSink::new(&settings, &disk);
+    let mut lines = Vec::new();
+    let mut reported = None;
+    while waiting.recv_many(&mut lines, BATCH_LINES_MAX).await > 0 {
+        let count = lines.len() as u64;
+        let lost_before: u64 = lines.iter().map(|line| line.lost_before).sum();
+        let actions = lines.iter().filter(|line| line.kind == AuditKind::AdminAction);
+        let actions: String = actions.map(|line| line.text.as_str()).collect();
+        let text: String = lines.drain(..).map(|line| line.text).collect();
+        let result = rt::spawn_blocking(move || {
+            let (written, copied) = (sink.append(&text), sink.copy_admin_actions(&actions));
+            (sink, written, copied)
+        })
+        .await;
+        let (written, copied);
+        (sink, written, copied) =
+            result.unwrap_or_else(|panicked| (AuditSink::new(&settings, &disk), Err(panicked), Ok(())));
+        if written.is_err() {
+            lost.add(count, lost_before);
+        }
+        let Err(error) = written.and(copied) else {
+            reported = None;
+            continue;
+        };
+        // Log each error once: a full disk stays full for a while.
+        let reason = Some(error.to_string());
+        if reported != reason {
+            tracing::error!(%error, doc = "docs/operate/users.md", "audit log write failed");
+            reported = reason;
+        }
+    }
+}
+
+struct RotatingFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    bytes_max: u64,
+    open: Option<(Arc<dyn DiskFile>, u64)>,
+}
+
+impl RotatingFile {
+    fn append(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        let (mut file, mut length) = match self.open.take() {
+            Some(open) => open,
+            None => open(self.disk.as_ref(), &self.path)?,
+        };
+        if length > 0 && length + bytes.len() as u64 > self.bytes_max {
+            drop(file);
+            self.disk.rename(&self.path, &with_suffix(&self.path, ".1"))?;
+            (file, length) = open(self.disk.as_ref(), &self.path)?;
+        }
+        if let Err(error) = file.write_all_at(bytes, length) {
+            // Remove a partial line. If that fails too, it stays torn.
+            let _still_torn = file.set_len(length);
+            return Err(error);
+        }
+        file.sync()?;
+        self.open = Some((file, length + bytes.len() as u64));
+        Ok(())
+    }
+}
+
+fn open(disk: &dyn Disk, path: &Path) -> std::io::Result<(Arc<dyn DiskFile>, u64)> {
+    let mode = if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+    let file = disk.open(path, mode)?;
+    let length = file.len()?;
+    // Also for an empty file that exists, because an earlier run may have been killed before this sync.
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // The member may have no permission to read the directory. Its lines must be written even then.
+    if length == 0
+        && let Err(error) = disk.sync_dir(dir)
+    {
+        tracing::warn!(%error, doc = "docs/operate/users.md", "audit log directory sync failed");
+    }
+    Ok((file, length))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_base::env::{FaultyDisk, RealDisk, read_file_if_exists};
+    use holdfast_base::metrics::{Metrics, NodeLabels};
+
+    use super::*;
+
+    fn record(kind: AuditKind) -> AuditRecord {
+        AuditRecord {
+            kind,
+            request: 7,
+            remote: None,
+            via: None,
+            user: "ann\"\n".to_owned(),
+            service: "etcdserverpb.Auth",
+            method: "UserAdd",
+            resource: "user bob".to_owned(),
+            code: Code::PermissionDenied,
+            reason: "etcdserver: permission denied".to_owned(),
+            revision: 3,
+            auth_revision: 4,
+        }
+    }
+
+    #[test]
+    fn record_is_one_json_line() {
+        let line = format_record(record(AuditKind::AdminAction), "n1", 0);
+        assert_eq!(line.matches('\n').count(), 1, "a name cannot forge a line");
+        let read: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!((&read["user"], &read["outcome"]), (&"ann\"\n".into(), &"rejected".into()));
+        assert_eq!((&read["method"], &read["request_id"]), (&"etcdserverpb.Auth/UserAdd".into(), &7.into()));
+        assert!(read.get("lines_lost_before").is_none());
+    }
+
+    fn lost_lines() -> Arc<LostLines> {
+        let metrics = Metrics::new(&NodeLabels::default()).grpc;
+        Arc::new(LostLines { unreported: AtomicU64::new(0), metrics })
+    }
+
+    #[tokio::test]
+    async fn all_lines_lost_on_a_full_disk_are_reported() {
+        let (lines, waiting) = mpsc::channel(QUEUED_RECORDS_MAX);
+        let (disk, lost) = (Arc::new(FaultyDisk::new(1)), lost_lines());
+        let path = PathBuf::from("/audit");
+        disk.set_capacity_bytes(0);
+        let settings = AuditSettings::File { path: path.clone(), bytes_max: 1 << 20 };
+        rt::spawn(run_writer(settings, Arc::clone(&disk) as Arc<dyn Disk>, waiting, Arc::clone(&lost)));
+        let queue = AuditQueue { lines, member: "n1".to_owned(), lost: Arc::clone(&lost) };
+        let audit = AuditLog { queue: Some(Arc::new(queue)) };
+        for count in 1..=20 {
+            audit.record(record(AuditKind::AdminAction));
+            while lost.metrics.audit_lines_lost.get() < count {
+                rt::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+        disk.clear_faults();
+        audit.record(record(AuditKind::AdminAction));
+        let read = || read_file_if_exists(&*disk, &path, 1 << 20).unwrap().filter(|bytes| !bytes.is_empty());
+        let written = loop {
+            match read() {
+                Some(written) => break written,
+                None => rt::sleep(std::time::Duration::from_millis(1)).await,
+            }
+        };
+        let line: Value = serde_json::from_slice(&written).unwrap();
+        assert_eq!(line["lines_lost_before"], 20);
+    }
+
+    #[test]
+    fn denials_leave_queue_space_for_admin_actions() {
+        let (lines, mut waiting) = mpsc::channel(QUEUED_RECORDS_MAX);
+        let queue = AuditQueue { lines, member: "n1".to_owned(), lost: lost_lines() };
+        let audit = AuditLog { queue: Some(Arc::new(queue)) };
+        for _ in 0..QUEUED_RECORDS_MAX {
+            audit.record(record(AuditKind::Access));
+        }
+        audit.record(record(AuditKind::AdminAction));
+        let mut last = String::new();
+        let mut count = 0;
+        while let Ok(line) = waiting.try_recv() {
+            (last, count) = (line.text, count + 1);
+        }
+        assert_eq!(count, QUEUED_RECORDS_MAX / 2 + 1);
+        let read: Value = serde_json::from_str(&last).unwrap();
+        assert_eq!(read["lines_lost_before"], QUEUED_RECORDS_MAX / 2);
+    }
+
+    #[test]
+    fn full_audit_file_is_rotated_keeping_one_old_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("audit.log");
+        let mut file = RotatingFile { disk: Arc::new(RealDisk), path: path.clone(), bytes_max: 10, open: None };
+        for line in ["one\n", "two\n", "three\n", "four\n"] {
+            file.append(line.as_bytes()).unwrap();
+        }
+        let length = |path: &Path| RealDisk.open(path, OpenMode::Read).unwrap().len().unwrap();
+        assert_eq!(length(&folder.path().join("audit.log.1")), "three\n".len() as u64);
+        assert_eq!(length(&path), "four\n".len() as u64);
+        assert_eq!(RealDisk.list(folder.path()).unwrap(), ["audit.log", "audit.log.1"]);
+    }
+
+    #[test]
+    fn new_and_rotated_files_survive_a_power_cut() {
+        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
+        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
+        for line in ["first\n", "second\n"] {
+            AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append(line).unwrap();
+            disk.crash_keeping(0);
+            assert_eq!(disk.contents(&path).as_deref(), Some(line.as_bytes()));
+        }
+        assert_eq!(disk.contents(Path::new("/audit.1")).unwrap(), b"first\n");
+    }
+
+    #[test]
+    fn file_of_a_killed_run_survives_a_power_cut() {
+        let (disk, path) = (Arc::new(FaultyDisk::new(1)), PathBuf::from("/audit"));
+        disk.open(&path, OpenMode::CreateNew).unwrap();
+        let settings = AuditSettings::File { path: path.clone(), bytes_max: 8 };
+        AuditSink::new(&settings, &(Arc::clone(&disk) as Arc<dyn Disk>)).append("line\n").unwrap();
+        disk.crash_keeping(0);
+        assert_eq!(disk.contents(&path).unwrap(), b"line\n");
+    }
+}

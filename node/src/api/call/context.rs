@@ -1,0 +1,96 @@
+//! What a handler knows about its call: the caller, the deadlines and the options.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_base::types::{RequestClass, Revision};
+use holdfast_store::auth::Caller;
+
+use super::RequiredRole;
+use super::idempotency::KeyedCall;
+use crate::api::ClientKind;
+use crate::ops::{Deadline, Requester};
+
+/// Maximum deadline of a request.
+const DEADLINE_MAX: Duration = Duration::from_secs(60);
+/// Maximum duration of slow operations: hashing, compaction, defragmentation.
+const LONG_DEADLINE_MAX: Duration = Duration::from_secs(3600);
+
+/// Context of an admitted request.
+#[derive(Clone, Debug)]
+pub struct CallContext {
+    pub caller: Caller,
+    pub client_kind: ClientKind,
+    /// Checked again after a read barrier.
+    pub required_role: RequiredRole,
+    pub deadline: Deadline,
+    /// False if the deadline is the default.
+    pub has_client_deadline: bool,
+    /// Deadline of slow operations.
+    pub long_deadline: Deadline,
+    /// Set if the member needs the outcome of a write also after the deadline.
+    pub outcome_by: Option<Deadline>,
+    /// Set if another member has passed the call on: the newest revision that its client may have seen.
+    pub served_revision: Option<Revision>,
+    pub request_bytes: usize,
+    pub class: RequestClass,
+    pub idempotency: Option<Arc<KeyedCall>>,
+    /// Set if the call is sampled.
+    pub trace: Option<rt::Trace>,
+}
+
+impl CallContext {
+    /// The client's timeout counts from `received_at`, the default from now: a slow upload must not use it up.
+    pub(super) fn new(
+        client_timeout: Option<Duration>,
+        default: Duration,
+        received_at: rt::Instant,
+        request_bytes: usize,
+    ) -> Self {
+        let start = if client_timeout.is_some() { received_at } else { rt::now() };
+        Self {
+            caller: Caller::Anonymous,
+            client_kind: ClientKind::Other,
+            required_role: RequiredRole::Nothing,
+            deadline: Deadline::at(start + client_timeout.unwrap_or(default).min(DEADLINE_MAX)),
+            has_client_deadline: client_timeout.is_some(),
+            long_deadline: Deadline::at(start + client_timeout.unwrap_or(LONG_DEADLINE_MAX).min(LONG_DEADLINE_MAX)),
+            request_bytes,
+            class: RequestClass::Essential,
+            outcome_by: None,
+            served_revision: None,
+            idempotency: None,
+            trace: None,
+        }
+    }
+
+    pub fn requester(&self) -> Requester<'_> {
+        Requester { caller: &self.caller, class: self.class, request_bytes: self.request_bytes }
+    }
+
+    /// The last tenth of the client's timeout. Its timer started earlier, so it often cancels before the deadline here.
+    pub(super) fn timed_out_from(&self, received_at: rt::Instant) -> Option<rt::Instant> {
+        let end = self.long_deadline.instant().max(received_at);
+        self.has_client_deadline.then(|| end - (end - received_at) / 10)
+    }
+
+    /// The deadline, if the client set one.
+    pub(super) fn client_deadline(&self) -> Option<Deadline> {
+        self.has_client_deadline.then_some(self.deadline)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn upload_uses_up_the_clients_timeout_but_not_the_default() {
+        let (received_at, timeout) = (rt::now(), Duration::from_millis(5));
+        rt::sleep(timeout).await;
+        let uploaded_at = rt::now();
+        assert!(CallContext::new(Some(timeout), timeout, received_at, 0).deadline.is_expired());
+        assert!(CallContext::new(None, timeout, received_at, 0).deadline.instant() >= uploaded_at + timeout);
+    }
+}

@@ -1,0 +1,503 @@
+//! Entry point of every API call: deadline, learner and leader checks, authentication, metrics, request ID, audit log.
+//!
+//! Every API call goes through [`RpcMethod::serve`], [`RpcMethod::open_response_stream`] or [`RpcMethod::open_stream`].
+//! Checks for all requests belong here only.
+
+pub(super) mod audit_log;
+pub(super) mod authenticator;
+pub(super) mod client_kind;
+mod compressed;
+mod context;
+pub(super) mod guards;
+mod idempotency;
+pub(super) mod leader_monitor;
+mod login_queues;
+mod member_policy;
+mod options;
+mod overload_sample;
+mod record;
+mod request_head;
+pub(super) mod shutdown;
+mod stream_caller;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use audit_log::AuditLog;
+use authenticator::{Authenticator, Credentials};
+use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
+use holdfast_base::rt;
+use holdfast_base::types::RequestClass;
+use holdfast_proto::metadata::REQUIRE_LEADER;
+use holdfast_store::auth::{Caller, RequiredAccess};
+use leader_monitor::LeaderMonitor;
+use parking_lot::Mutex;
+use prost::Message;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Response, Status};
+use tracing::Instrument;
+
+use super::wire::large_response::Reply;
+use super::wire::response_memory::BudgetUsedUp;
+use super::write::deferred_ranges::LargeTxns;
+use super::{ApiOptions, ClientKind, grpc_status, proxy};
+use crate::net;
+use crate::ops::{Deadline, Ops};
+
+pub use context::CallContext;
+use idempotency::KeyedCall;
+pub use options::staleness_max;
+use overload_sample::OverloadSample;
+use record::CallSource;
+pub use record::{CallRecord, Subject};
+pub use request_head::RequestHead;
+pub use stream_caller::StreamCaller;
+
+/// Minimum interval between log lines about failed requests.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between events about overload, which would displace all others in the journal.
+const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Context shared by all services. Cheap to clone.
+#[derive(Clone)]
+pub struct ApiContext {
+    inner: rt::SyncArc<Inner>,
+}
+
+struct Inner {
+    ops: Ops,
+    leader_monitor: LeaderMonitor,
+    authenticator: Authenticator,
+    audit_log: AuditLog,
+    grpc_metrics: GrpcMetrics,
+    raft_metrics: ReplicationMetrics,
+    /// Request counter, for request IDs in the log.
+    request_count: AtomicU64,
+    failure_log_limit: rt::LogLimit,
+    overload_sample: Mutex<OverloadSample>,
+    overload_event_limit: rt::LogLimit,
+    tracer: Option<rt::Tracer>,
+    allows_gameday: bool,
+    large_txns: LargeTxns,
+}
+
+/// Whether learners, whose state may lag far behind, serve the method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LearnerPolicy {
+    Rejected,
+    Served,
+}
+
+/// Required role while authentication is enabled. Key permissions are checked in apply or in the view that is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequiredRole {
+    /// No authentication.
+    Nothing,
+    /// Any user.
+    User,
+    /// The role `root`.
+    Root,
+}
+
+/// Which of Holdfast's metadata a method reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MethodClass {
+    /// None: it always has P0.
+    Essential,
+    /// The priority.
+    Read,
+    /// The priority and the idempotency key.
+    Write,
+}
+
+#[derive(Clone)]
+pub struct RpcMethod {
+    context: ApiContext,
+    service: &'static str,
+    method: &'static str,
+    learner_policy: LearnerPolicy,
+    required_role: RequiredRole,
+    class: MethodClass,
+    /// Whether every call is written to the audit log.
+    is_audited: bool,
+    /// Shared, because each call has a copy of the method.
+    metrics: Arc<MethodMetrics>,
+}
+
+impl ApiContext {
+    pub fn new(
+        ops: Ops,
+        leader_monitor: LeaderMonitor,
+        options: &ApiOptions,
+        authenticator: Authenticator,
+        audit: AuditLog,
+    ) -> Self {
+        let (grpc, raft) = (options.metrics.grpc.clone(), options.metrics.raft.clone());
+        let (requests, failure_lines) = (AtomicU64::new(0), rt::LogLimit::new(FAILURE_LOG_INTERVAL));
+        let inner = Inner {
+            ops,
+            leader_monitor,
+            authenticator,
+            audit_log: audit,
+            grpc_metrics: grpc,
+            raft_metrics: raft,
+            request_count: requests,
+            failure_log_limit: failure_lines,
+            overload_sample: Mutex::default(),
+            overload_event_limit: rt::LogLimit::new(OVERLOAD_EVENT_INTERVAL),
+            tracer: options.tracer.clone(),
+            allows_gameday: options.allows_gameday,
+            large_txns: LargeTxns::new(),
+        };
+        Self { inner: rt::SyncArc::new(inner) }
+    }
+
+    pub fn ops(&self) -> &Ops {
+        &self.inner.ops
+    }
+
+    pub fn leader_monitor(&self) -> &LeaderMonitor {
+        &self.inner.leader_monitor
+    }
+
+    pub fn raft_metrics(&self) -> &ReplicationMetrics {
+        &self.inner.raft_metrics
+    }
+
+    pub(super) fn large_txns(&self) -> &LargeTxns {
+        &self.inner.large_txns
+    }
+
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.inner.authenticator
+    }
+
+    /// A method for `root`, on voters only. Change this with the builder methods of [`RpcMethod`].
+    pub fn rpc(&self, kind: RpcKind, service: &'static str, method: &'static str) -> RpcMethod {
+        let metrics = Arc::new(self.inner.grpc_metrics.method(kind, service, method));
+        RpcMethod {
+            context: self.clone(),
+            service,
+            method,
+            learner_policy: LearnerPolicy::Rejected,
+            required_role: RequiredRole::Root,
+            class: MethodClass::Essential,
+            is_audited: true,
+            metrics,
+        }
+    }
+}
+
+impl RpcMethod {
+    /// Also served by learners.
+    #[must_use]
+    pub fn served_by_learners(mut self) -> Self {
+        self.learner_policy = LearnerPolicy::Served;
+        self
+    }
+
+    /// Requires less than `root`.
+    #[must_use]
+    pub fn require_role(self, required_role: RequiredRole) -> Self {
+        Self { required_role, is_audited: false, ..self }
+    }
+
+    /// A read of data, for any user, which is rejected under overload.
+    #[must_use]
+    pub fn data_read(self) -> Self {
+        Self { class: MethodClass::Read, ..self.require_role(RequiredRole::User) }
+    }
+
+    /// The same for a write, which may have an idempotency key.
+    #[must_use]
+    pub fn data_write(self) -> Self {
+        Self { class: MethodClass::Write, ..self.data_read() }
+    }
+
+    /// Writes every call to the audit log.
+    #[must_use]
+    pub fn audited(self) -> Self {
+        Self { is_audited: true, ..self }
+    }
+
+    pub async fn unary<Q, R, A, F>(
+        &self,
+        request: Request<Q>,
+        work: impl FnOnce(Q, CallContext) -> F,
+    ) -> Result<Response<A>, Status>
+    where
+        Q: Message,
+        R: Into<Reply<A>>,
+        A: Message + Default,
+        F: Future<Output = Result<R, Status>>,
+    {
+        self.unary_for_resource(String::new(), request, work).await
+    }
+
+    /// Same, with a description for the audit log. No secrets.
+    pub async fn unary_for_resource<Q, R, A, F>(
+        &self,
+        about: String,
+        request: Request<Q>,
+        work: impl FnOnce(Q, CallContext) -> F,
+    ) -> Result<Response<A>, Status>
+    where
+        Q: Message,
+        R: Into<Reply<A>>,
+        A: Message + Default,
+        F: Future<Output = Result<R, Status>>,
+    {
+        let (head, request) = RequestHead::split(request);
+        self.serve(self.learner_policy, Subject::Resource(about), &head, request, work).await.map(Reply::into_response)
+    }
+
+    /// Admits a unary call, runs `work`, and records the result.
+    pub async fn serve<Q, R, A, F>(
+        &self,
+        learner_policy: LearnerPolicy,
+        subject: Subject,
+        head: &RequestHead,
+        request: Q,
+        work: impl FnOnce(Q, CallContext) -> F,
+    ) -> Result<Reply<A>, Status>
+    where
+        Q: Message,
+        R: Into<Reply<A>>,
+        A: Message + Default,
+        F: Future<Output = Result<R, Status>>,
+    {
+        let (call_record, call) = self.admit_request(learner_policy, subject, head, &request).await?;
+        let (callers_end, keyed, class) = (call.client_deadline(), call.idempotency.clone(), call.class);
+        let mut result = tokio::select! {
+            biased;
+            result = work(request, call).instrument(call_record.span.clone()) => result.map(R::into),
+            status = self.wait_until_cut_off() => Err(status),
+        };
+        if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
+            result = Err(self.context.ops().reject_by_overload(class.priority()).into());
+        }
+        if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
+            result = result.map_err(grpc_status::as_deadline_exceeded);
+        }
+        if let Ok(reply) = &mut result {
+            reply.replay = keyed.and_then(|keyed| keyed.replay.get().copied()).unwrap_or_default();
+            self.record_response_bytes(reply.message_bytes());
+        }
+        call_record.finish(result.as_ref().err());
+        result
+    }
+
+    /// Opens a response stream for one request. Finish the record when the stream ends.
+    pub async fn open_response_stream<Q: Message>(
+        &self,
+        learner_policy: LearnerPolicy,
+        request: Request<Q>,
+    ) -> Result<(CallRecord, Q, CallContext), Status> {
+        let (head, request) = RequestHead::split(request);
+        let (call_record, call) = self.admit_request(learner_policy, Subject::None, &head, &request).await?;
+        Ok((call_record, request, call))
+    }
+
+    /// Finishes the record of a request that is rejected.
+    async fn admit_request(
+        &self,
+        learner_policy: LearnerPolicy,
+        subject: Subject,
+        head: &RequestHead,
+        request: &impl Message,
+    ) -> Result<(CallRecord, CallContext), Status> {
+        let RequestHead { metadata, extensions, received_at } = head;
+        let mut call_record = self.start(subject, CallSource::of(extensions));
+        let mut call = self.call(metadata, *received_at, request.encoded_len());
+        call.required_role = self.required_role;
+        call_record.decompressed = compressed::count_memory(head, call.request_bytes);
+        let proxied = extensions.get::<proxy::Proxied>();
+        call.served_revision = proxied.map(|proxied| proxied.served_revision);
+        if let Some(deadline_ms) = proxied.and_then(|proxied| proxied.deadline_ms) {
+            call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
+            call.deadline = call.deadline.min(call.long_deadline);
+        }
+        call_record.timed_out_from = call.timed_out_from(*received_at);
+        if let Some(tracer) = &self.context.inner.tracer {
+            call.trace = tracer.begin(self.service, self.method, metadata.as_ref());
+            call_record.trace.clone_from(&call.trace);
+        }
+        self.record_request_bytes(call.request_bytes);
+        let credentials = Credentials::from_request(metadata, extensions);
+        let checked = self.check_member_policy(learner_policy, call.client_kind).await;
+        let checked = checked.and_then(|()| self.require_leader_now(metadata));
+        let checked = checked.and_then(|()| self.check_compressed(head, call.request_bytes));
+        let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
+            Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
+            // Boxed, because its future is larger than all the rest of a call.
+            Ok(call) => Box::pin(self.authenticate(credentials, call, &mut call_record)).await,
+            Err(status) => Err(status),
+        };
+        match admitted {
+            Ok(call) => {
+                call_record.is_admin_action = self.required_role == RequiredRole::Root;
+                Ok((call_record, call))
+            }
+            Err(status) => {
+                call_record.finish(Some(&status));
+                Err(status)
+            }
+        }
+    }
+
+    fn with_options(
+        &self,
+        mut call: CallContext,
+        metadata: &MetadataMap,
+        request: &impl Message,
+    ) -> Result<CallContext, Status> {
+        if self.class != MethodClass::Essential {
+            call.class = RequestClass::Data(options::priority(metadata)?);
+        }
+        if self.class == MethodClass::Write {
+            call.idempotency = KeyedCall::parse(metadata, self.method, request)?.map(Arc::new);
+        }
+        Ok(call)
+    }
+
+    /// Opens a stream. Finish the record when the stream ends. Use the [`StreamCaller`] to authorize the requests on
+    /// the stream.
+    pub async fn open_stream<Q>(&self, request: &Request<Q>) -> Result<(CallRecord, StreamCaller), Status> {
+        let (metadata, extensions): (&MetadataMap, &Extensions) = (request.metadata(), request.extensions());
+        let source = CallSource::of(extensions);
+        let mut call_record = self.start(Subject::None, source);
+        let credentials = Credentials::from_request(metadata, extensions);
+        let rotations = self.context.ops().auth_cache().rotations();
+        let admitted = self.check_stream_policy(metadata).await;
+        let identified = match admitted {
+            Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, rt::now(), 0), &mut call_record).await,
+            Err(status) => Err(status),
+        };
+        match identified {
+            Ok(_) => Ok((call_record, StreamCaller { rpc: self.clone(), credentials, source, rotations })),
+            Err(status) => {
+                call_record.finish(Some(&status));
+                Err(status)
+            }
+        }
+    }
+
+    /// Authenticates the caller and checks its role.
+    async fn authenticate(
+        &self,
+        credentials: Credentials,
+        call: CallContext,
+        call_record: &mut CallRecord,
+    ) -> Result<CallContext, Status> {
+        let authenticator = &self.context.inner.authenticator;
+        let caller = match self.required_role {
+            // An expired token must not fail a method that needs none.
+            RequiredRole::Nothing => {
+                // Nor must a new one wait for a state that does not catch up.
+                let deadline = if self.context.ops().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
+                authenticator.identify(&credentials, deadline).await.unwrap_or_default()
+            }
+            RequiredRole::User | RequiredRole::Root => {
+                // A token may be newer than the state.
+                let identified = authenticator.identify(&credentials, call.deadline);
+                self.context.unless_leaderless(call.client_kind, identified).await??
+            }
+        };
+        call_record.caller = caller.clone();
+        match self.required_role {
+            RequiredRole::Nothing => {}
+            RequiredRole::User if matches!(caller, Caller::User(_)) => {}
+            RequiredRole::User => authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?,
+            RequiredRole::Root => {
+                // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
+                let ops = self.context.ops();
+                if ops.auth_cache().is_enabled() && !Box::pin(ops.upstreams()).await.is_empty() {
+                    self.context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
+                }
+                authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?;
+            }
+        }
+        Ok(CallContext { caller, ..call })
+    }
+
+    /// Context of one request on a stream.
+    pub fn stream_call(&self, request_bytes: usize) -> CallContext {
+        self.record_request_bytes(request_bytes);
+        self.call(&MetadataMap::new(), rt::now(), request_bytes)
+    }
+
+    /// Counts a request.
+    pub fn record_request_bytes(&self, bytes: usize) {
+        self.metrics.messages_received.inc();
+        self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts a response.
+    pub fn record_response(&self, answer: &impl Message) {
+        self.record_response_bytes(answer.encoded_len());
+    }
+
+    fn record_response_bytes(&self, bytes: usize) {
+        self.metrics.messages_sent.inc();
+        self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
+    }
+
+    fn start(&self, subject: Subject, source: CallSource) -> CallRecord {
+        self.metrics.start();
+        let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
+        let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
+        let (rpc, caller) = (self.clone(), Caller::Anonymous);
+        CallRecord {
+            rpc,
+            id,
+            subject,
+            source,
+            caller,
+            is_admin_action: false,
+            decompressed: net::CallMemory::default(),
+            span,
+            trace: None,
+            started: rt::now(),
+            timed_out_from: None,
+            is_finished: false,
+        }
+    }
+
+    fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
+        let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
+        let call = CallContext::new(net::timeout_of(metadata.as_ref()), usual, received_at, request_bytes);
+        CallContext { client_kind: ClientKind::of(metadata.as_ref()), ..call }
+    }
+
+    fn require_leader_now(&self, metadata: &MetadataMap) -> Result<(), Status> {
+        if requires_leader(metadata) && self.context.inner.ops.replica().live_leader().is_none() {
+            return Err(grpc_status::no_leader());
+        }
+        Ok(())
+    }
+}
+
+/// Whether the client requires a leader.
+pub fn requires_leader(metadata: &MetadataMap) -> bool {
+    metadata.get(REQUIRE_LEADER).is_some_and(|value| value.as_encoded_bytes() == b"true")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_value_true_requires_a_leader() {
+        let with = |value: Option<&'static str>| {
+            let mut metadata = MetadataMap::new();
+            if let Some(value) = value {
+                metadata.insert(REQUIRE_LEADER, value.parse().unwrap());
+            }
+            requires_leader(&metadata)
+        };
+        assert!(with(Some("true")));
+        assert!(!with(Some("false")) && !with(Some("")) && !with(None));
+    }
+}

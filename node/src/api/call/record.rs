@@ -1,0 +1,151 @@
+//! What is recorded when a call ends: metrics, a log line for errors, and the audit log.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use holdfast_base::metrics::{SERVER_ERROR_CODES, status_name};
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
+use holdfast_store::auth::{AuthState, Caller};
+use tonic::{Code, Extensions, Status};
+
+use super::RpcMethod;
+use super::overload_sample::Rejected;
+use crate::api::call::audit_log::{AuditKind, AuditRecord};
+use crate::api::wire::transport;
+use crate::api::{grpc_status, proxy};
+use crate::net;
+
+/// What a call is about.
+pub enum Subject {
+    None,
+    /// A description for the audit log. No secrets.
+    Resource(String),
+    /// The first key of a read or a write.
+    Key(Bytes),
+}
+
+/// Where a call comes from.
+#[derive(Clone, Copy)]
+pub(super) struct CallSource {
+    client: Option<SocketAddr>,
+    /// The member that has passed the call on.
+    via: Option<MemberId>,
+}
+
+impl CallSource {
+    pub fn of(extensions: &Extensions) -> Self {
+        let via = extensions.get::<proxy::Proxied>().map(|proxied| proxied.sender);
+        Self { client: proxy::client_address(extensions), via }
+    }
+}
+
+/// Records metrics, log and audit lines when a call ends. A dropped record counts as canceled, or as timed out.
+pub struct CallRecord {
+    pub(super) rpc: RpcMethod,
+    /// Request ID for log lines.
+    pub(super) id: u64,
+    pub(super) subject: Subject,
+    pub(super) source: CallSource,
+    pub(super) caller: Caller,
+    /// The method needs the role root, and the caller has it.
+    pub(super) is_admin_action: bool,
+    /// What a compressed request takes beyond its size on the wire.
+    pub(super) decompressed: net::CallMemory,
+    pub(super) span: tracing::Span,
+    pub(super) trace: Option<rt::Trace>,
+    pub(super) started: rt::Instant,
+    /// A client that leaves from then on has timed out.
+    pub(super) timed_out_from: Option<rt::Instant>,
+    pub(super) is_finished: bool,
+}
+
+impl CallRecord {
+    pub fn finish(mut self, error: Option<&Status>) {
+        let code = error.map_or(Code::Ok, Status::code);
+        self.is_finished = true;
+        self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+        if let Some(trace) = &self.trace {
+            trace.end(status_name(code as i32), SERVER_ERROR_CODES.contains(&(code as usize)));
+        }
+        if let Some(status) = error {
+            self.rpc.context.record_damage(status);
+            self.span.in_scope(|| self.log(status));
+            if grpc_status::is_overloaded(status) {
+                self.sample_overload();
+            } else if grpc_status::is_switched_off(status) {
+                self.rpc.context.inner.grpc_metrics.switched_off.inc();
+            }
+        }
+        self.audit(code, error);
+    }
+
+    /// Logs client errors at debug level, errors of this member at error level. Rate-limited, as clients retry.
+    fn log(&self, status: &Status) {
+        let (context, request_id) = (&self.rpc.context.inner, self.id);
+        let code = status.code();
+        let is_unreadable = transport::is_unreadable(status);
+        if is_unreadable {
+            context.grpc_metrics.unreadable.inc();
+        }
+        // etcd's lock and election recipes reject requests with `Unknown`, so it is no error of this member.
+        if is_unreadable || !matches!(code, Code::Internal | Code::DataLoss) {
+            tracing::debug!(request_id, ?code, reason = grpc_status::full_text(status), "request rejected");
+        } else if let Some(suppressed) = context.failure_log_limit.admit(rt::now()) {
+            tracing::error!(request_id, ?code, reason = grpc_status::full_text(status), suppressed, "request failed");
+        }
+    }
+
+    fn sample_overload(&self) {
+        self.rpc.context.ops().record_overload();
+        let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
+        let client = self.source.client.map(|client| client.ip());
+        let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
+        let sources = self.rpc.context.inner.overload_sample.lock().add(&rejected, rt::now());
+        if let Some([method, user, client, prefix]) = sources {
+            let doc = "docs/operate/overload.md#requests-are-rejected";
+            if self.rpc.context.inner.overload_event_limit.admit(rt::now()).is_some() {
+                return tracing::warn!(event = "overload", method, user, client, prefix, doc, "member overloaded");
+            }
+            tracing::warn!(method, user, client, prefix, doc, "member overloaded");
+        }
+    }
+
+    fn audit(&self, code: Code, error: Option<&Status>) {
+        let context = &self.rpc.context.inner;
+        let is_turned_away = error.is_some_and(grpc_status::is_auth_failure);
+        if !context.audit_log.is_enabled() || !(self.rpc.is_audited || is_turned_away) {
+            return;
+        }
+        let engine = context.ops.store().engine();
+        let auth = AuthState::load(engine.view().as_ref()).unwrap_or_default();
+        let is_admin_action = self.is_admin_action && !is_turned_away;
+        context.audit_log.record(AuditRecord {
+            kind: if is_admin_action { AuditKind::AdminAction } else { AuditKind::Access },
+            request: self.id,
+            remote: self.source.client,
+            via: self.source.via,
+            user: self.caller.name().to_owned(),
+            service: self.rpc.service,
+            method: self.rpc.method,
+            resource: if let Subject::Resource(resource) = &self.subject { resource.clone() } else { String::new() },
+            code,
+            reason: error.map_or(String::new(), |status| status.message().to_owned()),
+            revision: context.ops.revision().map_or(0, |revision| revision.0),
+            auth_revision: auth.revision,
+        });
+    }
+}
+
+impl Drop for CallRecord {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            let has_timed_out = self.timed_out_from.is_some_and(|from| from <= rt::now());
+            let code = if has_timed_out { Code::DeadlineExceeded } else { Code::Cancelled };
+            self.rpc.metrics.finish(code as i32, rt::elapsed_since(self.started).as_secs_f64());
+            if self.rpc.is_audited {
+                self.audit(code, Some(&Status::new(code, "caller left before the answer")));
+            }
+        }
+    }
+}

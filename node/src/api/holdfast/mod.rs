@@ -1,0 +1,10 @@
+//! The services of `holdfast.v1`, with one module for each. `holdfastctl` and the Rust client use them.
+
+pub(super) mod backup;
+pub(super) mod guarded_kv;
+pub(super) mod operations;
+pub(super) mod policy;
+pub(super) mod scrub;
+pub(super) mod tokens;
+pub(super) mod topology;
+pub(super) mod upgrade;

@@ -1,0 +1,134 @@
+//! Audit: compares the data of all members, for `holdfastctl audit`. (`audit.rs` is the log of administrative actions.)
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures::Stream;
+use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
+use holdfast_base::types::{KeyRange, RangeEnd};
+use holdfast_proto::v1::audit_server::Audit;
+use holdfast_proto::v1::audit_update::Update;
+use holdfast_proto::v1::{AuditUpdate, LastAuditRequest, LastAuditResponse, RunAuditRequest};
+use tonic::{Request, Response, Status};
+
+use crate::api::ApiOptions;
+use crate::api::call::shutdown::TerminationSignal;
+use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod};
+use crate::api::wire::response_stream::streamed;
+use crate::ops::{AuditPass, Pace};
+
+const SERVICE: &str = "holdfast.v1.Audit";
+
+pub struct StateAuditService {
+    context: ApiContext,
+    stopping: TerminationSignal,
+    run: RpcMethod,
+    last: RpcMethod,
+}
+
+impl StateAuditService {
+    pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
+        Self {
+            context: context.clone(),
+            stopping: TerminationSignal::new(context, options),
+            run: context.rpc(ServerStream, SERVICE, "Run"),
+            last: context.rpc(Unary, SERVICE, "Last"),
+        }
+    }
+
+    async fn answer_last(&self) -> Result<LastAuditResponse, Status> {
+        let ops = self.context.ops();
+        Ok(LastAuditResponse { header: Some(ops.header()?), ..ops.newest_audit().await })
+    }
+}
+
+/// All keys with this prefix.
+fn keys_with_prefix(prefix: &Bytes) -> KeyRange {
+    let last = prefix.iter().rposition(|byte| *byte != 0xFF);
+    let end = last.map_or(RangeEnd::Unbounded, |last| {
+        let mut end = prefix[..=last].to_vec();
+        end[last] += 1;
+        RangeEnd::Before(end.into())
+    });
+    KeyRange { start: prefix.clone(), end }
+}
+
+/// One message for each range, then the result. Ends when the client is gone.
+fn updates(
+    context: ApiContext,
+    call: CallContext,
+    request: RunAuditRequest,
+) -> impl Stream<Item = Result<AuditUpdate, Status>> + Send {
+    async_stream::try_stream! {
+        let ops = context.ops();
+        let _permit = ops.audit_permit()?;
+        // The audit covers all writes acknowledged before it. A damaged member may not apply them, and audits its own.
+        if ops.damage().is_none() {
+            context.read_barrier(&call).await?;
+        }
+        let pace = if request.paced { Pace::Background } else { Pace::Full };
+        let mut pass = AuditPass::new(ops.clone(), &keys_with_prefix(&request.prefix), pace);
+        while let Some(range) = pass.next().await? {
+            yield AuditUpdate { update: Some(Update::Range(range)) };
+        }
+        let result = pass.finish();
+        // Only a pass at full speed decides about repairs, because the ranges of a paced one may be hours old.
+        if request.prefix.is_empty() && (!request.paced || result.differences.is_empty()) {
+            ops.conclude_audit(result.clone()).await;
+        } else if !result.differences.is_empty() {
+            ops.request_full_audit();
+        }
+        yield AuditUpdate { update: Some(Update::Result(result)) };
+    }
+}
+
+#[tonic::async_trait]
+impl Audit for StateAuditService {
+    type RunStream = Pin<Box<dyn Stream<Item = Result<AuditUpdate, Status>> + Send>>;
+
+    async fn run(&self, request: Request<RunAuditRequest>) -> Result<Response<Self::RunStream>, Status> {
+        let (call_record, request, call) = self.run.open_response_stream(LearnerPolicy::Rejected, request).await?;
+        let (context, rpc, mut stopping) = (self.context.clone(), self.run.clone(), self.stopping.clone());
+        let stream = async_stream::stream! {
+            let mut updates = std::pin::pin!(updates(context, call, request));
+            loop {
+                let next = tokio::select! {
+                    biased;
+                    stopped = stopping.shutdown_requested() => Some(Err(stopped)),
+                    next = futures::StreamExt::next(&mut updates) => next,
+                };
+                let Some(next) = next else { break };
+                match next {
+                    Ok(update) => {
+                        rpc.record_response(&update);
+                        yield Ok(update);
+                    }
+                    Err(status) => {
+                        call_record.finish(Some(&status));
+                        yield Err(status);
+                        return;
+                    }
+                }
+            }
+            call_record.finish(None);
+        };
+        Ok(streamed(stream))
+    }
+
+    async fn last(&self, request: Request<LastAuditRequest>) -> Result<Response<LastAuditResponse>, Status> {
+        self.last.unary(request, |LastAuditRequest {}, _call| self.answer_last()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_is_a_range_of_keys() {
+        let end = |prefix: &'static [u8]| keys_with_prefix(&Bytes::from_static(prefix)).end;
+        assert_eq!(end(b"ab"), RangeEnd::Before(Bytes::from_static(b"ac")));
+        assert_eq!(end(b"a\xFF"), RangeEnd::Before(Bytes::from_static(b"b")));
+        assert_eq!((end(b""), end(b"\xFF\xFF")), (RangeEnd::Unbounded, RangeEnd::Unbounded));
+    }
+}

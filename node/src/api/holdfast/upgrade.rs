@@ -1,0 +1,51 @@
+//! Upgrade: ends a rolling upgrade, for `holdfastctl upgrade finish`.
+
+use holdfast_base::metrics::RpcKind::Unary;
+use holdfast_proto::log::outcome::Result as Outcome;
+use holdfast_proto::v1::upgrade_server::Upgrade as UpgradeApi;
+use holdfast_proto::v1::{FinishUpgradeRequest, FinishUpgradeResponse};
+use tonic::{Request, Response, Status};
+
+use crate::api::call::{ApiContext, CallContext, RpcMethod};
+
+pub struct UpgradeService {
+    context: ApiContext,
+    finish: RpcMethod,
+}
+
+impl UpgradeService {
+    pub fn new(context: &ApiContext) -> Self {
+        Self { context: context.clone(), finish: context.rpc(Unary, "holdfast.v1.Upgrade", "Finish") }
+    }
+
+    async fn answer_finish(&self, call: CallContext) -> Result<FinishUpgradeResponse, Status> {
+        // A member that started a moment ago counts with its new version.
+        self.context.read_barrier(&call).await?;
+        let command = self.context.ops().finish_upgrade()?;
+        let raised = self.context.propose(command, &call, |outcome| match outcome {
+            Outcome::RaiseFeatureLevel(raised) => Some(raised),
+            _ => None,
+        });
+        let raised = raised.await?;
+        if raised.level > raised.level_before {
+            tracing::info!(
+                event = "upgrade",
+                before = raised.level_before,
+                after = raised.level,
+                "feature level raised"
+            );
+        }
+        Ok(FinishUpgradeResponse {
+            header: Some(self.context.ops().header()?),
+            feature_level_before: raised.level_before,
+            feature_level: raised.level,
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl UpgradeApi for UpgradeService {
+    async fn finish(&self, request: Request<FinishUpgradeRequest>) -> Result<Response<FinishUpgradeResponse>, Status> {
+        self.finish.unary(request, |FinishUpgradeRequest {}, call| self.answer_finish(call)).await
+    }
+}

@@ -1,0 +1,233 @@
+//! Proposes commands and converts their results to responses.
+
+pub(super) mod deferred_ranges;
+mod hidden_rows;
+mod kept_values;
+mod large_ranges;
+mod release;
+
+use deferred_ranges::complete_txn;
+use holdfast_base::metrics::RejectionReason;
+use holdfast_base::rt;
+use holdfast_base::types::{FeatureLevel, RequestClass, Revision};
+use holdfast_proto::etcdserverpb::ResponseHeader;
+use holdfast_proto::log::command::Request;
+use holdfast_proto::log::outcome::Result as Outcome;
+use holdfast_proto::log::rejection::Reason;
+use holdfast_proto::log::{Command, Guard, Replay};
+use holdfast_proto::v1::switch::Feature;
+use holdfast_store::auth::{self, Caller, RequiredAccess};
+use kept_values::count_kept_values;
+use large_ranges::require_small_reads;
+use prost::Message as _;
+use release::is_exempt_release;
+use tonic::Status;
+
+use super::call::{ApiContext, CallContext, RequiredRole};
+use super::grpc_status;
+use crate::admission::Tenants;
+use crate::ops::{OpsError, WriteDeadlines};
+
+impl ApiContext {
+    /// Proposes a command and extracts the matching response.
+    pub fn propose<A>(
+        &self,
+        command: Command,
+        call: &CallContext,
+        answer_of: fn(Outcome) -> Option<A>,
+    ) -> impl Future<Output = Result<A, Status>> {
+        // Boxed, because each future on the way to the queue would have two copies of it.
+        self.propose_boxed(Box::new(command), call, answer_of)
+    }
+
+    async fn propose_boxed<A>(
+        &self,
+        mut command: Box<Command>,
+        call: &CallContext,
+        answer_of: fn(Outcome) -> Option<A>,
+    ) -> Result<A, Status> {
+        if call.request_bytes > self.ops().limits().request_bytes_max {
+            return Err(grpc_status::request_too_large());
+        }
+        self.reject_if_leaderless(call.client_kind).await?;
+        command.caller = call.caller.to_wire();
+        let tenants = match &command.request {
+            Some(
+                request @ (Request::Put(_)
+                | Request::DeleteRange(_)
+                | Request::Txn(_)
+                | Request::LeaseGrant(_)
+                | Request::LeaseRevoke(_)),
+            ) => Some(self.admit_write(request, command.guard.as_ref(), call).await?),
+            // Administration waits behind no client, because it is how an overload ends.
+            _ => None,
+        };
+        if let Some((tenants, request)) = tenants.as_ref().filter(|it| it.has_byte_rate()).zip(command.request.as_ref())
+        {
+            Box::pin(count_kept_values(self, request, tenants, call)).await?;
+        }
+        if call.class != RequestClass::Essential && self.ops().switched_off(Feature::LargeRanges).is_some() {
+            Box::pin(require_small_reads(self.ops(), &command, call)).await?;
+        }
+        if let Some(keyed) = &call.idempotency {
+            self.require_level(call, grpc_status::keys_need_upgrade).await?;
+            command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
+        }
+        let hidden_bytes = hidden_rows::check(self, &command, call).await?;
+        match self.execute(command, hidden_bytes, tenants, call).await? {
+            Some(Outcome::Rejection(rejection)) => {
+                if rejection.reason() == Reason::StorageLimit {
+                    let metrics = &self.ops().state_metrics().admission;
+                    metrics.count_rejection(call.class.priority(), RejectionReason::StorageLimit);
+                }
+                Err(grpc_status::from_rejection(&rejection))
+            }
+            Some(result) => answer_of(result).ok_or_else(grpc_status::unexpected_outcome),
+            // Executed, but the response is too large. Clients would repeat a write that was rejected.
+            None => Err(grpc_status::outcome_unknown()),
+        }
+    }
+
+    /// Replicates an admitted command, and reads the ranges that apply has deferred.
+    async fn execute(
+        &self,
+        command: Box<Command>,
+        hidden_bytes: u64,
+        tenants: Option<Tenants>,
+        call: &CallContext,
+    ) -> Result<Option<Outcome>, Status> {
+        let _turn = match &command.request {
+            Some(Request::Txn(_)) if call.class != RequestClass::Essential && self.large_txns().is_busy() => {
+                Box::pin(self.large_txns().wait_for_turn(self.ops(), &command, call)).await?
+            }
+            _ => None,
+        };
+        let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.ops().hold_gc());
+        let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
+        let deadlines =
+            WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
+        let outcome =
+            self.ops().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
+                |error| {
+                    self.raft_metrics().proposals_failed.inc();
+                    match error {
+                        // A lock takes several writes, and an earlier one may have been executed.
+                        _ if call.class == RequestClass::Essential => Status::from(error),
+                        OpsError::NoLeader | OpsError::Removed => grpc_status::as_not_proposed(error.into()),
+                        _ => Status::from(error),
+                    }
+                },
+            )?;
+        if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
+            return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, tenants, call)).await?)));
+        }
+        tenants.count_response(|| outcome.encoded_len());
+        if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
+            self.ops().state_metrics().admission.replays.inc();
+            keyed.replay.get_or_init(|| outcome.replay());
+        }
+        Ok(outcome.result)
+    }
+
+    /// Checks the permissions of a write, and applies the limits and switches of its tenants.
+    async fn admit_write(
+        &self,
+        request: &Request,
+        guard: Option<&Guard>,
+        call: &CallContext,
+    ) -> Result<Tenants, Status> {
+        // Only apply checks the keys of leases, because this thread must not wait for the disk.
+        let needs = |guard| -> Vec<_> {
+            auth::required_access_of_command(request, guard).into_iter().filter(|need| !need.needs_disk()).collect()
+        };
+        if self.ops().auth_cache().is_enabled() {
+            Box::pin(self.authorize_write(&needs(guard), call)).await?;
+        }
+        let admit = || {
+            // Only for switches: the bytes of a write do not count for the prefix of its lock.
+            if let Some(queue) = guard.and_then(auth::keys_of_guard) {
+                self.ops().find_tenants(&call.caller, || vec![RequiredAccess::Read(queue)])?;
+            }
+            Ok::<_, OpsError>(self.ops().find_tenants(&call.caller, || needs(None))?.admit(call.request_bytes)?)
+        };
+        match admit() {
+            Ok(tenants) => Ok(tenants),
+            Err(_) if Box::pin(is_exempt_release(self, request, call)).await? => Ok(Tenants::default()),
+            Err(error) => Err(self.ops().count_rejection(error, call.class.priority()).into()),
+        }
+    }
+
+    /// Keeps a write without permission out of the log, which every member must store and decode. Apply checks again,
+    /// because a permission may be revoked meanwhile.
+    pub async fn authorize_write(&self, needs: &[RequiredAccess], call: &CallContext) -> Result<(), Status> {
+        let authorize = || self.authenticator().authorize_locally(&call.caller, needs);
+        if authorize().is_ok() {
+            return Ok(());
+        }
+        // The permission may be in an entry that this member has not applied yet.
+        self.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
+        authorize()
+    }
+
+    /// See [`Tenants::check_debt`].
+    pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
+        let checked = tenants.check_debt(call.request_bytes);
+        checked.map_err(|over| self.ops().count_rejection(over, call.class.priority()).into())
+    }
+
+    /// Fails unless the cluster has limits and switches.
+    pub async fn require_overload_control(&self, call: &CallContext) -> Result<(), Status> {
+        self.require_level(call, grpc_status::policy_needs_upgrade).await
+    }
+
+    async fn require_level(&self, call: &CallContext, error: fn() -> Status) -> Result<(), Status> {
+        let has_level = || self.ops().feature_level().map(|level| level >= FeatureLevel::OVERLOAD_CONTROL);
+        if has_level()? {
+            return Ok(());
+        }
+        // Another member may have reported the level already.
+        Box::pin(self.read_barrier(call)).await.map_err(grpc_status::as_not_proposed)?;
+        if has_level()? { Ok(()) } else { Err(error()) }
+    }
+
+    /// Fills in the header of a response, keeping its revision.
+    pub fn complete_header(&self, header: &mut Option<ResponseHeader>) {
+        let revision = header.as_ref().map_or(0, |header| header.revision);
+        *header = Some(self.ops().header_at(Revision(revision)));
+    }
+
+    /// Records the damage of the state that an error shows. Returns whether there is some.
+    pub fn record_damage(&self, status: &Status) -> bool {
+        grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage_without_waiting(detail)).is_some()
+    }
+
+    /// Waits briefly until a local read is not older than earlier responses through the client's member.
+    pub async fn serializable_barrier(&self, call: &CallContext) {
+        self.ops().wait_for_served_revision(call.served_revision, call.deadline).await;
+    }
+
+    /// Waits until a local read is linearizable.
+    pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
+        let barrier = self.unless_leaderless(call.client_kind, self.ops().read_barrier(call.deadline));
+        rt::Trace::in_span(call.trace.as_ref(), "read index", barrier).await?.map_err(|error| {
+            self.raft_metrics().read_indexes_failed.inc();
+            Status::from(self.ops().count_rejection(error, call.class.priority()))
+        })?;
+        if !self.ops().auth_cache().is_enabled() {
+            return Ok(());
+        }
+        // The entries that were missing may have enabled authentication, or revoked the role.
+        let need = match (call.required_role, &call.caller) {
+            (RequiredRole::Root, _) => RequiredAccess::Root,
+            (RequiredRole::User, Caller::Anonymous) => RequiredAccess::User,
+            (RequiredRole::User | RequiredRole::Nothing, _) => return Ok(()),
+        };
+        self.authenticator().authorize_locally(&call.caller, &[need])
+    }
+
+    /// The same before [`crate::ops::Ops::read`]. Rejects the read at once if that would.
+    pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
+        let _place = self.ops().admit_read(kind, call.class, call.deadline).await?;
+        self.read_barrier(call).await
+    }
+}

@@ -1,0 +1,251 @@
+//! Drops a corrupt log entry that was certainly never committed, if there is no leader.
+//!
+//! With a leader, its log decides: it has the entry, or replaces it. Without one, the member queries all voters, by the
+//! rule in `entry_copies.rs`. Its first round saves no votes, so that a cluster that has to wait for a member keeps its
+//! term.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::WatchReceiver as _;
+use holdfast_base::types::{LogId, MemberId, Vote};
+use holdfast_proto::peer;
+use holdfast_store::wal::Wal;
+use openraft::ServerState;
+use openraft::raft::VoteRequest;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::entry_copies::{EntryCopy, is_uncommitted};
+use crate::apply::Applier;
+use crate::raft::log::flusher::WalTask;
+use crate::raft::snapshot::checkpoints;
+use crate::raft::transport::peers::{PeerPool, Purpose};
+use crate::raft::{Raft, convert};
+
+/// A leader that was heard more recently may still be there.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest random delay between the rounds, so that members with different corrupt entries take turns.
+const DELAY_MS_MAX: u64 = 300;
+/// Higher than all others: the vote elects no leader, so the logs do not matter.
+const ANY_LOG: LogId = LogId { term: u64::MAX, index: u64::MAX };
+
+pub struct EntryInquiry<'a> {
+    pub raft: &'a Raft,
+    pub peers: &'a PeerPool,
+    pub applier: &'a Arc<Applier>,
+    pub log: &'a Arc<Wal>,
+    pub(crate) flusher: &'a mpsc::WeakSender<WalTask>,
+}
+
+/// The voters' answers.
+#[derive(Default)]
+struct Answers {
+    copies: BTreeMap<u64, EntryCopy>,
+    term_max: u64,
+}
+
+impl EntryInquiry<'_> {
+    /// Queries voters about the first corrupt entry. If it can be dropped, the node starts again without it. Returns
+    /// what the cluster is waiting for otherwise, or `None` if there is a leader, or another attempt may be enough.
+    pub async fn run(&self) -> Option<String> {
+        let entry = self.applier.corrupt_entries.first()?;
+        let is_committed = self.log.committed().is_some_and(|committed| committed.index >= entry.index);
+        if is_committed || self.has_leader() {
+            return None;
+        }
+        let (log, applier) = (Arc::clone(self.log), Arc::clone(self.applier));
+        let voters = rt::spawn_blocking(move || voters_of(entry, &log, &applier)).await.and_then(|read| read).ok()?;
+        let own_id = self.peers.member_id().0;
+        if !voters.iter().any(|group| group.contains(&own_id)) {
+            return None;
+        }
+        let answers = self.query_all(&voters, entry, None).await;
+        if !is_uncommitted(&voters, &answers.copies) {
+            return Some(self.describe(entry, &voters, &answers));
+        }
+        rt::sleep(Duration::from_millis(rt::random_u64() % DELAY_MS_MAX)).await;
+        let own_term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        let vote = Vote { term: own_term.max(answers.term_max) + 1, node: own_id, committed: false };
+        if self.has_leader() || !promise(self.raft, vote).await.ok()? {
+            return None;
+        }
+        let answers = self.query_all(&voters, entry, Some(vote.term)).await;
+        if is_uncommitted(&voters, &answers.copies) {
+            // Fails if the node is stopping.
+            let _stopping = self.flusher.upgrade()?.send(WalTask::DropUncommitted(entry, vote)).await;
+        }
+        None
+    }
+
+    fn has_leader(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let (state, leader) = {
+            let metrics = metrics.borrow_watched();
+            (metrics.state, metrics.current_leader)
+        };
+        state == ServerState::Leader
+            || leader.is_some_and(|leader| self.peers.has_recent_leader_message(leader, LEADER_TIMEOUT))
+    }
+
+    /// `term` is absent in the first round.
+    async fn query_all(&self, voters: &[BTreeSet<u64>], entry: LogId, term: Option<u64>) -> Answers {
+        let others: BTreeSet<u64> =
+            voters.iter().flatten().copied().filter(|member| *member != self.peers.member_id().0).collect();
+        let queries =
+            others.into_iter().map(|member| async move { (member, self.query_member(member, entry, term).await) });
+        let mut answers = Answers::default();
+        for (member, answer) in join_all(queries).await {
+            let Ok(answer) = answer else { continue };
+            answers.term_max = answers.term_max.max(answer.term);
+            answers.copies.extend(copy_from_wire(answer.copy()).map(|copy| (member, copy)));
+        }
+        answers
+    }
+
+    async fn query_member(
+        &self,
+        member: u64,
+        entry: LogId,
+        term: Option<u64>,
+    ) -> Result<peer::FindEntryResponse, Status> {
+        let mut client = self.peers.raft(member, Purpose::Vote)?;
+        let request = peer::FindEntryRequest {
+            envelope: Some(self.peers.envelope(member)),
+            entry: Some(peer::LogId { term: entry.term, index: entry.index }),
+            term,
+        };
+        let query = rt::timeout(ANSWER_TIMEOUT, Box::pin(client.find_entry(request)));
+        let answer = query.await.map_err(|_elapsed| Status::deadline_exceeded("no answer about a log entry"))?;
+        Ok(answer?.into_inner())
+    }
+
+    fn describe(&self, entry: LogId, voters: &[BTreeSet<u64>], answers: &Answers) -> String {
+        let members: BTreeSet<u64> = voters.iter().flatten().copied().collect();
+        let others = members.into_iter().filter(|member| *member != self.peers.member_id().0);
+        let copies: Vec<String> = others
+            .map(|member| {
+                let copy = answers.copies.get(&member).map_or("no answer", |copy| copy.describe());
+                format!("{}: {copy}", self.peers.name_of(MemberId(member)))
+            })
+            .collect();
+        format!("log entry {entry} may be committed, waiting for a whole copy ({})", copies.join(", "))
+    }
+}
+
+/// The voters before the entry. Every leader that has the entry has the same, or later ones that still need a majority
+/// of one of these groups (`joint_consensus.rs`).
+fn voters_of(entry: LogId, log: &Wal, applier: &Applier) -> io::Result<Vec<BTreeSet<u64>>> {
+    let applied = checkpoints::position(applier.store.engine().view().as_ref())?.1;
+    let applied_at = applied.log_id().as_ref().map(convert::log_id);
+    match convert::newest_membership(log, entry.index).filter(|(at, _)| Some(*at) > applied_at) {
+        Some((_, membership)) => Ok(membership.get_joint_config().clone()),
+        None => Ok(applied.membership().get_joint_config().clone()),
+    }
+}
+
+/// Saves a vote for a member that will not lead with it. False if this member follows another or has a higher vote.
+async fn promise(raft: &Raft, vote: Vote) -> Result<bool, Status> {
+    let request = VoteRequest::new(convert::raft_vote(vote), Some(convert::raft_log_id(ANY_LOG)));
+    let response = raft.vote(request).await.map_err(crate::raft::transport::service::stopped)?;
+    Ok(response.vote_granted)
+}
+
+/// Answers another member. With a term, only after saving its vote.
+pub async fn answer(
+    raft: &Raft,
+    log: &Arc<Wal>,
+    applied: LogId,
+    sender: MemberId,
+    request: peer::FindEntryRequest,
+) -> Result<peer::FindEntryResponse, Status> {
+    let entry = request.entry.unwrap_or_default();
+    let entry = LogId { term: entry.term, index: entry.index };
+    let is_promised = match request.term {
+        Some(term) => promise(raft, Vote { term, node: sender.0, committed: false }).await?,
+        None => true,
+    };
+    let copy = if is_promised {
+        let log = Arc::clone(log);
+        copy_to_wire(rt::spawn_blocking(move || copy_of(&log, applied, entry)).await?)
+    } else {
+        peer::EntryCopy::Unknown
+    };
+    let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
+    Ok(peer::FindEntryResponse { copy: copy.into(), term })
+}
+
+/// Reads the entry, because corruption may not be known yet.
+fn copy_of(log: &Wal, applied: LogId, entry: LogId) -> EntryCopy {
+    let covered = log.purged().map_or(0, |purged| purged.index).max(applied.index);
+    let is_corrupt = log.read(entry.index..entry.index + 1, usize::MAX).map_or(true, |read| read.is_empty());
+    EntryCopy::classify(entry, Some(covered), log.log_id_at(entry.index), is_corrupt)
+}
+
+fn copy_to_wire(copy: EntryCopy) -> peer::EntryCopy {
+    match copy {
+        EntryCopy::Whole => peer::EntryCopy::Whole,
+        EntryCopy::Covered => peer::EntryCopy::Covered,
+        EntryCopy::Corrupt => peer::EntryCopy::Corrupt,
+        EntryCopy::Absent => peer::EntryCopy::Absent,
+    }
+}
+
+fn copy_from_wire(copy: peer::EntryCopy) -> Option<EntryCopy> {
+    match copy {
+        peer::EntryCopy::Unknown => None,
+        peer::EntryCopy::Whole => Some(EntryCopy::Whole),
+        peer::EntryCopy::Covered => Some(EntryCopy::Covered),
+        peer::EntryCopy::Corrupt => Some(EntryCopy::Corrupt),
+        peer::EntryCopy::Absent => Some(EntryCopy::Absent),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use bytes::Bytes;
+    use holdfast_base::env::FaultyDisk;
+    use holdfast_base::types::ClusterId;
+    use holdfast_store::wal::{RawEntry, WalIdentity, WalOptions};
+
+    use super::*;
+
+    const SLOTS: u32 = 64;
+
+    fn open(disk: &FaultyDisk) -> Wal {
+        let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
+        let options = WalOptions { slots: SLOTS, data_bytes: 8192, cache_bytes_max: 0, ..WalOptions::default() };
+        Wal::open(Arc::new(disk.clone()), Path::new("/log"), options, identity).unwrap().0
+    }
+
+    #[test]
+    fn member_answers_what_it_has_of_an_entry() {
+        let disk = FaultyDisk::new(1);
+        let log = open(&disk);
+        log.save_vote(Vote { term: 1, node: 1, committed: true }).unwrap();
+        for index in 0..4 {
+            let payload = Bytes::from(vec![index as u8; 100]);
+            log.append(&[RawEntry { log_id: LogId { term: 1, index }, kind: 1, payload }]).unwrap();
+            log.sync().unwrap();
+        }
+        // Frames have 48 bytes before their payload.
+        let payload_of_2 = 4096 + u64::from(SLOTS) * 64 + 2 * 148 + 48;
+        disk.flip_bit(&Path::new("/log").join(format!("{:020}.seg", 0)), payload_of_2, 3);
+        let copy = |log: &Wal, term, index| copy_of(log, LogId { term: 1, index: 1 }, LogId { term, index });
+        // Found by this read, and known after a restart.
+        for log in [log, open(&disk)] {
+            assert_eq!(copy(&log, 1, 1), EntryCopy::Covered);
+            assert_eq!(copy(&log, 1, 2), EntryCopy::Corrupt);
+            assert_eq!(copy(&log, 1, 3), EntryCopy::Whole);
+            assert_eq!(copy(&log, 2, 3), EntryCopy::Absent);
+            assert_eq!(copy(&log, 1, 4), EntryCopy::Absent);
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Raft's messages between members. `network.rs` sends them, `service.rs` receives them, and `peers.rs` has the
+//! connections.
+//!
+//! A member has a separate connection to each peer for each purpose, so a heartbeat never waits behind a snapshot.
+
+mod append_stream;
+mod commit_piggyback;
+mod flow;
+mod follower_backlog;
+mod heartbeat;
+pub(super) mod keep_connected;
+mod member_secrets;
+pub(super) mod network;
+mod peer_urls;
+pub(super) mod peers;
+pub(super) mod reachability;
+pub(super) mod service;
+mod wall_clocks;
