@@ -34,13 +34,40 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut for_clients = descriptors.clone();
     for_clients.file.retain(|file| !OWN.contains(&file.name()));
     for_clients.file.iter_mut().for_each(|file| file.source_code_info = None);
-    let out = PathBuf::from(std::env::var("OUT_DIR")?).join("client_descriptors.bin");
-    std::fs::write(out, for_clients.encode_to_vec())?;
+    let out = PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out.join("client_descriptors.bin"), for_clients.encode_to_vec())?;
 
     tonic_prost_build::configure()
         // Keeps clients generic over their channel, so that the simulator can use its own network.
         .build_transport(false)
         .bytes(".")
         .compile_fds(descriptors)?;
+    for entry in std::fs::read_dir(out)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let code = without_async_trait(&std::fs::read_to_string(&path)?).ok_or("unknown form of a server trait")?;
+            std::fs::write(path, code)?;
+        }
+    }
     Ok(())
+}
+
+/// Declares the methods of the server traits as `fn ... -> impl Future`, so a server implements them with a plain
+/// `async fn`. In each method of an `async_trait`, rustc proves `Send` and `Sync` again for every type that the future
+/// can reach (rust-lang/rust#87012), which doubled the time to check the server.
+fn without_async_trait(code: &str) -> Option<String> {
+    let mut parts = code.split("#[async_trait]");
+    let mut plain = parts.next()?.to_owned();
+    for part in parts {
+        let (declaration, rest) = part.split_at(part.find("\n    }\n")?);
+        let mut methods = declaration.split("async fn ");
+        plain += methods.next()?;
+        for method in methods {
+            let (signature, after) = method.split_once(';')?;
+            let (head, output) = signature.split_once(") -> ")?;
+            plain += &format!("fn {head}) -> impl Future<Output = {output}> + Send;{after}");
+        }
+        plain += rest;
+    }
+    Some(plain)
 }

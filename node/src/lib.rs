@@ -18,15 +18,18 @@
 //! `docs/internals/architecture.md` follows a put through all layers.
 
 pub mod admin;
-mod admission;
 pub mod api;
 mod apply;
 pub mod archive;
 pub mod config;
+pub mod control;
 pub mod etcd_snapshot;
 pub mod gateway;
+pub mod health;
 pub mod journal;
+pub mod member;
 pub mod net;
 pub mod node;
-pub mod ops;
 pub mod raft;
+pub mod repair;
+pub mod requests;

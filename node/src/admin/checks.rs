@@ -1,11 +1,14 @@
 //! The checks behind `/health`, `/livez` and `/readyz`.
 
+use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::AlarmType;
 
-use crate::ops::{Deadline, NodeState, Ops, OpsError, SpaceStatus};
+use crate::api::Components;
+use crate::health::{NodeState, SpaceStatus};
+use crate::member::{Deadline, RequestError};
 
 /// Timeout of a check, in milliseconds. Probes usually give up earlier.
 const CHECK_MS_MAX: u64 = 5_000;
@@ -57,34 +60,41 @@ impl Check {
     }
 
     /// Runs the check. `Err` contains the reason for the failure.
-    pub async fn run(self, ops: &Ops) -> Result<(), String> {
+    pub async fn run(self, components: &Components) -> Result<(), String> {
         match self {
-            Check::SerializableRead => ops.revision().map(|_revision| ()).map_err(|error| error.to_string()),
-            Check::LinearizableRead if ops.is_replaying() => Err(REPLAYING.to_owned()),
-            Check::LinearizableRead if ops.awaits_revision_jump() => {
+            Check::SerializableRead => {
+                components.member.revision().map(|_revision| ()).map_err(|error| error.to_string())
+            }
+            Check::LinearizableRead if components.health.is_replaying() => Err(REPLAYING.to_owned()),
+            Check::LinearizableRead if components.health.awaits_revision_jump() => {
                 Err("restored, and waiting for the first revision".to_owned())
             }
-            Check::LinearizableRead => confirm_linearizable_read(ops).await.map_err(|error| match error {
-                OpsError::DeadlineExceeded if ops.replica().awaits_first_commit() => NO_FIRST_COMMIT.to_owned(),
-                OpsError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),
+            Check::LinearizableRead => confirm_linearizable_read(components).await.map_err(|error| match error {
+                RequestError::DeadlineExceeded if components.member.replica().awaits_first_commit() => {
+                    NO_FIRST_COMMIT.to_owned()
+                }
+                RequestError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),
                 error => error.to_string(),
             }),
-            Check::DataCorruption => match ops.damage() {
+            Check::DataCorruption => match components.member.damage() {
                 Some(damage) => Err(format!("{damage}; the member repairs itself")),
-                None if is_alarm_active(ops, AlarmType::Corrupt)? => Err("alarm activated: CORRUPT".to_owned()),
+                None if is_alarm_active(components, AlarmType::Corrupt)? => Err("alarm activated: CORRUPT".to_owned()),
                 None => Ok(()),
             },
             Check::NonLearner => {
-                let is_learner =
-                    ops.members().get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner);
+                let is_learner = components
+                    .member
+                    .members()
+                    .get(components.member.member_id())
+                    .is_some_and(crate::raft::MemberEntry::is_plain_learner);
                 if is_learner { Err("member is a learner".to_owned()) } else { Ok(()) }
             }
             Check::Published => {
-                let agreed = ops.applied_members().map_err(|error| error.to_string())?;
-                let is_known = agreed.has_published(ops.member_id());
+                let agreed = components.member.applied_members().map_err(|error| error.to_string())?;
+                let is_known = agreed.has_published(components.member.member_id());
                 if is_known { Ok(()) } else { Err("client URLs not published yet".to_owned()) }
             }
-            Check::Disk => check_disk(&ops.node_state(), &ops.space()),
+            Check::Disk => check_disk(&components.health.node_state(), &components.health.space()),
         }
     }
 }
@@ -109,35 +119,35 @@ fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
 
 /// Fails soon without a leader. Requests of clients wait for the next one, but a probe must know the reason before it
 /// gives up.
-async fn confirm_linearizable_read(ops: &Ops) -> Result<(), OpsError> {
+async fn confirm_linearizable_read(components: &Components) -> Result<(), RequestError> {
     let leader_lost = async {
         loop {
             rt::sleep(LEADER_CHECK_INTERVAL).await;
-            if ops.replica().live_leader().is_none() {
+            if components.member.replica().live_leader().is_none() {
                 return;
             }
         }
     };
     tokio::select! {
         biased;
-        result = ops.read_barrier(Deadline::after_ms(CHECK_MS_MAX)) => result,
-        () = leader_lost => Err(OpsError::NoLeader),
+        result = components.reads.read_barrier(Deadline::after_ms(CHECK_MS_MAX)) => result,
+        () = leader_lost => Err(RequestError::NoLeader),
     }
 }
 
 /// The names of the active alarms, without duplicates.
-pub fn active_alarms(ops: &Ops) -> Result<Vec<&'static str>, String> {
+pub fn active_alarms(components: &Components) -> Result<Vec<&'static str>, String> {
     let mut names = Vec::new();
     for kind in [AlarmType::Nospace, AlarmType::Corrupt] {
-        if is_alarm_active(ops, kind)? {
+        if is_alarm_active(components, kind)? {
             names.push(kind.as_str_name());
         }
     }
     Ok(names)
 }
 
-fn is_alarm_active(ops: &Ops, kind: AlarmType) -> Result<bool, String> {
-    let alarms = ops.alarms().map_err(|error| error.to_string())?;
+fn is_alarm_active(components: &Components, kind: AlarmType) -> Result<bool, String> {
+    let alarms = components.member.alarms().map_err(|error| error.to_string())?;
     Ok(alarms.iter().any(|alarm| alarm.alarm() == kind))
 }
 

@@ -7,24 +7,26 @@ use holdfast_proto::v1::switch::Feature;
 use holdfast_store::state::{self, RECORDS_BYTES_MAX, RecordUsage};
 use holdfast_store::{mvcc, policy};
 
-use crate::ops::{NodeState, Ops, OpsError};
+use crate::api::Components;
+use crate::health::NodeState;
+use crate::member::RequestError;
 
-pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
-    let status = ops.status();
-    let members = ops.members();
-    let usage = ops.usage()?;
-    let watch = ops.hub().counts();
-    let (state, space) = (ops.node_state(), ops.space());
-    let engine = ops.store().engine();
+pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
+    let status = components.member.status();
+    let members = components.member.members();
+    let usage = components.member.usage()?;
+    let watch = components.member.hub().counts();
+    let (state, space) = (components.health.node_state(), components.health.space());
+    let engine = components.member.store().engine();
     let (revision, compact_revision, gc_backlog) = {
         let view = engine.view();
-        set_admission_gauges(ops, state::record_usage(&*view)?, &policy::load_with_usage(&*view)?);
+        set_admission_gauges(components, state::record_usage(&*view)?, &policy::load_with_usage(&*view)?);
         (mvcc::revision(&*view)?, mvcc::compacted(&*view)?, mvcc::gc_backlog(&*view)?)
     };
     Ok(GaugeValues {
         has_leader: status.leader.is_some(),
         is_leader: status.is_leader && status.leader.is_some(),
-        is_learner: members.get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_learner),
+        is_learner: members.get(components.member.member_id()).is_some_and(crate::raft::MemberEntry::is_learner),
         state: state.name(),
         term: status.term,
         last_log_index: status.last_log_index,
@@ -32,11 +34,15 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         applied_index: status.applied_index,
         snapshot_index: status.snapshot_index,
         purged_index: status.purged_index,
-        missing_entries: ops.missing_entries(),
-        proposals_waiting: ops.proposals_waiting() as u64,
-        wal_bytes: ops.replica().log_file_bytes(),
+        missing_entries: components.health.missing_entries(),
+        proposals_waiting: components.writes.proposals_waiting() as u64,
+        wal_bytes: components.member.replica().log_file_bytes(),
         // Applied entries are purged only with a leader, and do no harm until then.
-        wal_corrupt_entries: ops.replica().live_leader().map_or(0, |_| ops.replica().unreadable_entries() as u64)
+        wal_corrupt_entries: components
+            .member
+            .replica()
+            .live_leader()
+            .map_or(0, |_| components.member.replica().unreadable_entries() as u64)
             + match &state {
                 NodeState::LogCorrupt { corrupt_entries: corrupt } => corrupt.len() as u64,
                 _ => 0,
@@ -46,7 +52,7 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         quorum_critical_zones: members.quorum_critical_zones().len() as u64,
         db_bytes: usage.total_bytes,
         db_live_bytes: usage.live_bytes,
-        quota_bytes: ops.limits().quota_bytes_max,
+        quota_bytes: components.member.limits().quota_bytes_max,
         revision: revision.0,
         compact_revision: compact_revision.0,
         gc_backlog,
@@ -54,8 +60,8 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
         watchers: watch.watchers as u64,
         slow_watchers: watch.slow_watchers as u64,
         pending_events: watch.pending_events as u64,
-        keys: ops.key_counts().total().unwrap_or(0),
-        leases: ops.lease_count() as u64,
+        keys: components.member.key_counts().total().unwrap_or(0),
+        leases: components.member.lease_count() as u64,
         log_lines_lost: holdfast_base::env::lines_lost(),
         disk_free_bytes: space.free_bytes,
         disk_missing_bytes: space.missing_bytes,
@@ -63,8 +69,8 @@ pub fn collect(ops: &Ops) -> Result<GaugeValues, OpsError> {
     })
 }
 
-fn set_admission_gauges(ops: &Ops, records: RecordUsage, policy: &Policy) {
-    let metrics = &ops.state_metrics().admission;
+fn set_admission_gauges(components: &Components, records: RecordUsage, policy: &Policy) {
+    let metrics = &components.member.state_metrics().admission;
     metrics.storage_limit_ratio.set(policy.limits.iter().map(usage_ratio).fold(0.0, f64::max));
     metrics.record_bytes.with_label_values(&["free_text"]).set(records.free_text_bytes as i64);
     metrics.record_bytes.with_label_values(&["session"]).set(records.session_bytes as i64);

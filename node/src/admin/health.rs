@@ -10,7 +10,8 @@ use holdfast_base::rt;
 use super::Admin;
 use super::checks::{Check, active_alarms};
 use super::query::Query;
-use crate::ops::{Ops, OpsError};
+use crate::api::Components;
+use crate::member::RequestError;
 
 /// etcd's text.
 const NO_LEADER: &str = "RAFT NO LEADER";
@@ -23,13 +24,13 @@ struct CheckResult {
 /// `/health`, etcd's older probe: alarms, leader and a read.
 pub async fn health(State(admin): State<Admin>, RawQuery(raw): RawQuery) -> Response {
     let query = Query::parse(raw.as_deref());
-    match unhealthy_reason(&admin.ops, &query).await {
+    match unhealthy_reason(&admin.components, &query).await {
         None => {
-            admin.ops.state_metrics().health_successes.inc();
+            admin.components.member.state_metrics().health_successes.inc();
             health_response(StatusCode::OK, "true", "")
         }
         Some(reason) => {
-            admin.ops.state_metrics().health_failures.inc();
+            admin.components.member.state_metrics().health_failures.inc();
             if let Some(suppressed) = admin.unhealthy_log_limit.admit(rt::now()) {
                 tracing::warn!(reason, suppressed, doc = "docs/runbooks/not-ready.md", "health check failed");
             }
@@ -54,11 +55,11 @@ fn health_response(code: StatusCode, health: &str, reason: &str) -> Response {
     (code, [(header::CONTENT_TYPE, "text/plain; charset=utf-8")], body.to_string()).into_response()
 }
 
-async fn unhealthy_reason(ops: &Ops, query: &Query) -> Option<String> {
-    if ops.is_removed() {
-        return Some(OpsError::Removed.to_string());
+async fn unhealthy_reason(components: &Components, query: &Query) -> Option<String> {
+    if components.health.is_removed() {
+        return Some(RequestError::Removed.to_string());
     }
-    match active_alarms(ops) {
+    match active_alarms(components) {
         Ok(alarms) => {
             if let Some(alarm) = alarms.iter().find(|alarm| !query.exclude.contains(**alarm)) {
                 return Some(format!("ALARM {alarm}"));
@@ -67,33 +68,39 @@ async fn unhealthy_reason(ops: &Ops, query: &Query) -> Option<String> {
         Err(error) => return Some(format!("RANGE ERROR:{error}")),
     }
     if query.serializable {
-        return Check::SerializableRead.run(ops).await.err().map(|error| format!("RANGE ERROR:{error}"));
+        return Check::SerializableRead.run(components).await.err().map(|error| format!("RANGE ERROR:{error}"));
     }
-    if ops.replica().live_leader().is_none() {
+    if components.member.replica().live_leader().is_none() {
         return Some(NO_LEADER.to_owned());
     }
-    Check::LinearizableRead.run(ops).await.err().map(|error| format!("RANGE ERROR:{error}"))
+    Check::LinearizableRead.run(components).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
 pub async fn livez(State(admin): State<Admin>, RawQuery(raw): RawQuery) -> Response {
-    checks_response("livez", &Check::LIVE, &admin.ops, &Query::parse(raw.as_deref())).await
+    checks_response("livez", &Check::LIVE, &admin.components, &Query::parse(raw.as_deref())).await
 }
 
 pub async fn readyz(State(admin): State<Admin>, RawQuery(raw): RawQuery) -> Response {
-    checks_response("readyz", &Check::READY, &admin.ops, &Query::parse(raw.as_deref())).await
+    checks_response("readyz", &Check::READY, &admin.components, &Query::parse(raw.as_deref())).await
 }
 
 pub async fn livez_check(State(admin): State<Admin>, Path(name): Path<String>, RawQuery(raw): RawQuery) -> Response {
-    one_check_response("livez", &Check::LIVE, &name, &admin.ops, raw.as_deref()).await
+    one_check_response("livez", &Check::LIVE, &name, &admin.components, raw.as_deref()).await
 }
 
 pub async fn readyz_check(State(admin): State<Admin>, Path(name): Path<String>, RawQuery(raw): RawQuery) -> Response {
-    one_check_response("readyz", &Check::READY, &name, &admin.ops, raw.as_deref()).await
+    one_check_response("readyz", &Check::READY, &name, &admin.components, raw.as_deref()).await
 }
 
-async fn one_check_response(probe: &str, checks: &[Check], name: &str, ops: &Ops, raw: Option<&str>) -> Response {
+async fn one_check_response(
+    probe: &str,
+    checks: &[Check],
+    name: &str,
+    components: &Components,
+    raw: Option<&str>,
+) -> Response {
     match checks.iter().find(|check| check.name() == name) {
-        Some(check) => checks_response(probe, &[*check], ops, &Query::parse(raw)).await,
+        Some(check) => checks_response(probe, &[*check], components, &Query::parse(raw)).await,
         None => {
             let known: Vec<&str> = checks.iter().map(|check| check.name()).collect();
             let text = format!("/{probe} has no check {name:?}: it has {}\n", known.join(", "));
@@ -102,12 +109,12 @@ async fn one_check_response(probe: &str, checks: &[Check], name: &str, ops: &Ops
     }
 }
 
-async fn checks_response(probe: &str, checks: &[Check], ops: &Ops, query: &Query) -> Response {
+async fn checks_response(probe: &str, checks: &[Check], components: &Components, query: &Query) -> Response {
     let mut checked = Vec::new();
     for check in checks {
         if !query.exclude.contains(check.name()) {
-            let result = check.run(ops).await;
-            ops.state_metrics().record_health_check(probe, check.name(), result.is_ok());
+            let result = check.run(components).await;
+            components.member.state_metrics().record_health_check(probe, check.name(), result.is_ok());
             checked.push(CheckResult { check: *check, result });
         }
     }

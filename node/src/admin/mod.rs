@@ -25,6 +25,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use crate::api::Components;
+
 pub use console::routes as console_routes;
 
 use holdfast_base::metrics::Metrics;
@@ -32,14 +34,13 @@ use holdfast_base::rt;
 
 use crate::api::{ETCD_CLUSTER_VERSION, ETCD_VERSION, HOLDFAST_VERSION};
 use crate::etcd_snapshot::STORAGE_VERSION;
-use crate::ops::Ops;
 
 /// Minimum interval between log lines of the same kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 struct Admin {
-    ops: Ops,
+    components: Components,
     metrics: Metrics,
     /// Rate limits of log lines: every request could cause one.
     unhealthy_log_limit: Arc<rt::LogLimit>,
@@ -47,14 +48,19 @@ struct Admin {
 }
 
 impl Admin {
-    fn new(ops: &Ops, metrics: &Metrics) -> Self {
+    fn new(components: &Components, metrics: &Metrics) -> Self {
         let lines = || Arc::new(rt::LogLimit::new(LOG_INTERVAL));
-        Self { ops: ops.clone(), metrics: metrics.clone(), unhealthy_log_limit: lines(), metrics_log_limit: lines() }
+        Self {
+            components: components.clone(),
+            metrics: metrics.clone(),
+            unhealthy_log_limit: lines(),
+            metrics_log_limit: lines(),
+        }
     }
 }
 
-pub fn routes(ops: &Ops, metrics: &Metrics) -> Router {
-    let admin = Admin::new(ops, metrics);
+pub fn routes(components: &Components, metrics: &Metrics) -> Router {
+    let admin = Admin::new(components, metrics);
     Router::new()
         .route("/metrics", get(show_metrics))
         .route("/livez", get(health::livez))
@@ -74,8 +80,8 @@ pub fn unready_routes(reason: impl Fn() -> String + Clone + Send + Sync + 'stati
         .route("/version", get(show_version))
 }
 
-pub fn peer_routes(ops: &Ops, metrics: &Metrics) -> Router {
-    health_and_version_routes().with_state(Admin::new(ops, metrics))
+pub fn peer_routes(components: &Components, metrics: &Metrics) -> Router {
+    health_and_version_routes().with_state(Admin::new(components, metrics))
 }
 
 fn health_and_version_routes() -> Router<Admin> {
@@ -93,7 +99,7 @@ async fn show_version() -> Response {
 }
 
 async fn show_metrics(State(admin): State<Admin>) -> Response {
-    match gauges::collect(&admin.ops) {
+    match gauges::collect(&admin.components) {
         Ok(gauge_values) => admin.metrics.set_gauges(&gauge_values),
         // The counters are still shown: they may explain the error.
         Err(error) => {

@@ -20,9 +20,10 @@ use holdfast_store::watch::WatchError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::member::RequestError;
 use crate::net;
-use crate::ops::{NO_SPACE, OpsError};
 use crate::raft::MemberChangeError;
+use crate::requests::NO_SPACE;
 
 /// About the time for which a full queue has work.
 const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -333,25 +334,25 @@ impl From<MemberChangeError> for Status {
     }
 }
 
-impl From<OpsError> for Status {
-    fn from(error: OpsError) -> Self {
+impl From<RequestError> for Status {
+    fn from(error: RequestError) -> Self {
         match error {
             // Clients do not retry `not leader`, so only MoveLeader returns it.
-            OpsError::NoLeader | OpsError::NotLeader { .. } => no_leader(),
-            OpsError::Overloaded => overloaded(),
-            OpsError::RateLimited { limit, retry_after } => {
+            RequestError::NoLeader | RequestError::NotLeader { .. } => no_leader(),
+            RequestError::Overloaded => overloaded(),
+            RequestError::RateLimited { limit, retry_after } => {
                 with_detail(&with_retry_hint(&too_many_requests(), retry_after), &limit)
             }
-            OpsError::SwitchedOff { switch } => with_detail(&switched_off(), &switch),
-            OpsError::NoSpace { disks } => with_detail(&no_space(), &disks),
-            OpsError::DeadlineExceeded => timed_out(),
-            OpsError::OutcomeUnknown => outcome_unknown(),
-            OpsError::LogCorrupt => log_corrupt(),
-            OpsError::Paused => paused(),
-            OpsError::Read(error) => error.into_status(),
-            OpsError::Member(rejection) => rejection.into(),
-            OpsError::Stopped(_) => stopped(),
-            OpsError::Removed => removed(),
+            RequestError::SwitchedOff { switch } => with_detail(&switched_off(), &switch),
+            RequestError::NoSpace { disks } => with_detail(&no_space(), &disks),
+            RequestError::DeadlineExceeded => timed_out(),
+            RequestError::OutcomeUnknown => outcome_unknown(),
+            RequestError::LogCorrupt => log_corrupt(),
+            RequestError::Paused => paused(),
+            RequestError::Read(error) => error.into_status(),
+            RequestError::Member(rejection) => rejection.into(),
+            RequestError::Stopped(_) => stopped(),
+            RequestError::Removed => removed(),
         }
     }
 }
@@ -386,24 +387,24 @@ fn with_retry_hint(status: &Status, retry_after: Duration) -> Status {
 
 /// Status for a member that forwarded a proposal. Marks errors after which it may forward again, because nothing was
 /// proposed.
-pub fn from_proposal_error(error: OpsError) -> Status {
+pub fn from_proposal_error(error: RequestError) -> Status {
     let is_certain = match &error {
-        OpsError::NoLeader
-        | OpsError::NotLeader { .. }
-        | OpsError::Overloaded
-        | OpsError::RateLimited { .. }
-        | OpsError::SwitchedOff { .. }
-        | OpsError::NoSpace { .. }
-        | OpsError::DeadlineExceeded => true,
-        OpsError::OutcomeUnknown
-        | OpsError::LogCorrupt
-        | OpsError::Paused
-        | OpsError::Read(_)
-        | OpsError::Member(_)
-        | OpsError::Removed
-        | OpsError::Stopped(_) => false,
+        RequestError::NoLeader
+        | RequestError::NotLeader { .. }
+        | RequestError::Overloaded
+        | RequestError::RateLimited { .. }
+        | RequestError::SwitchedOff { .. }
+        | RequestError::NoSpace { .. }
+        | RequestError::DeadlineExceeded => true,
+        RequestError::OutcomeUnknown
+        | RequestError::LogCorrupt
+        | RequestError::Paused
+        | RequestError::Read(_)
+        | RequestError::Member(_)
+        | RequestError::Removed
+        | RequestError::Stopped(_) => false,
     };
-    let reason = if matches!(error, OpsError::NoSpace { .. }) { NO_SPACE } else { "1" };
+    let reason = if matches!(error, RequestError::NoSpace { .. }) { NO_SPACE } else { "1" };
     let mut status = Status::from(error);
     if is_certain {
         status.metadata_mut().insert(NOT_PROPOSED, tonic::metadata::MetadataValue::from_static(reason));
@@ -486,11 +487,11 @@ mod tests {
     fn details_leave_the_texts_of_etcd_exact() {
         let detail = || "größe\n".to_owned();
         let mismatch = Rejection { reason: Reason::ChecksumMismatch as i32, detail: detail() };
-        let limited = Status::from(OpsError::RateLimited { limit: detail(), retry_after: Duration::ZERO });
+        let limited = Status::from(RequestError::RateLimited { limit: detail(), retry_after: Duration::ZERO });
         assert!(is_overloaded(&overloaded()) && !is_overloaded(&limited));
         for (status, exact) in [
             (limited, too_many_requests()),
-            (OpsError::NoSpace { disks: detail() }.into(), no_space()),
+            (RequestError::NoSpace { disks: detail() }.into(), no_space()),
             (from_rejection(&mismatch), corrupt()),
             (starting(&detail()), no_leader()),
         ] {
@@ -510,19 +511,19 @@ mod tests {
 
     #[test]
     fn errors_map_to_etcd_status_texts() {
-        let read = |error: ReadError| Status::from(OpsError::Read(error));
+        let read = |error: ReadError| Status::from(RequestError::Read(error));
         let at = Revision(3);
-        let member = |rejection| Status::from(OpsError::Member(rejection));
+        let member = |rejection| Status::from(RequestError::Member(rejection));
         let table = [
-            (Status::from(OpsError::NoLeader), Code::Unavailable, "etcdserver: no leader"),
-            (Status::from(OpsError::Overloaded), Code::ResourceExhausted, "etcdserver: too many requests"),
-            (Status::from(OpsError::DeadlineExceeded), Code::Unavailable, "etcdserver: request timed out"),
+            (Status::from(RequestError::NoLeader), Code::Unavailable, "etcdserver: no leader"),
+            (Status::from(RequestError::Overloaded), Code::ResourceExhausted, "etcdserver: too many requests"),
+            (Status::from(RequestError::DeadlineExceeded), Code::Unavailable, "etcdserver: request timed out"),
             (
-                Status::from(OpsError::OutcomeUnknown),
+                Status::from(RequestError::OutcomeUnknown),
                 Code::Unavailable,
                 "etcdserver: request timed out, possibly due to connection lost",
             ),
-            (Status::from(OpsError::NotLeader { leader: None }), Code::Unavailable, "etcdserver: no leader"),
+            (Status::from(RequestError::NotLeader { leader: None }), Code::Unavailable, "etcdserver: no leader"),
             (
                 read(ReadError::Compacted { requested: at, compacted: at }),
                 Code::OutOfRange,
@@ -583,10 +584,10 @@ mod tests {
     #[test]
     fn only_errors_without_a_proposal_are_marked_not_proposed() {
         let marked = |error| from_proposal_error(error).metadata().contains_key(NOT_PROPOSED);
-        assert!(marked(OpsError::NotLeader { leader: None }));
-        assert!(marked(OpsError::Overloaded));
-        assert!(marked(OpsError::DeadlineExceeded));
-        assert!(!marked(OpsError::OutcomeUnknown));
-        assert!(!marked(OpsError::Stopped("now".to_owned())));
+        assert!(marked(RequestError::NotLeader { leader: None }));
+        assert!(marked(RequestError::Overloaded));
+        assert!(marked(RequestError::DeadlineExceeded));
+        assert!(!marked(RequestError::OutcomeUnknown));
+        assert!(!marked(RequestError::Stopped("now".to_owned())));
     }
 }

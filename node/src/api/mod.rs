@@ -7,14 +7,14 @@
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
-//!                     ops::Ops: propose, read_barrier, renew, change members
+//!                     the components: requests/, control/, health/, repair/
 //! ```
 //!
 //! - Handlers validate the request (`state::validate`) and build a command or read a view. Decisions that depend on the
 //!   state are made in apply.
 //! - Only `grpc_status.rs` maps errors to gRPC statuses. Codes and texts are those of etcd, because clients match on
 //!   them.
-//! - No view of the engine is held across an await. Reads of many rows run in a pool (`ops::Ops::read`), and their
+//! - No view of the engine is held across an await. Reads of many rows run in a pool (`Reads::read`), and their
 //!   responses are encoded there.
 //! - A member that is damaged or behind passes calls to a healthy one (`proxy/`). One that cannot serve rejects them
 //!   so that the client repeats them elsewhere (`client_kind.rs`).
@@ -58,7 +58,12 @@ use holdfast_proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
 use tonic::service::Routes;
 
+use crate::control::{Compaction, LeadershipController, Membership, Space};
+use crate::health::Health;
+use crate::member::Member;
 use crate::net;
+use crate::repair::Scrubber;
+use crate::requests::{Admission, Leases, Reads, Writes};
 
 pub use call::audit_log::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
 pub use call::authenticator::FromGateway;
@@ -69,10 +74,6 @@ pub use proxy::InboundCalls;
 pub use wire::large_response::EncodedResponse;
 pub use wire::pieces::PieceWriter;
 
-use call::ApiContext;
-use call::audit_log::AuditLog;
-use call::authenticator::Authenticator;
-use call::leader_monitor::LeaderMonitor;
 use holdfast_base::env::Disk;
 use holdfast_base::metrics::Metrics;
 use holdfast_base::rt;
@@ -80,8 +81,10 @@ use holdfast_base::tls::PeerPortAccess;
 use holdfast_base::types::Limits;
 use holdfast_store::auth::TokenProvider;
 
-use crate::ops::{Archiver, Monitor, Ops};
+use crate::archive::Archiver;
+use crate::journal::Monitor;
 use crate::raft::{PEER_MESSAGE_BYTES_MAX, RaftService};
+use call::ApiContext;
 
 /// Requests are decoded before their caller is known, and a million empty URLs would take most of a second.
 const MEMBER_REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -95,8 +98,25 @@ pub const HOLDFAST_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Message overhead on top of the largest request, in bytes. As in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 * 1024;
 
+/// The components of a member. Every call needs the first five; a service takes those of the others that it needs.
+#[derive(Clone)]
+pub struct Components {
+    pub member: Arc<Member>,
+    pub health: Arc<Health>,
+    pub admission: Arc<Admission>,
+    pub reads: Arc<Reads>,
+    pub writes: Arc<Writes>,
+    pub leases: Arc<Leases>,
+    pub leadership: Arc<LeadershipController>,
+    pub membership: Arc<Membership>,
+    pub compaction: Arc<Compaction>,
+    pub space: Arc<Space>,
+    pub scrubber: Arc<Scrubber>,
+}
+
 #[derive(Clone)]
 pub struct ApiOptions {
+    pub components: Components,
     pub metrics: Metrics,
     pub tokens: TokenProvider,
     pub hash_cost: u32,
@@ -124,17 +144,14 @@ pub struct ClientServices {
     /// For calls that other members pass on.
     proxied: net::Handler,
     context: ApiContext,
+    components: Components,
     archiver: Option<Archiver>,
     monitor: Monitor,
 }
 
-pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
-    let leader_monitor = LeaderMonitor::start(ops.clone());
-    let authenticator = Authenticator::new(ops.clone(), options.tokens.clone(), options.hash_cost);
-    let (member, requests) = (ops.member_id().to_string(), options.metrics.grpc.clone());
-    let audit = AuditLog::start(&options.audit, member, &options.disk, ops.halt(), requests);
-    let context = ApiContext::new(ops.clone(), leader_monitor, options, authenticator, audit);
-    let decode_max = ops.limits().request_bytes_max + REQUEST_OVERHEAD_BYTES;
+pub fn client_services(options: &ApiOptions) -> ClientServices {
+    let context = ApiContext::start(options);
+    let decode_max = message_bytes_max(context.member().limits());
     // No limit on responses: clients choose the size of a range.
     let encode_max = usize::MAX;
     let proxy = proxy::Proxy::new(&context, options);
@@ -142,22 +159,20 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     let guarded = Arc::new(holdfast::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
     let watch = Arc::new(etcd::watch::WatchService::new(&context, &proxy, options));
     let proxied_watch = ProxyServer::from_arc(Arc::clone(&watch)).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-    let watch = WatchServer::from_arc(watch);
     let lease = Arc::new(etcd::lease::LeaseService::new(&context, options));
     let recipes = etcd::recipes::LockRecipe::new(&context, &kv, &lease, options);
-    let direct_kv = Arc::clone(&kv);
-    let lease = LeaseServer::from_arc(lease);
     let lock = LockServer::new(etcd::recipes::lock::LockService::new(&context, Arc::clone(&recipes)));
     let election = ElectionServer::new(etcd::recipes::election::ElectionService::new(&context, recipes, options));
-    let cluster = ClusterServer::new(etcd::cluster::ClusterService::new(&context));
+    let cluster = ClusterServer::new(etcd::cluster::ClusterService::new(&context, options));
     let maintenance = MaintenanceServer::new(etcd::maintenance::MaintenanceService::new(&context, options));
     let auth = AuthServer::new(etcd::auth::AuthService::new(&context, options));
     let topology = TopologyServer::new(holdfast::topology::TopologyService::new(&context, options));
-    let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context));
+    let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context, options));
     let policy = PolicyServer::new(holdfast::policy::PolicyService::new(&context));
     let state_audit = AuditServer::new(holdfast::scrub::StateAuditService::new(&context, options));
     let backup = BackupServer::new(holdfast::backup::BackupService::new(&context, options));
     let health = HealthServer::new(etcd::health::HealthService::new(&context, options));
+    let operations = OperationsServer::new(holdfast::operations::OperationsService::new(&context, options));
     // The generated server types have no common trait.
     macro_rules! configured {
         ($server:expr) => {
@@ -170,10 +185,10 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
     }
     let routes = Routes::new(configured!(KvServer::from_arc(Arc::clone(&kv))))
         .add_service(configured!(GuardedKvServer::from_arc(Arc::clone(&guarded))))
-        .add_service(configured!(watch))
+        .add_service(configured!(WatchServer::from_arc(watch)))
         .add_service(configured!(lock))
         .add_service(configured!(election))
-        .add_service(configured!(lease))
+        .add_service(configured!(LeaseServer::from_arc(lease)))
         .add_service(configured!(cluster).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(maintenance))
         .add_service(configured!(auth))
@@ -183,19 +198,25 @@ pub fn client_services(ops: &Ops, options: &ApiOptions) -> ClientServices {
         .add_service(configured!(policy))
         .add_service(configured!(state_audit))
         .add_service(configured!(backup))
-        .add_service(configured!(OperationsServer::new(holdfast::operations::OperationsService::new(
-            &context, options
-        ))))
+        .add_service(configured!(operations))
         .add_service(configured!(health));
-    let routes = wire::txn_shape::add_routes(routes, kv, guarded, ops.limits());
+    let routes = wire::txn_shape::add_routes(routes, Arc::clone(&kv), guarded, context.member().limits());
     let handler = |routes| wire::transport::wrap(with_unknown_methods(routes), &options.metrics.grpc);
     let proxied = handler(routes.clone().add_service(proxied_watch));
     let grpc = proxy.wrap(proxy::LocalServices {
         router: handler(etcd::reflection::add(routes)),
-        direct: Box::new(move |path, head, message| wire::direct::call(&direct_kv, path, head, message)),
+        direct: Box::new(move |path, head, message| wire::direct::call(&kv, path, head, message)),
     });
     let (archiver, monitor) = (options.archiver.clone(), options.monitor.clone());
-    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, archiver, monitor }
+    ClientServices {
+        grpc,
+        inbound_calls: InboundCalls::default(),
+        proxied,
+        context,
+        components: options.components.clone(),
+        archiver,
+        monitor,
+    }
 }
 
 /// Largest message that a client may send, in bytes.
@@ -205,14 +226,16 @@ pub fn message_bytes_max(limits: &Limits) -> usize {
 
 /// Services of the peer port.
 pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Router) -> net::Handler {
-    let ops = clients.context.ops();
+    let components = &clients.components;
     let bytes_max = PEER_MESSAGE_BYTES_MAX;
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
-    let peer = PeerServer::new(peer::PeerService::new(ops.clone()));
+    let peer = PeerServer::new(peer::PeerService::new(components));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
-    let auditor = AuditorServer::new(peer::scrub::AuditorService::new(ops.clone()));
-    let archiver =
-        ArchiverServer::new(holdfast::backup::ArchiverService { ops: ops.clone(), archiver: clients.archiver.clone() });
+    let auditor = AuditorServer::new(peer::scrub::AuditorService::new(components));
+    let archiver = ArchiverServer::new(holdfast::backup::ArchiverService {
+        member: Arc::clone(&components.member),
+        archiver: clients.archiver.clone(),
+    });
     let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.monitor.clone()));
     let services = Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver).add_service(monitor);
     let services = with_unknown_methods(services);

@@ -1,7 +1,8 @@
 //! How long committed entries wait until their apply begins. The leader paces its entries by it
-//! (`admission/pacer.rs`).
+//! (`requests/admission/pacer.rs`).
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::Instant;

@@ -129,7 +129,7 @@ impl ApplyWorker {
         while !self.applier.halt.is_triggered() {
             let step = rt::block_in_place(|| self.apply_some(end)).await;
             let is_full = step.as_ref().is_err_and(|error| is_no_space(error));
-            // The member then counts as one with a full disk (`ops/disk_space/mod.rs`), whatever is missing.
+            // The member then counts as one with a full disk (`control/space/mod.rs`), whatever is missing.
             self.applier.stops.needs_space.store(is_full, Ordering::Relaxed);
             match step {
                 Ok(Step::Applied) => is_reported = false,

@@ -10,10 +10,11 @@
 //! - Objects never change. Each key contains the digest of its content (`objects.rs`), which every read verifies.
 //! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
 //!   do so at once. A hash chain over the entries proves that segments belong together.
-//! - Nothing here needs a running member. `ops/archiver/` decides who uploads what, and when.
+//! - Nothing here needs a running member. `archive/archiver/` decides who uploads what, and when.
 //!
 //! See decisions/0022, and docs/internals/formats.md for the objects.
 
+mod archiver;
 mod base;
 mod catalog;
 mod doctor;
@@ -35,6 +36,7 @@ mod store;
 mod tests;
 mod verify;
 
+pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
 pub use base::{Base, BaseSource};
 pub use catalog::{Catalog, SegmentEntry};
 pub use error::ArchiveError;

@@ -7,8 +7,7 @@ use super::ConfigError;
 use super::flags::{SETTINGS, is_about_archive};
 use super::resolve::FlagReader;
 use super::values::{self, InvalidValue};
-use crate::archive::{Retention, StoreLocation, check_url};
-use crate::ops::ArchiveSettings;
+use crate::archive::{ArchiveSettings, Retention, StoreLocation, check_url};
 
 /// Of weeks and of months.
 const POINTS_MAX: u64 = 1200;

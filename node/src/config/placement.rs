@@ -6,7 +6,7 @@ use holdfast_base::types::MemberRole;
 
 use super::resolve::FlagReader;
 use super::{ConfigError, values};
-use crate::ops::Placement;
+use crate::member::Placement;
 
 /// A shorter delay would replace members that only restart.
 const STANDBY_DELAY_MIN: Duration = Duration::from_secs(5);

@@ -1,6 +1,7 @@
 //! Parses and checks the values of all settings, also against each other.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use super::values::{self, InvalidValue, Switch};
 use super::{CompatMode, Config, ConfigError, archive, auth, http_access, initial_cluster, logging, placement, tls};
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
 use crate::gateway::HttpAccess;
+use crate::member::{AutoCompaction, LearnerPromotion};
 use crate::node::settings::{ClusterState, Keepalive, Settings};
-use crate::ops::{AutoCompaction, LearnerPromotion};
 use crate::raft::{LogSizeLimits, PEER_MESSAGE_BYTES_MAX, Timing};
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.

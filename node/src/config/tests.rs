@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::*;
+use crate::member::AutoCompaction;
 use crate::node::settings::ClusterState;
-use crate::ops::AutoCompaction;
 
 /// The data directory of a member that ran before.
 const USED_DIR: &str = "/used";

@@ -24,8 +24,8 @@ use super::methods::{MethodTypes, StreamingKind};
 use super::request_body::{BodyLimits, BodyMessages, read_message};
 use super::{CONVERTED_INLINE_MAX, convert, json};
 use crate::api::{EncodedResponse, FromGateway, PieceWriter};
+use crate::member::{Deadline, RequestError};
 use crate::net::{self, TIMEOUT_HEADER, parse_timeout, timeout_of};
-use crate::ops::{Deadline, OpsError};
 
 /// Prefix of headers for gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -231,7 +231,7 @@ async fn json_body(kind: &MessageDescriptor, answer: Bytes, budget: Option<Respo
         encoded.await.ok().flatten().map(EncodedResponse::into_body)
     };
     // The request was executed, and clients repeat one that was rejected for overload.
-    body.ok_or_else(|| Status::from(OpsError::OutcomeUnknown).into())
+    body.ok_or_else(|| Status::from(RequestError::OutcomeUnknown).into())
 }
 
 fn metadata(headers: &HeaderMap) -> Result<MetadataMap, HttpError> {
@@ -328,7 +328,7 @@ mod tests {
         let pool = DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name("etcdserverpb.TxnResponse").unwrap();
         let error = json_body(&kind, Bytes::from_static(b"not a message"), None).await.unwrap_err();
-        assert_eq!(error, Status::from(OpsError::OutcomeUnknown).into());
+        assert_eq!(error, Status::from(RequestError::OutcomeUnknown).into());
     }
 
     #[tokio::test]

@@ -44,7 +44,7 @@ use holdfast_base::rt;
 use holdfast_base::types::Limits;
 
 use crate::api::message_bytes_max;
-use crate::ops::OpsError;
+use crate::member::RequestError;
 use call::StreamLimit;
 use error::HttpError;
 use methods::Methods;
@@ -61,7 +61,7 @@ async fn convert<T: Send + 'static>(
     if bytes <= CONVERTED_INLINE_MAX {
         return conversion();
     }
-    rt::conversions().run_step(conversion).await.map_err(|not_run| Status::from(OpsError::from(not_run)))?
+    rt::conversions().run_step(conversion).await.map_err(|not_run| Status::from(RequestError::from(not_run)))?
 }
 
 #[derive(Clone)]

@@ -9,9 +9,11 @@
 
 mod crash_report;
 mod file;
+mod monitor;
 mod settings;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -21,6 +23,7 @@ use holdfast_proto::peer::{JournalCursor, NewEventsResponse};
 use holdfast_proto::v1::{Event, EventField};
 use parking_lot::Mutex;
 
+pub use monitor::Monitor;
 pub use settings::record_changed_settings;
 
 use holdfast_base::env::{Disk, Output, Priority};

@@ -5,7 +5,7 @@
 //!   wal      -> vote, entries, corrupt entries
 //!   storage  -> state as of the last flush
 //!   raft     -> replays the rest, elects, replicates       <- peer port
-//!   ops      -> proposals, reads, lease renewals
+//!   member   -> health, requests, control and repair (components.rs)
 //!   api      -> gRPC services                              <- client port
 //!   gateway  -> JSON over HTTP                             <- client port
 //! ```
@@ -13,9 +13,9 @@
 //! A node that cannot start safely does not start: the error contains the file, what is wrong, and what to do.
 
 mod bootstrap;
-mod data_dir;
+mod components;
+pub(crate) mod data_dir;
 mod error;
-mod file_check;
 pub mod io;
 mod jwt_keys;
 mod listeners;
@@ -34,12 +34,16 @@ mod state_recovery;
 #[cfg(test)]
 mod supervision_tests;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::api::Components;
+use crate::archive::ArchiverDeps;
+use crate::member::{Member, MemberSettings};
 use crate::net::{self, Dialer};
 
 pub use error::StartError;
@@ -61,17 +65,16 @@ use holdfast_base::types::{FeatureLevel, LogId, MemberId, MemberRole};
 use holdfast_proto::status_text::START_REPLACES_MEMBER;
 use holdfast_store::auth::TokenProvider;
 use holdfast_store::state::{self, KeyCounts};
-use holdfast_store::storage::{RowCache, Store};
+use holdfast_store::storage::RowCache;
 use holdfast_store::watch::WatchHub;
 
 use crate::apply::{Applier, ApplyStops, Markers, PendingParts};
+use crate::archive::Archiver;
 use crate::node::io::Io;
 use crate::node::settings::Settings;
-use crate::ops::{self, Archiver, Ops};
-use crate::raft::{self, AckSaver, Member, PeerPool, PurgeHold, Replica};
+use crate::raft::{self, AckSaver, MemberAttributes, PeerPool, PurgeHold, Replica};
 use crate::{admin, api, gateway, journal};
 use data_dir::identity::NodeIdentity;
-use file_check::FileCheck;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
@@ -126,9 +129,8 @@ async fn open_member(
 }
 
 pub struct Node {
-    ops: Ops,
+    components: Components,
     archiver: Option<Archiver>,
-    store: Arc<Store>,
     ack_saver: AckSaver,
     /// True once the node begins to stop.
     stopping: rt::watch::Sender<bool>,
@@ -179,38 +181,29 @@ impl Node {
             }
             opened => opened?,
         };
-        let store = Arc::clone(&opened.store);
         let ack_saver =
             AckSaver::start(peers.acknowledged(), Arc::clone(&io.disk), settings.data_dir.clone(), &io.halt);
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
-        let (ops, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
+        let (components, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
 
-        let options = api_options(&settings, &io, (&ops, archiver.clone()), &metrics, (tokens, access), stopping_seen);
-        let services = api::client_services(&ops, &options);
-        let admin = admin::routes(&ops, &metrics);
-        let json = gateway::routes(&services.grpc, ops.limits(), &metrics);
-        let http = gateway::with_access_rules(
-            admin.clone().merge(json).merge(admin::console_routes()),
-            settings.access.clone(),
-        );
-        // The peer port first: elections need it.
-        router.replace(api::peer_routes(&services, ops.replica().service(), admin::peer_routes(&ops, &metrics)));
-        if let Some(first_members) = resolved.first_members
-            && !ops.replica().is_initialized().await?
-        {
-            ops.replica().initialize(first_members).await?;
-        }
-        startup.open(api::with_http(services.grpc, http), admin);
+        let options =
+            api_options(&settings, &io, (&components, archiver.clone()), &metrics, (tokens, access), stopping_seen);
+        let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
-        let publish = publish(ops.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
+        let publish =
+            publish(components.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
         io.halt.supervise_job("publish", publish);
-        let (clients, inbound_calls, peers) = (clients.finish(), services.inbound_calls, peer_port.finish());
-        Ok(Self { ops, archiver, store, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
+        let (clients, peers) = (clients.finish(), peer_port.finish());
+        Ok(Self { components, archiver, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
     }
 
-    /// The operations of the node, for tests in the same process.
-    pub fn ops(&self) -> &Ops {
-        &self.ops
+    /// For tests in the same process.
+    pub fn components(&self) -> &Components {
+        &self.components
+    }
+
+    pub fn member(&self) -> &Arc<Member> {
+        &self.components.member
     }
 
     /// `None` if the node does not archive. For tests in the same process.
@@ -234,6 +227,30 @@ impl Node {
     }
 }
 
+/// Replaces the answers of a starting member by the services. `first_members` are those of a new cluster.
+async fn open_ports(
+    options: &api::ApiOptions,
+    settings: &Settings,
+    (peer_port, client_ports): (&SwappableRouter, StartupPorts),
+    first_members: Option<BTreeMap<u64, MemberAttributes>>,
+) -> Result<api::InboundCalls, StartError> {
+    let api::ApiOptions { components, metrics, .. } = options;
+    let (services, replica) = (api::client_services(options), components.member.replica());
+    let admin = admin::routes(components, metrics);
+    let json = gateway::routes(&services.grpc, components.member.limits(), metrics);
+    let http =
+        gateway::with_access_rules(admin.clone().merge(json).merge(admin::console_routes()), settings.access.clone());
+    // The peer port first: elections need it.
+    peer_port.replace(api::peer_routes(&services, replica.service(), admin::peer_routes(components, metrics)));
+    if let Some(first_members) = first_members
+        && !replica.is_initialized().await?
+    {
+        replica.initialize(first_members).await?;
+    }
+    client_ports.open(api::with_http(services.grpc, http), admin);
+    Ok(services.inbound_calls)
+}
+
 /// The member works without its files, for example if the disk is full.
 async fn open_journal(settings: &Settings, io: &Io) {
     let Some(journal) = io.journal.clone() else { return };
@@ -250,7 +267,7 @@ async fn open_journal(settings: &Settings, io: &Io) {
 fn api_options(
     settings: &Settings,
     io: &Io,
-    (ops, archiver): (&Ops, Option<Archiver>),
+    (components, archiver): (&Components, Option<Archiver>),
     metrics: &Metrics,
     (tokens, peer_port): (TokenProvider, PeerPortAccess),
     stopping: rt::watch::Receiver<bool>,
@@ -261,8 +278,13 @@ fn api_options(
         hash_cost: settings.auth.hash_cost,
         peer_port,
         audit: settings.audit.clone(),
+        components: components.clone(),
         archiver,
-        monitor: ops::Monitor::start(ops, io.journal.clone(), metrics::TrafficMeter::new(&metrics.grpc)),
+        monitor: journal::Monitor::start(
+            &components.member,
+            io.journal.clone(),
+            metrics::TrafficMeter::new(&metrics.grpc),
+        ),
         allows_gameday: settings.allows_gameday,
         tracer: io.tracer.clone(),
         disk: Arc::clone(&io.disk),
@@ -318,14 +340,14 @@ async fn build(
     mut opened: OpenedData,
     locks: Vec<Arc<dyn DiskLock>>,
     metrics: &Metrics,
-) -> Result<(Ops, Option<Archiver>), StartError> {
+) -> Result<(Components, Option<Archiver>), StartError> {
     let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let membership = holdfast_store::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
     let has_published = raft::MemberList::at_start(&opened.log, membership).has_published(peers.member_id());
     let replica = Replica::start(raft::ReplicaDeps {
         purge_hold: purge_hold.clone(),
-        peers: peers.clone(),
+        peers,
         log: opened.log,
         applier: Arc::clone(&applier),
         disk: Arc::clone(&io.disk),
@@ -336,51 +358,27 @@ async fn build(
         metrics: metrics.clone(),
     })
     .await?;
-    let ops = Ops::start(ops::OpsDeps {
-        replica,
-        peers,
-        store: opened.store,
-        disk: Arc::clone(&io.disk),
+    let member_settings = MemberSettings {
         data_dir: settings.data_dir.clone(),
         wal_dir: settings.wal_dir.clone(),
-        locks,
-        leases: Arc::clone(&applier.leases),
-        lease_epoch: applier.lease_epoch,
-        key_counts: applier.key_counts.clone(),
-        hub: Arc::clone(&applier.hub),
-        auth_cache: opened.auth,
-        policy: opened.policy,
-        batch_limit: applier.batch_limit.clone(),
-        limits: settings.limits.clone(),
-        timing: settings.timing.clone(),
-        auto_compaction: settings.auto_compaction,
-        learners: settings.learners,
-        has_joined: resolved.bootstraps_cluster || has_published,
-        corrupt_entries: opened.corrupt_entries,
-        pending_parts: applier.pending_parts.clone(),
-        bootstrap_record: Arc::clone(&resolved.bootstrap_record),
-        halt: io.halt.clone(),
-        markers: applier.markers.clone(),
-        apply_steps: applier.steps.clone(),
         zone: settings.zone.clone(),
         placement: settings.placement.clone(),
-        apply_needs_space: Arc::clone(&applier.stops.needs_space),
-        metrics: metrics.raft.clone(),
-        space_metrics: metrics.space.clone(),
-        state_metrics: metrics.state.clone(),
-    });
-    io.halt.supervise_job("read-ahead", ops.clone().read_ahead_for_replay());
-    io.halt.supervise_job("key-count", ops.clone().count_initial_keys(Arc::clone(&applier.state_lock)));
-    start_file_tasks(settings, io, &resolved.identity, &ops);
-    let archiver = start_archiver(settings, io, &ops, purge_hold, metrics).await;
-    Ok((ops, archiver))
+        limits: settings.limits.clone(),
+        timing: settings.timing.clone(),
+    };
+    let (disk, record) = ((Arc::clone(&io.disk), locks), Arc::clone(&resolved.bootstrap_record));
+    let member = Arc::new(Member::new(member_settings, replica, applier, disk, record, metrics.clone()));
+    let has_joined = resolved.bootstraps_cluster || has_published;
+    let components = components::start(&member, settings, &resolved.identity, has_joined);
+    let archiver = start_archiver(settings, io, &components, purge_hold, metrics).await;
+    Ok((components, archiver))
 }
 
 /// `None` without an archive.
 async fn start_archiver(
     settings: &Settings,
     io: &Io,
-    ops: &Ops,
+    components: &Components,
     purge_hold: PurgeHold,
     metrics: &Metrics,
 ) -> Option<Archiver> {
@@ -388,56 +386,55 @@ async fn start_archiver(
     let cluster_name = settings.initial_cluster_token.split('@').next().unwrap_or_default().to_owned();
     let settings = settings.archive.clone()?;
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
-    let (ops, metrics) = (ops.clone(), metrics.add_archive());
-    Some(Archiver::start(ops::ArchiverDeps { ops, settings, cluster_name, store, engines, purge_hold, metrics }).await)
-}
-
-/// Starts the tasks that keep the data directory whole and up to date.
-fn start_file_tasks(settings: &Settings, io: &Io, identity: &NodeIdentity, ops: &Ops) {
-    let (disk, data_dir, wal_dir) = (Arc::clone(&io.disk), settings.data_dir.clone(), settings.wal_dir.clone());
-    let saved = settings.known_peer_urls.clone();
-    io.halt.supervise(
-        "known-peers",
-        data_dir::known_peers::run_saving(ops.clone(), Arc::clone(&disk), data_dir.clone(), saved),
-    );
-    let (ops, identity, (small_files_lock, pass_error)) = (ops.clone(), identity.clone(), Default::default());
-    let check = FileCheck { ops, identity, disk, data_dir, wal_dir, small_files_lock, pass_error };
-    io.halt.supervise("quick-file-check", check.clone().run_quick_checks());
-    io.halt.supervise("file-check", check.run());
+    let (Components { member, health, reads, .. }, metrics) = (components.clone(), metrics.add_archive());
+    Some(
+        Archiver::start(ArchiverDeps {
+            member,
+            health,
+            reads,
+            settings,
+            cluster_name,
+            store,
+            engines,
+            purge_hold,
+            metrics,
+        })
+        .await,
+    )
 }
 
 /// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new
 /// cluster.
 async fn publish(
-    ops: Ops,
+    components: Components,
     (settings, peer_port): (Settings, PeerPortAccess),
     ready_sender: rt::watch::Sender<bool>,
     is_new_cluster: bool,
 ) {
-    let member = Member {
+    let attributes = MemberAttributes {
         name: settings.name.clone(),
         peer_urls: settings.advertise_peer_urls.clone(),
         client_urls: settings.advertise_client_urls.clone(),
         zone: settings.zone.clone(),
         feature_level: settings.feature_level,
         role: settings.role,
-        incarnation: ops.bootstrap_record().incarnation().0,
-        ..Member::default()
+        incarnation: components.member.bootstrap_record().incarnation().0,
+        ..MemberAttributes::default()
     };
     let started = rt::now();
     tracing::info!("waiting for leader");
-    ops.publish(member.clone()).await;
+    components.membership.publish(attributes.clone()).await;
     // These log lines are etcd's: its own tests, and scripts, wait for them.
     tracing::info!(
-        "local-member-id" = %ops.member_id(),
-        "cluster-id" = %ops.peers().cluster(),
+        "local-member-id" = %components.member.member_id(),
+        "cluster-id" = %components.member.peers().cluster(),
         took_ms = rt::elapsed_since(started).as_millis(),
         "published local member to cluster through raft"
     );
     tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
-    ops.wait_for_replay().await;
-    ops.jump_revision().await;
-    if ops.auth_cache().is_enabled() {
+    components.health.wait_for_replay().await;
+    components.membership.jump_revision().await;
+    if components.member.auth_cache().is_enabled() {
         peer_port.warn_if_open();
     }
     let urls = settings.advertise_client_urls.join(",");
@@ -453,7 +450,7 @@ async fn publish(
     // There may be no receiver.
     let _no_receiver = ready_sender.send(true);
     if is_new_cluster && settings.feature_level > FeatureLevel::FIRST {
-        ops.raise_initial_level().await;
+        components.membership.raise_initial_level().await;
     }
-    ops.publish_role(member).await;
+    components.membership.publish_role(attributes).await;
 }

@@ -33,7 +33,7 @@ use crate::apply::CorruptEntries;
 use crate::net::Dialer;
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
-use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, Member};
+use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, MemberAttributes};
 
 /// Delay before log and state are opened again after the disk was full.
 const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ const UNUSABLE_STATE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The identity of this node, and the initial members if it bootstraps a cluster.
 pub struct ResolvedIdentity {
     pub identity: NodeIdentity,
-    pub first_members: Option<BTreeMap<u64, Member>>,
+    pub first_members: Option<BTreeMap<u64, MemberAttributes>>,
     pub bootstrap_record: Arc<BootstrapRecord>,
     /// The identity was stored at an earlier start: this member may have voted and acknowledged entries.
     pub ran_before: bool,

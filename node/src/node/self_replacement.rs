@@ -32,10 +32,11 @@ use super::open::spawn_disk_work;
 use super::startup::router::{SwappableRouter, reject_early_request};
 use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
+use crate::control::STILL_RUNNING;
+use crate::health::LEADER_CAPABLE_STATES;
 use crate::net::{self, Dialer};
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
-use crate::ops::{LEADER_CAPABLE_STATES, STILL_RUNNING};
 use crate::raft::peer_client;
 
 pub const REJOINING: &str = "REJOINING";

@@ -1,6 +1,7 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use holdfast_store::auth::AuthSettings;
 use holdfast_store::wal::WalOptions;
 
 use crate::api::AuditSettings;
+use crate::archive::ArchiveSettings;
 use crate::gateway::HttpAccess;
-use crate::ops::{ArchiveSettings, AutoCompaction, LearnerPromotion, Placement};
+use crate::member::{AutoCompaction, LearnerPromotion, Placement};
 use crate::raft::Timing;
 
 /// Whether a node bootstraps a cluster or joins one.

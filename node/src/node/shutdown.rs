@@ -7,7 +7,8 @@ use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchSender as _;
 
 use super::Node;
-use crate::ops::{Archiver, Deadline};
+use crate::archive::Archiver;
+use crate::member::Deadline;
 
 /// Timeout for the leadership transfer at shutdown.
 const TRANSFER_TIMEOUT_MS: u64 = 2_000;
@@ -27,9 +28,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 impl Node {
     /// Transfers leadership, drains requests, and flushes the state.
     pub async fn stop(&self) {
-        self.ops.halt().announce_shutdown();
-        self.ops.replica().disable_elections();
-        let transfer = self.ops.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
+        self.member().halt().announce_shutdown();
+        self.member().replica().disable_elections();
+        let transfer = self.components.leadership.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
         if let Some(Err(error)) = in_time("leadership transfer", RAFT_STOP_TIMEOUT, transfer).await {
             tracing::warn!(%error, "leadership transfer failed");
         }
@@ -46,9 +47,9 @@ impl Node {
             tracing::warn!(doc = "docs/runbooks/archive-lag.md", "last writes not archived before the stop");
         }
         // The leader's stream to this member ends with Raft, so the peer port is closed last.
-        let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.ops.replica().shutdown()).await;
+        let _stopped = in_time("raft shutdown", RAFT_STOP_TIMEOUT, self.member().replica().shutdown()).await;
         let _is_drained = self.peers.stop(PEER_DRAIN_TIMEOUT).await;
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(self.member().store());
         let flushing = rt::spawn_blocking(move || store.engine().flush());
         let flushing = in_time("state flush", FLUSH_TIMEOUT, flushing);
         let saving = in_time("acknowledged positions", SAVE_TIMEOUT, self.ack_saver.finish());

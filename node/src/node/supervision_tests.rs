@@ -27,10 +27,10 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::config::{CompatMode, Sources, resolve};
+use crate::member::Deadline;
 use crate::node::Node;
 use crate::node::io::{EXIT_HALTED, Io};
 use crate::node::settings::Settings;
-use crate::ops::Deadline;
 use crate::raft::Acknowledged;
 
 /// Environment variable that selects the task to panic in the child process.
@@ -46,8 +46,8 @@ async fn child_breaks() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     match part.as_str() {
-        "task" => node.ops().halt().supervise("lease-expiry", async { panic!("no lease 7") }),
-        "core" => node.ops().replica().panic_in_core().await,
+        "task" => node.member().halt().supervise("lease-expiry", async { panic!("no lease 7") }),
+        "core" => node.member().replica().panic_in_core().await,
         _ => panic!("unknown part"),
     }
     std::future::pending::<()>().await;
@@ -70,7 +70,7 @@ async fn start(folder: &Path) -> Node {
 pub(super) async fn start_ready(settings: Settings) -> Node {
     static KEPT_OPEN: Mutex<Vec<Arc<Store>>> = Mutex::new(Vec::new());
     let node = Node::start(settings, Io::real()).await.unwrap();
-    KEPT_OPEN.lock().push(Arc::clone(node.ops().store()));
+    KEPT_OPEN.lock().push(Arc::clone(node.member().store()));
     node.ready().await;
     node
 }
@@ -80,12 +80,12 @@ async fn shutdown_completes_with_hung_raft_core() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     let (release, held) = std::sync::mpsc::channel::<()>();
-    node.ops().replica().block_core(move || held.recv().unwrap_or_default()).await;
+    node.member().replica().block_core(move || held.recv().unwrap_or_default()).await;
     let stopped = rt::timeout(Duration::from_secs(30), node.stop()).await;
     drop(release);
     assert!(stopped.is_ok(), "the shutdown hangs with the core");
     // The core ends now. A later call gets an error, and does not panic.
-    let failed = async { while node.ops().replica().is_initialized().await.is_ok() {} };
+    let failed = async { while node.member().replica().is_initialized().await.is_ok() {} };
     assert!(rt::timeout(Duration::from_secs(30), failed).await.is_ok(), "the core still runs");
 }
 
@@ -135,11 +135,12 @@ async fn shutdown_ends_busy_watch() {
 async fn leader_resumes_after_failed_transfer() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
-    let term = node.ops().replica().term();
-    node.ops().replica().transfer_to(MemberId(7), "test").await.unwrap();
-    let written = node.ops().propose(command::put(put("a", 1)), Deadline::after_ms(30_000)).await.unwrap();
+    let term = node.member().replica().term();
+    node.member().replica().transfer_to(MemberId(7), "test").await.unwrap();
+    let written =
+        node.components().writes.propose(command::put(put("a", 1)), Deadline::after_ms(30_000)).await.unwrap();
     assert!(matches!(written.result, Some(outcome::Result::Put(_))), "{written:?}");
-    assert!(node.ops().replica().term() > term, "it was elected again");
+    assert!(node.member().replica().term() > term, "it was elected again");
     node.stop().await;
 }
 
@@ -167,8 +168,8 @@ async fn shutdown_saves_the_acknowledged_positions() {
     let folder = tempfile::tempdir().unwrap();
     let node = start(folder.path()).await;
     // Its own id, because the records of strangers are dropped.
-    let (member, data_dir_id) = (node.ops().member_id().0, 7);
-    node.ops().peers().acknowledged().record(member, data_dir_id, Default::default());
+    let (member, data_dir_id) = (node.member().member_id().0, 7);
+    node.member().peers().acknowledged().record(member, data_dir_id, Default::default());
     node.stop().await;
     let saved = Acknowledged::load(&holdfast_base::env::RealDisk, &folder.path().join("data"), 1).unwrap();
     assert_eq!(saved.of(member).map(|record| record.data_dir_id), Some(data_dir_id));

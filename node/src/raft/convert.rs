@@ -16,7 +16,9 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::{AnyError, EntryPayload};
 use prost::Message;
 
-use super::types::{EncodedBatch, Member, OpenraftEntry, OpenraftLogId, OpenraftMembership, OpenraftVote, TypeConfig};
+use super::types::{
+    EncodedBatch, MemberAttributes, OpenraftEntry, OpenraftLogId, OpenraftMembership, OpenraftVote, TypeConfig,
+};
 use crate::apply::entry::{KIND_BATCH, KIND_BLANK, KIND_MEMBERSHIP, unknown_kind};
 
 fn invalid(detail: impl Into<String>) -> io::Error {
@@ -70,7 +72,7 @@ pub fn vote_from_wire(wire: Option<peer::Vote>) -> io::Result<OpenraftVote> {
 
 // ---- membership ----
 
-pub fn member_to_wire(id: u64, member: &Member) -> peer::MemberInfo {
+pub fn member_to_wire(id: u64, member: &MemberAttributes) -> peer::MemberInfo {
     peer::MemberInfo {
         id,
         name: member.name.clone(),
@@ -85,8 +87,8 @@ pub fn member_to_wire(id: u64, member: &Member) -> peer::MemberInfo {
     }
 }
 
-pub fn member_from_wire(wire: peer::MemberInfo) -> Member {
-    Member {
+pub fn member_from_wire(wire: peer::MemberInfo) -> MemberAttributes {
+    MemberAttributes {
         role: wire.role(),
         name: wire.name,
         peer_urls: wire.peer_urls,
@@ -118,7 +120,7 @@ fn decode_membership(encoded: Bytes) -> io::Result<OpenraftMembership> {
 pub fn membership_from_wire(wire: peer::Membership) -> io::Result<OpenraftMembership> {
     let configs: Vec<BTreeSet<u64>> =
         wire.configs.into_iter().map(|set| set.member_ids.into_iter().collect()).collect();
-    let members: BTreeMap<u64, Member> =
+    let members: BTreeMap<u64, MemberAttributes> =
         wire.members.into_iter().map(|info| (info.id, member_from_wire(info))).collect();
     OpenraftMembership::new(configs, members).map_err(|error| invalid(format!("invalid membership: {error}")))
 }

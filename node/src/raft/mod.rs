@@ -27,7 +27,7 @@ mod transport;
 mod types;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::fmt::{self, Debug};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +45,7 @@ pub use log::snapshot_fallback::is_applied;
 pub use membership::acknowledged::{AckSaver, Acknowledged, HistoryMismatch, StaleDisk};
 pub use membership::bootstrap_record::{BootstrapRecord, Incarnation};
 pub use membership::reconciler::PendingMemberChange;
+pub use membership::standbys::{choose_standby, standbys};
 pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry, MemberList};
 pub use repair::entry_copies::{EntryCopy, is_uncommitted};
 pub use repair::entry_repair::salvage_wanted;
@@ -53,19 +54,19 @@ pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each
 pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
 pub use transport::reachability::{STARTING, STARTING_STATE};
 pub use transport::service::RaftService;
-pub use types::{EncodedBatch, Member};
+pub use types::{EncodedBatch, MemberAttributes};
 
-use election::candidacy::Candidacy;
-use election::failed_transfer::{LeaderTransfer, StartedTransfer};
 use holdfast_base::env::{Disk, Halt};
 use holdfast_base::metrics::{Metrics, PeerMetrics};
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{LogId, MemberId};
 use holdfast_store::wal::Wal;
-use log::snapshot_fallback::SnapshotFallback;
 
 use crate::apply::{Applier, CommitIndex, CorruptEntries};
+use election::candidacy::Candidacy;
+use election::failed_transfer::{LeaderTransfer, StartedTransfer};
+use log::snapshot_fallback::SnapshotFallback;
 use snapshot::checkpoints::Checkpoints;
 use state_machine::StateMachineAdapter;
 use types::TypeConfig;
@@ -217,7 +218,7 @@ impl Replica {
     }
 
     /// Writes the initial membership. Every initial member may call this, with the same value.
-    pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), RaftStopped> {
+    pub async fn initialize(&self, members: BTreeMap<u64, MemberAttributes>) -> Result<(), RaftStopped> {
         match self.raft.initialize(members).await {
             // Another initial member was faster.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -259,6 +260,10 @@ impl Replica {
             }
             applied.changed().await.map_err(|_| RaftStopped("state machine stopped".to_owned()))?;
         }
+    }
+
+    pub fn peers(&self) -> &PeerPool {
+        &self.peers
     }
 
     pub fn applied(&self) -> LogId {

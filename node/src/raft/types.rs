@@ -1,6 +1,6 @@
 //! openraft's type parameters. openraft never serializes them: see `convert.rs`.
 
-use std::fmt;
+use std::fmt::{self, Debug};
 
 use bytes::Bytes;
 use holdfast_base::types::{FeatureLevel, MemberRole};
@@ -21,7 +21,7 @@ impl fmt::Display for EncodedBatch {
 
 /// Member attributes, stored in the log's membership entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct MemberAttributes {
     /// Empty until the member has started once.
     pub name: String,
     pub peer_urls: Vec<String>,
@@ -46,7 +46,7 @@ openraft::declare_raft_types!(
         // Results come from `apply/`, not through openraft.
         R = (),
         NodeId = u64,
-        Node = Member,
+        Node = MemberAttributes,
         MembershipEdit = MembershipStep,
         Term = u64,
         // One leader per term, so <term, index> is unique.
@@ -57,6 +57,6 @@ openraft::declare_raft_types!(
 pub type OpenraftLogId = openraft::alias::LogIdOf<TypeConfig>;
 pub type OpenraftVote = openraft::alias::VoteOf<TypeConfig>;
 pub type OpenraftEntry = openraft::alias::EntryOf<TypeConfig>;
-pub type OpenraftMembership = openraft::Membership<u64, Member>;
+pub type OpenraftMembership = openraft::Membership<u64, MemberAttributes>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;

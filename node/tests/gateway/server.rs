@@ -51,7 +51,7 @@ pub async fn start_unready(more: &[(&'static str, &str)]) -> Server {
     flags.push(("listen-peer-urls", format!("http://{}", free_address())));
     let sources = Sources::gather(CompatMode::Holdfast, &flags, &BTreeMap::new(), None).unwrap();
     let node = Node::start(resolve(&sources, |_| false).unwrap().settings, Io::real()).await.unwrap();
-    KEPT_OPEN.lock().push(Arc::clone(node.ops().store()));
+    KEPT_OPEN.lock().push(Arc::clone(node.member().store()));
     let address = node.client_addresses()[0];
     Server { node, web: Web { address }, _folder: folder }
 }

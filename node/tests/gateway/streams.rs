@@ -13,8 +13,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// Waits until the node has this many watch streams.
 async fn wait_streams(server: &Server, expected: usize) {
     let begun = Instant::now();
-    while server.node.ops().hub().counts().streams != expected {
-        assert!(begun.elapsed() < LIMIT, "{:?}, expected {expected} streams", server.node.ops().hub().counts());
+    while server.node.member().hub().counts().streams != expected {
+        assert!(begun.elapsed() < LIMIT, "{:?}, expected {expected} streams", server.node.member().hub().counts());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -190,8 +190,8 @@ async fn pages_and_hosts_are_let_in_by_the_lists() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_reach_neither_grpc_nor_the_peer_port() {
     let server = server::start().await;
-    let ops = server.node.ops();
-    let peer_url = ops.members().members[0].member.peer_urls[0].clone();
+    let server = server.node.components();
+    let peer_url = server.member.members().members[0].member.peer_urls[0].clone();
     let peer_port = crate::web::Web { address: peer_url.trim_start_matches("http://").parse().unwrap() };
     for (port, path, content_type) in [
         (&server.web, "/etcdserverpb.Maintenance/Status", "application/grpc"),
@@ -246,9 +246,9 @@ async fn grpc_call_needs_the_method_post() {
     let server = server::start().await;
     let put_of_a = || http_body_util::Full::new(bytes::Bytes::from_static(b"\0\0\0\0\x03\n\x01a"));
     assert_eq!(server.web.grpc_put("GET", "20S", put_of_a()).await.status(), 404);
-    assert_eq!(server.node.ops().revision().unwrap().0, 1);
+    assert_eq!(server.node.member().revision().unwrap().0, 1);
     server.web.grpc_put("POST", "20S", put_of_a()).await;
-    assert_eq!(server.node.ops().revision().unwrap().0, 2);
+    assert_eq!(server.node.member().revision().unwrap().0, 2);
     server.node.stop().await;
 }
 

@@ -30,8 +30,22 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["tonic", "tonic_prost", "tonic_reflection"],
-        // ops/ forwards requests to the leader, so it is a gRPC client of other members.
-        allowed: &["api/", "raft/", "ops/", "gateway/", "admin/", "net/", "node/"],
+        // The components are gRPC clients of other members.
+        allowed: &[
+            "api/",
+            "raft/",
+            "member/",
+            "health/",
+            "journal/monitor/",
+            "requests/",
+            "control/",
+            "repair/",
+            "archive/archiver/",
+            "gateway/",
+            "admin/",
+            "net/",
+            "node/",
+        ],
         why: "only clients and servers may use gRPC; other code must not depend on the protocol",
     },
     Rule {
@@ -48,10 +62,14 @@ const RULES: [Rule; 16] = [
         paths: &["tokio", "tokio_stream", "tokio_util", "futures", "futures_util", "async_stream"],
         allowed: &[
             "rt/",
-            "admission/",
             "apply/",
             "raft/",
-            "ops/",
+            "member/",
+            "health/",
+            "journal/monitor/",
+            "requests/",
+            "control/",
+            "repair/",
             "net/",
             "etcd_snapshot/",
             "archive/",
@@ -62,7 +80,7 @@ const RULES: [Rule; 16] = [
             "cli/",
             "main.rs",
         ],
-        why: "layers 1 to 4 are synchronous code that gets the time from its caller, so a replay gives the same result",
+        why: "the store is synchronous code that gets the time from its caller, so a replay gives the same result",
     },
     Rule {
         paths: &["rustls", "rustls_native_certs", "tokio_rustls", "rcgen", "x509_parser"],
@@ -154,9 +172,9 @@ mod tests {
             lines("node/crates/store/src/mvcc/read/range.rs", "use tokio::sync::Mutex;\nfn f() -> tonic::Status {}"),
             [1, 2]
         );
-        assert_eq!(lines("node/src/ops/read_index.rs", "use std::{\n    fs::File,\n    io,\n};"), [2]);
+        assert_eq!(lines("node/src/requests/reads/read_index.rs", "use std::{\n    fs::File,\n    io,\n};"), [2]);
         assert_eq!(
-            lines("node/src/ops/read_index.rs", "#[rocksdb::x]\nuse ::openraft::Raft;\nuse rand as dice;"),
+            lines("node/src/requests/reads/read_index.rs", "#[rocksdb::x]\nuse ::openraft::Raft;\nuse rand as dice;"),
             [1, 2, 3]
         );
         assert_eq!(lines("node/crates/store/src/state/apply.rs", "let now = std::time::Instant::now();"), [1]);

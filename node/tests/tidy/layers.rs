@@ -12,30 +12,36 @@ struct Layer {
 }
 
 /// From bottom to top.
-const LAYERS: [Layer; 9] = [
+const LAYERS: [Layer; 12] = [
     Layer {
         modules: &["types", "codec", "env", "rt", "metrics", "tls"],
-        why: "layer 1 has basic types and access to the system: it must not depend on the store",
+        why: "the lowest layer has basic types and access to the system: it must not depend on the store",
     },
-    Layer { modules: &["storage", "wal", "net"], why: "layer 2 stores and counts bytes: it must not interpret them" },
     Layer {
-        modules: &["mvcc", "lock", "lease", "auth", "policy", "journal"],
-        why: "layer 3 interprets rows with plain functions of a view, testable without a node",
+        modules: &["storage", "wal", "net"],
+        why: "this layer stores and counts bytes: it must not interpret them",
+    },
+    Layer {
+        modules: &["mvcc", "lock", "lease", "auth", "policy"],
+        why: "this layer interprets rows with plain functions of a view, testable without a node",
     },
     Layer {
         modules: &["state", "watch"],
-        why: "layer 4 applies entries and selects events: the result must be equal on all replicas and in a restore",
+        why: "this layer applies entries and selects events: the result must be equal on all replicas and in a restore",
     },
     Layer {
         modules: &["apply", "raft"],
-        why: "layer 5 replicates commands: it must not depend on clients or their protocols",
+        why: "this layer replicates commands: it must not depend on clients or their protocols",
     },
+    Layer { modules: &["member"], why: "the handle of a member must not depend on any feature" },
+    Layer { modules: &["health", "journal"], why: "health only observes: it must not depend on what acts on it" },
+    Layer { modules: &["requests"], why: "requests must not depend on the client's protocol, nor on background work" },
     Layer {
-        modules: &["ops", "admission", "etcd_snapshot", "archive"],
-        why: "layer 6 implements the operations of a node, independent of the client's protocol",
+        modules: &["control", "repair", "etcd_snapshot", "archive"],
+        why: "background work must not depend on the client's protocol, nor one kind of it on another",
     },
-    Layer { modules: &["api"], why: "layer 7 is the gRPC API, which the layers above also use" },
-    Layer { modules: &["gateway", "admin"], why: "layer 8 is HTTP on top of the layers below" },
+    Layer { modules: &["api"], why: "this layer is the gRPC API, which the layers above also use" },
+    Layer { modules: &["gateway", "admin"], why: "this layer is HTTP on top of the layers below" },
     Layer {
         modules: &["node", "config", "cli", "main", "lib"],
         why: "the top layer connects the others; no module may import it",
@@ -43,8 +49,7 @@ const LAYERS: [Layer; 9] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 17] = [
-    ("ops", "admission", "writes wait for their turn"),
+const NEIGHBOURS: [(&str, &str, &str); 15] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
@@ -58,7 +63,6 @@ const NEIGHBOURS: [(&str, &str, &str); 17] = [
     ("policy", "mvcc", "limits count keys and values"),
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
-    ("ops", "archive", "a running member keeps the archive up to date"),
     ("archive", "etcd_snapshot", "both read a temporary checkpoint"),
     ("auth", "lease", "attaching or revoking a lease needs write permission for its keys"),
 ];

@@ -25,10 +25,10 @@ const PLAIN: [(&str, usize, &str); 19] = [
     ("cli/dev.rs", 1, "prints the log of a member of `holdfast dev`"),
     ("env/halt.rs", 3, "the supervision itself"),
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
-    ("ops/membership.rs", 1, "one membership change, awaited by its caller"),
-    ("ops/propose.rs", 1, "waits for the commit of one entry, awaited by its caller"),
-    ("ops/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
-    ("ops/disk_space/mod.rs", 1, "one leadership transfer, repeated while space is short"),
+    ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
+    ("requests/writes/batcher.rs", 1, "waits for the commit of one entry, awaited by its caller"),
+    ("control/leadership/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
+    ("control/space/mod.rs", 1, "one leadership transfer, repeated while space is short"),
     ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/transport/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/transport/service.rs", 1, "installs one snapshot, awaited by its caller"),
@@ -69,14 +69,21 @@ mod tests {
     #[test]
     fn unsupervised_task_is_found() {
         assert_eq!(
-            lines("node/src/ops/leases.rs", "fn f() {\n rt::spawn(run());\n crate::rt::spawn_thread(x); }"),
+            lines("node/src/requests/leases.rs", "fn f() {\n rt::spawn(run());\n crate::rt::spawn_thread(x); }"),
             [2, 3]
         );
-        assert_eq!(lines("node/src/ops/disk_stall.rs", "rt::spawn(a());\nrt::spawn(b());"), [2], "one is listed");
-        assert_eq!(lines("node/src/ops/disk_stall.rs", "fn f() {}"), [1], "a place that is gone");
+        assert_eq!(
+            lines("node/src/control/leadership/disk_stall.rs", "rt::spawn(a());\nrt::spawn(b());"),
+            [2],
+            "one is listed"
+        );
+        assert_eq!(lines("node/src/control/leadership/disk_stall.rs", "fn f() {}"), [1], "a place that is gone");
         assert!(
-            lines("node/src/ops/leases.rs", "halt.supervise(run()); #[cfg(test)] mod t { fn g() { rt::spawn(x); } }")
-                .is_empty()
+            lines(
+                "node/src/requests/leases.rs",
+                "halt.supervise(run()); #[cfg(test)] mod t { fn g() { rt::spawn(x); } }"
+            )
+            .is_empty()
         );
         assert!(lines("node/src/net/server/accept.rs", "rt::spawn(accept());").is_empty());
     }

@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_base::env::FaultyDisk;
 use holdfast_node::archive::{
-    Archive, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace, hash_keys,
+    Archive, ArchiveSettings, Catalog, Progress, Restored, Retention, StoreLocation, Verified, Workspace, hash_keys,
 };
-use holdfast_node::ops::ArchiveSettings;
 use holdfast_proto::v1::{BackupStatusResponse, RestoreTarget};
 use holdfast_store::mvcc;
 use holdfast_store::storage::MemoryEngineFactory;
@@ -129,7 +128,7 @@ pub(super) async fn check_campaign(
         return Ok(());
     }
     cluster.object_store().set_faults(StoreFaults::default());
-    let newest = server.ops().revision().map_err(|error| error.to_string())?;
+    let newest = server.member().revision().map_err(|error| error.to_string())?;
     let copy = ArchiveCopy::when_caught_up(cluster, node).await?;
     let drill = status(cluster, node).await.and_then(|status| status.last_drill);
     if drill.as_ref().is_some_and(|drill| drill.restores.iter().any(|restore| !restore.is_equal)) {
@@ -162,7 +161,7 @@ pub(super) async fn check_campaign(
         }
         let hash = |engine: &dyn holdfast_store::storage::Engine| hash_keys(&*engine.view(), at, &Progress::default());
         // Fails if the member has compacted the revision.
-        if hash(&*server.ops().store().engine()).is_ok_and(|live| hash(&*restored.engine).ok() != Some(live)) {
+        if hash(&*server.member().store().engine()).is_ok_and(|live| hash(&*restored.engine).ok() != Some(live)) {
             return Err(format!("restore to {target}: the keys differ from those of n{}", node + 1));
         }
     }

@@ -13,11 +13,11 @@ use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
 use holdfast_node::api::AuditSettings;
 use holdfast_node::gateway::HttpAccess;
+use holdfast_node::member::{AutoCompaction, LearnerPromotion};
 use holdfast_node::net::{self, Dialer};
 use holdfast_node::node::io::Io;
 use holdfast_node::node::settings::{ClusterState, Keepalive, Settings};
 use holdfast_node::node::{Node, StartError};
-use holdfast_node::ops::{AutoCompaction, LearnerPromotion};
 use holdfast_node::raft::{MemberList, Timing};
 use holdfast_proto::etcdserverpb::MoveLeaderRequest;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -219,14 +219,14 @@ impl SimCluster {
 
     /// Includes uncommitted changes. `None` if the node does not run.
     pub fn members(&self, index: NodeIndex) -> Option<MemberList> {
-        self.server(index).map(|node| node.ops().members())
+        self.server(index).map(|node| node.member().members())
     }
 
     /// Last applied membership; `None` if a change is in progress.
     pub fn stable_members(&self, index: NodeIndex) -> Option<MemberList> {
         let node = self.server(index)?;
-        let agreed = node.ops().applied_members().ok()?;
-        (agreed == node.ops().members()).then_some(agreed)
+        let agreed = node.member().applied_members().ok()?;
+        (agreed == node.member().members()).then_some(agreed)
     }
 
     /// At its next start the node joins the existing cluster.
@@ -279,7 +279,7 @@ impl SimCluster {
 
     /// Calls MoveLeader from the client's machine.
     pub async fn move_leader(&self, leader: NodeIndex, target: NodeIndex) -> Result<(), tonic::Status> {
-        let request = MoveLeaderRequest { target_id: self.server(target).expect("it runs").ops().member_id().0 };
+        let request = MoveLeaderRequest { target_id: self.server(target).expect("it runs").member().member_id().0 };
         let moving = async move { MaintenanceClient::new(Self::channel(leader)).move_leader(request).await };
         self.client().spawn(moving).await.expect("the client runs").map(drop)
     }
@@ -290,7 +290,7 @@ impl SimCluster {
 
     /// Considers itself leader in the highest term.
     pub fn leader(&self) -> Option<NodeIndex> {
-        let status = |index| self.server(index).map(|node| (index, node.ops().status()));
+        let status = |index| self.server(index).map(|node| (index, node.member().status()));
         let leaders = (0..self.len()).filter_map(status).filter(|(_, status)| status.is_leader);
         leaders.max_by_key(|(_, status)| status.term).map(|(index, _)| index)
     }
@@ -446,7 +446,7 @@ fn hash(node: &Node) -> (Revision, u32) {
 }
 
 pub(super) fn state_hash(node: &Node) -> StateHash {
-    let engine = node.ops().store().engine();
+    let engine = node.member().store().engine();
     let view = engine.view();
     let hashed = mvcc::hash_kv(view.as_ref(), Revision(0)).expect("a sound state can be hashed");
     let (revision, compact_revision) = (hashed.hash_revision.0, hashed.compact_revision.0);

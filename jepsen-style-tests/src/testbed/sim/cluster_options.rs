@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use holdfast_base::types::{FeatureLevel, MemberRole};
-use holdfast_node::ops::{ArchiveSettings, Placement};
+use holdfast_node::archive::ArchiveSettings;
+use holdfast_node::member::Placement;
 use holdfast_node::raft::LogSizeLimits;
 use holdfast_store::wal::WalOptions;
 

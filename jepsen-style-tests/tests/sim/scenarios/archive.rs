@@ -10,7 +10,7 @@ use holdfast_base::rt;
 use holdfast_base::types::Revision;
 use holdfast_jepsen::testbed::sim::archive::{ArchiveCopy, read, settings, status};
 use holdfast_jepsen::testbed::sim::{self, ClusterOptions, SimCluster, StoreFaults, Trace};
-use holdfast_node::ops::ArchiveSettings;
+use holdfast_node::archive::ArchiveSettings;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_proto::v1::RestoreTarget;
 use madsim::rand::{Rng as _, thread_rng};
@@ -115,7 +115,7 @@ pub async fn archive_outage(trace: Trace, outage: Duration) {
     history.check(&copy, RestoreTarget::LATEST, history.newest()).await;
     sleep(Duration::from_secs(3)).await;
     for server in (0..3).filter_map(|node| cluster.server(node)) {
-        let (log, status) = (server.ops().replica().log(), server.ops().status());
+        let (log, status) = (server.member().replica().log(), server.member().status());
         assert_eq!(log.purged().map(|purged| purged.index), Some(status.purged_index), "held entries stay");
     }
     trace.log(format!("{} revisions can be restored", history.writes.len()));

@@ -93,7 +93,7 @@ pub async fn delayed_acks(trace: Trace) {
     let (newest, _) = acked.last().cloned().expect("something was written");
     let on_disk = Some(Acknowledged { member: 1, ..Acknowledged::default() });
     let hello = cluster.on_node(old, Duration::from_secs(2), |node| async move {
-        node.ops().answer_hello(HelloRequest { on_disk, ..HelloRequest::default() }).await
+        node.components().health.answer_hello(HelloRequest { on_disk, ..HelloRequest::default() }).await
     });
     let (value, hello) = futures::join!(read(&cluster, old, newest), hello);
     assert_eq!(value, None, "stale read from the old leader");
@@ -112,7 +112,7 @@ pub async fn steady_status(trace: Trace) {
     // Until the members have published themselves.
     madsim::time::sleep(Duration::from_secs(5)).await;
     let changed = cluster.on_node(follower, Duration::from_secs(2), |node| async move {
-        let replica = node.ops().replica();
+        let replica = node.member().replica();
         rt::timeout(Duration::from_secs(1), replica.changed(&mut replica.watch_status())).await.is_ok()
     });
     assert_eq!(futures::join!(changed, put_many(&cluster, 0..10, &mut acked)).0, Some(false));

@@ -27,7 +27,7 @@ pub async fn commit_piggyback(trace: Trace) {
     put_many(&cluster, 0..5, &mut Acked::new()).await;
     sleep(Duration::from_secs(3)).await;
     let leader = cluster.wait_leader(None).await;
-    let revision = |node| cluster.server(node).expect("it runs").ops().revision().expect("a revision").0;
+    let revision = |node| cluster.server(node).expect("it runs").member().revision().expect("a revision").0;
     let followers = [1, 2].map(|offset| (leader + offset) % cluster.len());
 
     let expected = revision(leader) + BURST_WRITES;
@@ -52,7 +52,7 @@ pub async fn commit_piggyback(trace: Trace) {
 async fn write_burst(cluster: &SimCluster, leader: usize) -> u64 {
     let _earlier = probe::take();
     let burst = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
-        let (replica, put) = (node.ops().replica(), PutRequest { key: KEY.into(), ..PutRequest::default() });
+        let (replica, put) = (node.member().replica(), PutRequest { key: KEY.into(), ..PutRequest::default() });
         let batch = Batch { commands: vec![command::put(put)], ..Batch::default() };
         for _ in 0..BURST_WRITES {
             let proposed = replica.submit(EncodedBatch(batch.encode_to_vec().into()), replica.term());

@@ -74,7 +74,7 @@ pub async fn leader_with_corrupt_log(trace: Trace, when: CorruptionTime) {
     check_everything(&cluster, &trace, &acked).await;
     madsim::time::sleep(Duration::from_secs(10)).await;
     let server = cluster.server(leader).expect("it runs");
-    assert_eq!(server.ops().replica().unreadable_entries(), 0, "the log starts after the corrupt entries");
+    assert_eq!(server.member().replica().unreadable_entries(), 0, "the log starts after the corrupt entries");
     assert!(purged_at(&cluster, leader) > Some(0), "nothing was corrupt, so nothing was tested");
 }
 
@@ -108,7 +108,7 @@ pub async fn late_audit_report(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     let follower = (leader + 1) % 3;
     wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
-    let source = cluster.server(follower).expect("it runs").ops().member_id().0;
+    let source = cluster.server(follower).expect("it runs").member().member_id().0;
     let reports = [
         (20, Equal, (20, false)),
         (10, Different, (20, false)),
@@ -118,10 +118,14 @@ pub async fn late_audit_report(trace: Trace) {
     ];
     for (commit_index, result, expected) in reports {
         let kept = cluster.on_node(leader, Duration::from_secs(1), move |node| async move {
-            let ops = node.ops();
-            let members = vec![AuditedMember { id: ops.member_id().0, result: result.into(), ..Default::default() }];
-            ops.accept_audit_report(AuditResult { commit_index, members, ..Default::default() }, vec![source]).await;
-            (ops.last_audit().expect("a result").commit_index, ops.store().is_different())
+            let server = node.components();
+            let members =
+                vec![AuditedMember { id: server.member.member_id().0, result: result.into(), ..Default::default() }];
+            server
+                .scrubber
+                .accept_audit_report(AuditResult { commit_index, members, ..Default::default() }, vec![source])
+                .await;
+            (server.scrubber.last_audit().expect("a result").commit_index, server.member.store().is_different())
         });
         assert_eq!(kept.await, Some(expected), "after the report at {commit_index}");
     }
@@ -159,7 +163,7 @@ pub async fn all_states_damaged(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     let mut acked = Acked::new();
     let written = put_until_purged(&cluster, &mut acked).await;
-    (0..3).for_each(|node| damage_rows(cluster.server(node).expect("it runs").ops().store(), node));
+    (0..3).for_each(|node| damage_rows(cluster.server(node).expect("it runs").member().store(), node));
     let power_loss = async {
         madsim::time::sleep(Duration::from_millis(rt::random_u64() % 1000)).await;
         let node = (rt::random_u64() % 3) as NodeIndex;
@@ -170,7 +174,7 @@ pub async fn all_states_damaged(trace: Trace) {
     // At its start, a damaged member waits 20 s for a snapshot before it serves its rows.
     madsim::time::sleep(Duration::from_secs(60)).await;
     for node in 0..3 {
-        assert_eq!(cluster.server(node).expect("it runs").ops().store().damage(), None, "n{}", node + 1);
+        assert_eq!(cluster.server(node).expect("it runs").member().store().damage(), None, "n{}", node + 1);
     }
     check_everything(&cluster, &trace, &acked).await;
 }
@@ -207,7 +211,7 @@ pub(super) async fn put_until_purged(cluster: &SimCluster, acked: &mut Acked) ->
 }
 
 fn purged_at(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {
-    cluster.server(node).map(|server| server.ops().status().purged_index)
+    cluster.server(node).map(|server| server.member().status().purged_index)
 }
 
 #[test]

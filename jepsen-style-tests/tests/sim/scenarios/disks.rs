@@ -121,11 +121,11 @@ pub async fn slow_transfer_target(trace: Trace) {
     cluster.converge().await;
     let leader = cluster.wait_leader(None).await;
     let (target, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.server(third).expect("it runs").ops().replica().disable_elections();
-    let target_id = cluster.server(target).expect("it runs").ops().member_id();
+    cluster.server(third).expect("it runs").member().replica().disable_elections();
+    let target_id = cluster.server(target).expect("it runs").member().member_id();
     nemesis::set_disk_stalled(cluster.machine_id(target), true);
     let started = cluster.on_node(leader, Duration::from_secs(1), |node| async move {
-        node.ops().replica().transfer_to(target_id, "test").await.is_ok()
+        node.member().replica().transfer_to(target_id, "test").await.is_ok()
     });
     assert_eq!(started.await, Some(true));
     madsim::time::sleep(Duration::from_millis(500)).await;

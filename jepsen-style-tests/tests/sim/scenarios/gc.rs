@@ -34,7 +34,7 @@ pub async fn gc_on_short_disk(trace: Trace) {
     sleep(Duration::from_secs(3)).await;
     assert!(trace.text().contains("disk full, gc waiting"));
     assert!(!repeated.is_finished(), "the call did not wait for GC");
-    let engine = cluster.server(leader).expect("it runs").ops().store().engine();
+    let engine = cluster.server(leader).expect("it runs").member().store().engine();
     let backlog = || mvcc::gc_backlog(&*engine.view()).expect("a whole state");
     assert_eq!(backlog(), revision);
 

@@ -6,7 +6,8 @@ use holdfast_base::rt::nemesis;
 use holdfast_base::types::LeaseId;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::ops::{Deadline, TransferReason};
+use holdfast_node::control::TransferReason;
+use holdfast_node::member::Deadline;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use madsim::net::NetSim;
@@ -40,7 +41,7 @@ async fn start_with(
 
 /// Has the leader append an entry, and does not wait for its commit.
 async fn append_entry(cluster: &SimCluster, leader: NodeIndex) {
-    let last_index = || cluster.server(leader).expect("it runs").ops().status().last_log_index;
+    let last_index = || cluster.server(leader).expect("it runs").member().status().last_log_index;
     let (before, request) = (last_index(), PutRequest { key: "uncommitted".into(), ..PutRequest::default() });
     let _any_outcome = cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await });
     wait_for(cluster, "an entry", |_| last_index() > before).await;
@@ -96,7 +97,7 @@ pub async fn deaf_leader_with_shorter_timeout(trace: Trace) {
 pub async fn returning_leader(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, [follower, _]) = start(&trace, &mut acked).await;
-    let leadership = |node| cluster.server(node).expect("it runs").ops().replica().leadership();
+    let leadership = |node| cluster.server(node).expect("it runs").member().replica().leadership();
     cluster.isolate(leader);
     wait_for(&cluster, "the end of its leadership", |_| !leadership(leader).is_leader).await;
     let before = leadership(follower);
@@ -117,7 +118,7 @@ pub async fn leader_that_outlasts_its_successor(trace: Trace) {
     cluster.kill(third);
     wait_for(&cluster, "the end of its leadership", |cluster| cluster.leader() == Some(first)).await;
     // Only the response to a heartbeat brings that vote.
-    cluster.server(second).expect("it runs").ops().replica().disable_elections();
+    cluster.server(second).expect("it runs").member().replica().disable_elections();
     cluster.reconnect(first);
     cluster.resume(first);
     sleep(ELECTIONS_TIME).await;
@@ -139,7 +140,7 @@ pub async fn renewal_on_isolated_leader(trace: Trace) {
     cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
     let renew = || {
         cluster.on_node(leader, ELECTIONS_TIME, |node| async move {
-            node.ops().renew_leases_as_leader(&[LEASE], Deadline::after_ms(1000)).await.ok()
+            node.components().leases.renew_leases_as_leader(&[LEASE], Deadline::after_ms(1000)).await.ok()
         })
     };
     assert_eq!(renew().await.expect("an answer"), Some(vec![6]));
@@ -154,9 +155,10 @@ pub async fn lease_across_repair(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     assert!(members::add(&cluster, vec![leader], 1, true).await, "a learner");
     let learner = cluster.join("b");
-    let has_joined = |cluster: &SimCluster| cluster.server(learner).is_some_and(|node| !node.ops().is_joining());
+    let has_joined =
+        |cluster: &SimCluster| cluster.server(learner).is_some_and(|node| !node.components().health.is_joining());
     wait_for(&cluster, "the learner's start", has_joined).await;
-    let [ops, source] = [leader, learner].map(|node| cluster.server(node).expect("it runs").ops().clone());
+    let [server, source] = [leader, learner].map(|node| cluster.server(node).expect("it runs").components().clone());
     cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");
     sleep(Duration::from_millis(5800)).await;
 
@@ -168,13 +170,13 @@ pub async fn lease_across_repair(trace: Trace) {
         // Until the leader has given up waiting for the outcome of the expiry.
         sleep(Duration::from_secs(6)).await;
     }
-    ops.store().record_difference("damaged by the test", vec![source.member_id().0]);
-    wait_for(&cluster, "a repair", |_| ops.store().damage().is_none()).await;
+    server.member.store().record_difference("damaged by the test", vec![source.member.member_id().0]);
+    wait_for(&cluster, "a repair", |_| server.member.store().damage().is_none()).await;
     nemesis::set_stalled_thread(cluster.machine_id(leader), None);
 
     sleep(Duration::from_millis(5800)).await;
-    assert_eq!(ops.lease_count(), 1, "the new lease ended early");
-    wait_for(&cluster, "its expiry", |_| ops.lease_count() == 0).await;
+    assert_eq!(server.member.lease_count(), 1, "the new lease ended early");
+    wait_for(&cluster, "its expiry", |_| server.member.lease_count() == 0).await;
 }
 
 /// The quorum is lost for longer than a TTL, and returns to the same leader. Clients must get the time to renew.
@@ -185,11 +187,11 @@ pub async fn lease_across_quorum_loss(trace: Trace) {
     followers.into_iter().for_each(|node| cluster.kill(node));
     sleep(Duration::from_secs(8)).await;
     cluster.restart(followers[0]);
-    let ops = cluster.server(leader).expect("it runs").ops().clone();
-    wait_for(&cluster, "a quorum", |_| ops.replica().live_leader().is_some()).await;
+    let server = cluster.server(leader).expect("it runs").components().clone();
+    wait_for(&cluster, "a quorum", |_| server.member.replica().live_leader().is_some()).await;
     sleep(Duration::from_secs(5)).await;
-    assert_eq!(ops.lease_count(), 1);
-    wait_for(&cluster, "an expiry", |_| ops.lease_count() == 0).await;
+    assert_eq!(server.member.lease_count(), 1);
+    wait_for(&cluster, "an expiry", |_| server.member.lease_count() == 0).await;
     cluster.restart(followers[1]);
     check_everything(&cluster, &trace, &acked).await;
 }
@@ -198,7 +200,8 @@ pub async fn lease_across_quorum_loss(trace: Trace) {
 pub async fn hung_followers(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, followers) = start(&trace, &mut acked).await;
-    let has_quorum = |cluster: &SimCluster| cluster.server(leader).expect("it runs").ops().replica().is_live_leader();
+    let has_quorum =
+        |cluster: &SimCluster| cluster.server(leader).expect("it runs").member().replica().is_live_leader();
     followers.into_iter().for_each(|node| nemesis::set_disk_stalled(cluster.machine_id(node), true));
     append_entry(&cluster, leader).await;
     wait_for(&cluster, "the loss of the quorum", |cluster| !has_quorum(cluster)).await;
@@ -236,7 +239,7 @@ pub async fn failed_transfer_on_hung_disk(trace: Trace) {
     sleep(ELECTIONS_TIME).await;
     nemesis::set_disk_stalled(cluster.machine_id(leader), false);
     sleep(Duration::from_secs(1)).await;
-    assert!(!cluster.server(leader).expect("it runs").ops().replica().is_leader());
+    assert!(!cluster.server(leader).expect("it runs").member().replica().is_leader());
     followers.into_iter().for_each(|node| cluster.restart(node));
     put_many(&cluster, 5..10, &mut acked).await;
     check_everything(&cluster, &trace, &acked).await;
@@ -249,7 +252,11 @@ pub async fn automatic_transfers(trace: Trace) {
     let logged = || ["transfer starting", "leadership transferred"].map(|text| trace.text().matches(text).count());
     let transfer_from = async |node| {
         let started = cluster.on_node(node, Duration::from_millis(500), |node| async move {
-            node.ops().transfer_to_healthy_voter(TransferReason::ApplyStalled).await.expect("a target")
+            node.components()
+                .leadership
+                .transfer_to_healthy_voter(TransferReason::ApplyStalled)
+                .await
+                .expect("a target")
         });
         started.await.expect("the transfer starts before the status of a frozen voter times out");
         sleep(ELECTIONS_TIME).await;
@@ -279,7 +286,7 @@ pub async fn returning_follower(trace: Trace) {
     let (cluster, _, [follower, _]) = start(&trace, &mut acked).await;
     let logged = || ["peer unreachable", "peer reachable"].map(|message| trace.text().matches(message).count());
     // Its pre-votes would log outages of the others.
-    cluster.server(follower).expect("it runs").ops().replica().disable_elections();
+    cluster.server(follower).expect("it runs").member().replica().disable_elections();
     for round in 5..10 {
         let before = logged();
         cluster.isolate(follower);

@@ -6,7 +6,8 @@ use holdfast_base::rt::nemesis;
 use holdfast_base::types::MemberRole;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::ops::{Availability, Deadline};
+use holdfast_node::health::Availability;
+use holdfast_node::member::Deadline;
 use holdfast_node::raft::LogSizeLimits;
 use holdfast_proto::etcdserverpb::PutRequest;
 use madsim::time::sleep;
@@ -14,6 +15,7 @@ use madsim::time::sleep;
 use super::basic::{Acked, check_everything, put_without};
 use super::changes::wait_for;
 use super::overload::start_with;
+use super::topology_of;
 use crate::under_many_seeds;
 
 /// A file with the default options.
@@ -34,7 +36,7 @@ fn options(snapshot_entries: u64) -> ClusterOptions {
 }
 
 fn segments(cluster: &SimCluster, node: NodeIndex) -> u64 {
-    cluster.server(node).map_or(u64::MAX, |server| server.ops().replica().log_file_bytes() / SEGMENT_BYTES)
+    cluster.server(node).map_or(u64::MAX, |server| server.member().replica().log_file_bytes() / SEGMENT_BYTES)
 }
 
 /// Writes through the other two nodes, whose logs must stay within the limit.
@@ -133,7 +135,7 @@ pub async fn log_of_witness(trace: Trace) {
     wait_for(&cluster, "the witness as leader", |cluster| cluster.leader() == Some(WITNESS)).await;
     sleep(Duration::from_secs(5)).await;
     let topology = cluster.on_node(WITNESS, Duration::from_secs(5), |node| async move {
-        node.ops().topology(Deadline::after_ms(1000)).await
+        topology_of(&node, Deadline::after_ms(1000)).await
     });
     let topology = topology.await.expect("a topology");
     assert_eq!(topology.assessment.availability, Availability::NoQuorum);

@@ -1,5 +1,9 @@
 //! Scenarios: fixed sequences of faults and requests that must pass with every seed. Each file ends with its tests.
 
+use holdfast_node::health::Topology;
+use holdfast_node::member::Deadline;
+use holdfast_node::node::Node;
+
 pub mod archive;
 pub mod basic;
 pub mod bootstrap;
@@ -18,3 +22,8 @@ pub mod snapshots;
 pub mod upgrade;
 pub mod watches;
 pub mod zones;
+
+async fn topology_of(node: &Node, deadline: Deadline) -> Topology {
+    let components = node.components();
+    components.health.topology(deadline, |by| components.reads.read_barrier(by)).await
+}

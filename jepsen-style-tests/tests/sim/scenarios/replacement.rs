@@ -22,7 +22,7 @@ pub async fn interrupted_self_replacement(trace: Trace) {
     put_many(&cluster, 0..written, &mut acked).await;
     cluster.converge().await;
     let lost = thread_rng().gen_range(0..3);
-    let old_id = cluster.server(lost).expect("it runs").ops().member_id();
+    let old_id = cluster.server(lost).expect("it runs").member().member_id();
     cluster.crash(lost, CrashPolicy::LoseUnsynced);
     corrupt_both_votes(&cluster.disk(lost));
     cluster.restart(lost);

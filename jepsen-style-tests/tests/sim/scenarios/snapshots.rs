@@ -10,7 +10,7 @@ use holdfast_base::types::LeaseId;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::STATE_DIR;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::ops::Deadline;
+use holdfast_node::member::Deadline;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_store::storage::{Batch, Column};
 use madsim::net::NetSim;
@@ -19,6 +19,7 @@ use madsim::time::sleep;
 use super::basic::{Acked, check_everything, put_without};
 use super::changes::{wait_for, wait_within};
 use super::corruption::put_until_purged;
+use super::topology_of;
 use crate::under_many_seeds;
 
 /// Slow enough for a scenario to act between two disk calls.
@@ -38,7 +39,7 @@ async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, Node
 /// Leaves nothing to purge after a restart. A purge overwrites a file, and halts the node after [`fill_disk`].
 async fn purge_whole_log(cluster: &SimCluster, node: NodeIndex) {
     let purged = cluster.on_node(node, Duration::from_secs(5), |node| async move {
-        let replica = node.ops().replica();
+        let replica = node.member().replica();
         while replica.log().purged() < Some(replica.applied()) {
             replica.trigger_snapshot().await.expect("it runs");
             replica.purge_log(replica.applied().index).await.expect("it runs");
@@ -53,9 +54,9 @@ async fn leave_behind(cluster: &SimCluster, leader: NodeIndex, follower: NodeInd
     purge_whole_log(cluster, follower).await;
     cluster.kill(follower);
     let server = cluster.server(leader).expect("it runs");
-    let behind = server.ops().status().last_log_index;
+    let behind = server.member().status().last_log_index;
     put_without(cluster, follower, 1000..1250, acked).await;
-    wait_for(cluster, "a purge", |_| server.ops().status().purged_index > behind).await;
+    wait_for(cluster, "a purge", |_| server.member().status().purged_index > behind).await;
     behind
 }
 
@@ -65,7 +66,7 @@ fn fill_disk(cluster: &SimCluster, node: NodeIndex) {
 }
 
 fn applied_index(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {
-    cluster.server(node).map(|server| server.ops().status().applied_index)
+    cluster.server(node).map(|server| server.member().status().applied_index)
 }
 
 /// While a follower's checkpoint waits, a repair brings a state that is ahead of its log. It must go on applying.
@@ -80,13 +81,13 @@ pub async fn checkpoint_across_repair(trace: Trace) {
 
     fill_disk(&cluster, follower);
     let triggered = cluster.on_node(follower, Duration::from_secs(1), |node| async move {
-        node.ops().replica().trigger_snapshot().await.is_ok()
+        node.member().replica().trigger_snapshot().await.is_ok()
     });
     assert_eq!(triggered.await, Some(true));
     sleep(Duration::from_millis(50)).await;
     cluster.disk(follower).clear_faults();
     let before = applied_index(&cluster, follower);
-    cluster.server(follower).expect("it runs").ops().store().record_damage("damaged by the test");
+    cluster.server(follower).expect("it runs").member().store().record_damage("damaged by the test");
     wait_for(&cluster, "a newer state", |cluster| applied_index(cluster, follower) > before).await;
     // Until the checkpoint is retried.
     sleep(Duration::from_secs(6)).await;
@@ -108,7 +109,7 @@ pub async fn slow_snapshot_install(trace: Trace) {
     // The last step of the install is a checkpoint.
     fill_disk(&cluster, follower);
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(cluster.server(leader).expect("it runs").ops().replica().started().len(), 3, "heartbeats unanswered");
+    assert_eq!(cluster.server(leader).expect("it runs").member().replica().started().len(), 3, "heartbeats unanswered");
     cluster.disk(follower).clear_faults();
     check_everything(&cluster, &trace, &acked).await;
 }
@@ -191,20 +192,20 @@ pub async fn postponed_checkpoint(trace: Trace, receiver: LostReceiver) {
     cluster.kill(follower);
     let leader = cluster.wait_leader(None).await;
     put_without(&cluster, follower, 2000..2003, &mut acked).await;
-    let ops = cluster.server(leader).expect("it runs").ops().clone();
-    let before = ops.status().snapshot_index;
+    let server = cluster.server(leader).expect("it runs").components().clone();
+    let before = server.member.status().snapshot_index;
     let triggered = cluster.on_node(leader, Duration::from_secs(1), |node| async move {
-        node.ops().replica().trigger_snapshot().await.is_ok()
+        node.member().replica().trigger_snapshot().await.is_ok()
     });
     assert_eq!(triggered.await, Some(true));
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(ops.status().snapshot_index, before, "the checkpoint was not postponed");
+    assert_eq!(server.member.status().snapshot_index, before, "the checkpoint was not postponed");
     if receiver == LostReceiver::IsRemoved {
         assert!(members::remove(&cluster, vec![leader], follower).await);
     } else {
         sleep(Duration::from_secs(60)).await;
     }
-    wait_for(&cluster, "a checkpoint", |_| ops.status().snapshot_index > before).await;
+    wait_for(&cluster, "a checkpoint", |_| server.member.status().snapshot_index > before).await;
     trace.log("the postponed checkpoint was made");
 }
 
@@ -213,7 +214,7 @@ pub async fn failed_rebuild(trace: Trace) {
     let (cluster, mut acked) = (SimCluster::start(&ClusterOptions::default(), trace.clone()), Acked::new());
     let follower = (cluster.wait_leader(None).await + 1) % 3;
     put_without(&cluster, follower, 0..3, &mut acked).await;
-    let (disk, store) = (cluster.disk(follower), cluster.server(follower).expect("it runs").ops().store().clone());
+    let (disk, store) = (cluster.disk(follower), cluster.server(follower).expect("it runs").member().store().clone());
     nemesis::set_disk_latency(cluster.machine_id(follower), DISK_LATENCY);
     let failures = || trace.text().matches("state repair failed, retrying").count();
     for syncs in 0.. {
@@ -261,7 +262,7 @@ pub async fn rejected_snapshot(trace: Trace) {
     sleep(Duration::from_secs(15)).await;
     assert!(trace.text().contains("no space for snapshot"), "no offer was rejected");
     let voters_up = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
-        node.ops().topology(Deadline::after_ms(1000)).await.assessment.voters_up
+        topology_of(&node, Deadline::after_ms(1000)).await.assessment.voters_up
     });
     assert_eq!(voters_up.await, Some(2));
     cluster.disk(follower).clear_faults();
@@ -291,7 +292,7 @@ pub async fn damaged_leader_without_quorum(trace: Trace) {
     cluster.kill(follower);
     put_without(&cluster, follower, 1000..1003, &mut acked).await;
     cluster.kill((leader + 2) % 3);
-    let store = cluster.server(leader).expect("it runs").ops().store().clone();
+    let store = cluster.server(leader).expect("it runs").member().store().clone();
     store.record_damage("damaged by the test");
     sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.leader(), Some(leader));
@@ -312,18 +313,18 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
         cluster.client().spawn(async move { SimCluster::kv(leader).put(request).await })
     };
     put("whole").await.expect("the client runs").expect("a quorum");
-    let (ops, mut batch) = (cluster.server(leader).expect("it runs").ops().clone(), Batch::default());
+    let (server, mut batch) = (cluster.server(leader).expect("it runs").components().clone(), Batch::default());
     batch.put(Column::Current, "damaged", "no row");
-    ops.store().engine().write(batch).expect("a write");
+    server.member.store().engine().write(batch).expect("a write");
     let _any_outcome = put("damaged");
-    wait_for(&cluster, "damage", |_| ops.replica().needs_repair_to_campaign()).await;
+    wait_for(&cluster, "damage", |_| server.member.replica().needs_repair_to_campaign()).await;
     let status = cluster.move_leader(leader, follower).await.expect_err("the target is behind");
     assert!(status.message().contains("bad leader transferee"), "{status}");
     sleep(Duration::from_secs(3)).await;
     assert_eq!(cluster.leader(), Some(leader));
     nemesis::set_stalled_thread(cluster.machine_id(follower), None);
     cluster.restart((leader + 2) % 3);
-    wait_within(REPAIR_TIME_MAX, &cluster, "a repair", |_| ops.store().damage().is_none()).await;
+    wait_within(REPAIR_TIME_MAX, &cluster, "a repair", |_| server.member.store().damage().is_none()).await;
     check_everything(&cluster, &trace, &acked).await;
 }
 
@@ -331,22 +332,26 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
 pub async fn replay_before_ready(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, follower) = start(&trace, &mut acked).await;
-    let ops = |node| cluster.server(node).expect("it runs").ops().clone();
+    let server = |node| cluster.server(node).expect("it runs").components().clone();
     let is_ready = || cluster.server(follower).expect("it runs").ready().now_or_never().is_some();
-    let total = |node| ops(node).key_counts().total();
+    let total = |node| server(node).member.key_counts().total();
     for (keys, stall_s, is_counted) in [(1000..1003, 10, false), (1003..1006, 70, true)] {
         nemesis::set_stalled_thread(cluster.machine_id(follower), Some("apply"));
         put_without(&cluster, follower, keys, &mut acked).await;
-        let committed = |node| ops(node).status().committed_index;
+        let committed = |node| server(node).member.status().committed_index;
         wait_for(&cluster, "the commit", |_| committed(follower) == committed(leader)).await;
         cluster.kill(follower);
         cluster.restart(follower);
         wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
-        assert_eq!(ops(follower).node_state().name(), "lagging", "an upgrade would restart the next member");
+        assert_eq!(server(follower).health.node_state().name(), "lagging", "an upgrade would restart the next member");
         sleep(Duration::from_secs(stall_s)).await;
         assert_eq!(total(follower).is_some(), is_counted, "after {stall_s} s");
         assert!(!is_ready(), "ready during the replay");
-        assert_eq!(ops(follower).key_counts().lease_weight(LeaseId(1)), Some(0), "leases are counted at once");
+        assert_eq!(
+            server(follower).member.key_counts().lease_weight(LeaseId(1)),
+            Some(0),
+            "leases are counted at once"
+        );
         nemesis::set_stalled_thread(cluster.machine_id(follower), None);
         let keys = total(leader).expect("counted");
         wait_for(&cluster, "readiness and the count", |_| is_ready() && total(follower) == Some(keys)).await;
@@ -368,7 +373,7 @@ pub async fn all_members_replay(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     let topology = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
         sleep(Duration::from_millis(300)).await;
-        node.ops().topology(Deadline::after_ms(1000)).await
+        topology_of(&node, Deadline::after_ms(1000)).await
     });
     let topology = topology.await.expect("a topology");
     let outage = topology.assessment.outage().expect("no member serves clients");

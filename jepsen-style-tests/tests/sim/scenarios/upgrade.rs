@@ -61,7 +61,7 @@ async fn finish_upgrade(cluster: &SimCluster, trace: &Trace, through: NodeIndex)
 }
 
 fn level_at(cluster: &SimCluster, node: NodeIndex) -> Option<FeatureLevel> {
-    cluster.server(node).map(|server| server.ops().feature_level().expect("a readable state"))
+    cluster.server(node).map(|server| server.member().feature_level().expect("a readable state"))
 }
 
 fn is_finished(cluster: &SimCluster) -> bool {
@@ -82,7 +82,7 @@ async fn put_in_new_format(cluster: &SimCluster, number: usize) {
 }
 
 fn has_new_format(node: &Node) -> bool {
-    let (engine, mut is_found) = (node.ops().store().engine(), false);
+    let (engine, mut is_found) = (node.member().store().engine(), false);
     let scan = Scan { from: NEW_FORMAT.as_bytes(), to: None, backwards: false };
     let scanned = engine.view().scan(Column::Current, scan, &mut |key, _| {
         is_found = key.starts_with(NEW_FORMAT.as_bytes());

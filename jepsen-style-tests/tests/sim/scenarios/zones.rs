@@ -8,7 +8,7 @@ use holdfast_base::types::MemberRole;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::flip;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::ops::Placement;
+use holdfast_node::member::Placement;
 use holdfast_store::storage::{Column, Scan};
 use madsim::rand::{Rng, thread_rng};
 use madsim::time::sleep;
@@ -27,14 +27,14 @@ async fn start_with_witness(trace: &Trace) -> SimCluster {
 fn check_witness_has_no_keys(cluster: &SimCluster) {
     let witness = cluster.server(WITNESS).expect("the witness runs");
     let all = Scan { from: &[], to: None, backwards: false };
-    let scanned = witness.ops().store().engine().view().scan(Column::History, all, &mut |key, _| {
+    let scanned = witness.member().store().engine().view().scan(Column::History, all, &mut |key, _| {
         panic!("the witness has the key {key:?}");
     });
     scanned.expect("the state is readable");
 }
 
 fn applied(cluster: &SimCluster, node: NodeIndex) -> Option<u64> {
-    cluster.server(node).map(|server| server.ops().status().applied_index)
+    cluster.server(node).map(|server| server.member().status().applied_index)
 }
 
 /// The witness gets a snapshot without keys. Then it has the only live copy of writes that fill several snapshot
@@ -186,7 +186,7 @@ pub async fn preferred_zones(trace: Trace) {
     leads(1).await;
     cluster.restart(2);
     leads(2).await;
-    let term = || cluster.server(2).map(|server| server.ops().status().term);
+    let term = || cluster.server(2).map(|server| server.member().status().term);
     let first_term = term();
     sleep(Duration::from_secs(20)).await;
     assert_eq!(term(), first_term, "leadership left the best zone");

@@ -7,6 +7,7 @@
 //! bcrypt is slow by design: passwords are hashed in a pool of their own, in which addresses and user names take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -26,9 +27,11 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use super::login_queues::LoginQueues;
+use crate::api::Components;
 use crate::api::grpc_status::{self, OrStatus as _};
+use crate::member::{Deadline, Member, RequestError};
 use crate::net;
-use crate::ops::{Deadline, Ops, OpsError};
+use crate::requests::{Admission, Reads, Writes};
 
 /// Metadata keys that carry a token: gRPC's, then HTTP's.
 pub const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
@@ -78,7 +81,10 @@ pub struct Authenticator {
 }
 
 struct Inner {
-    ops: Ops,
+    member: Arc<Member>,
+    admission: Arc<Admission>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
     tokens: TokenProvider,
     hash_cost: u32,
     used_tokens: Mutex<UsedTokens>,
@@ -151,9 +157,13 @@ enum TokenCheck {
 }
 
 impl Authenticator {
-    pub fn new(ops: Ops, tokens: TokenProvider, hash_cost: u32) -> Self {
+    pub fn new(components: &Components, tokens: TokenProvider, hash_cost: u32) -> Self {
+        let Components { member, admission, reads, writes, .. } = components.clone();
         let inner = Inner {
-            ops,
+            member,
+            admission,
+            reads,
+            writes,
             tokens,
             hash_cost,
             used_tokens: Mutex::default(),
@@ -166,7 +176,7 @@ impl Authenticator {
 
     /// The caller behind these credentials. That of a token is anonymous while authentication is disabled.
     pub async fn identify(&self, credentials: &Credentials, deadline: Deadline) -> Result<Caller, Status> {
-        let is_enabled = self.inner.ops.auth_cache().is_enabled();
+        let is_enabled = self.inner.member.auth_cache().is_enabled();
         match credentials {
             Credentials::None => Ok(Caller::Anonymous),
             // Also while authentication is disabled here, because an earlier entry of the log may have enabled it. No
@@ -179,10 +189,12 @@ impl Authenticator {
                 TokenCheck::Valid(identity) => Ok(Caller::User(identity)),
                 TokenCheck::Invalid => Err(grpc_status::invalid_auth_token()),
                 TokenCheck::StateTooOld => {
-                    self.inner.ops.read_barrier(deadline).await?;
+                    self.inner.reads.read_barrier(deadline).await?;
                     match self.check_token(token)? {
                         TokenCheck::Valid(identity) => Ok(Caller::User(identity)),
-                        TokenCheck::Invalid | TokenCheck::StateTooOld if !self.inner.ops.auth_cache().is_enabled() => {
+                        TokenCheck::Invalid | TokenCheck::StateTooOld
+                            if !self.inner.member.auth_cache().is_enabled() =>
+                        {
                             Ok(Caller::Anonymous)
                         }
                         TokenCheck::Invalid | TokenCheck::StateTooOld => Err(grpc_status::invalid_auth_token()),
@@ -195,37 +207,39 @@ impl Authenticator {
     /// Checks that `caller` has the required access. Catches up with the leader before rejecting, in case a
     /// permission was just granted.
     pub async fn authorize(&self, caller: &Caller, needs: &[RequiredAccess], deadline: Deadline) -> Result<(), Status> {
-        if !self.inner.ops.auth_cache().is_enabled() {
+        if !self.inner.member.auth_cache().is_enabled() {
             return Ok(());
         }
         match self.authorize_locally(caller, needs) {
             Ok(()) => Ok(()),
             // The client would time out first, and never learn that it must log in.
-            Err(status) if matches!(caller, Caller::Anonymous) && self.inner.ops.replica().live_leader().is_none() => {
+            Err(status)
+                if matches!(caller, Caller::Anonymous) && self.inner.member.replica().live_leader().is_none() =>
+            {
                 Err(status)
             }
-            Err(_) if self.inner.ops.read_barrier(deadline).await.is_ok() => self.authorize_locally(caller, needs),
+            Err(_) if self.inner.reads.read_barrier(deadline).await.is_ok() => self.authorize_locally(caller, needs),
             Err(status) => Err(status),
         }
     }
 
     /// Same, from the local state only.
     pub fn authorize_locally(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
-        let engine = self.inner.ops.store().engine();
+        let engine = self.inner.member.store().engine();
         authorize_in(engine.view().as_ref(), caller, needs)
     }
 
     /// The same for a call that was authorized earlier, and is still open.
     pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
-        self.authorize_locally(&self.inner.ops.auth_cache().caller_of_open_call(caller), needs)
+        self.authorize_locally(&self.inner.member.auth_cache().caller_of_open_call(caller), needs)
     }
 
     /// Whether a copy of the data is enough to make a token.
     pub fn has_forgeable_tokens(&self) -> bool {
-        let ops = &self.inner.ops;
-        ops.auth_cache().is_enabled()
+        let member = &self.inner.member;
+        member.auth_cache().is_enabled()
             && !matches!(self.inner.tokens, TokenProvider::Jwt(_))
-            && ops.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS)
+            && member.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS)
     }
 
     /// Whether the local state accepts the token. This call counts as a use.
@@ -235,7 +249,7 @@ impl Authenticator {
 
     /// Extends the lifetime of a simple token that is valid on another member. All other checks still apply.
     pub fn extend_token(&self, text: &str) {
-        let engine = self.inner.ops.store().engine();
+        let engine = self.inner.member.store().engine();
         let view = engine.view();
         if let Ok(state) = AuthState::load(view.as_ref())
             && let Ok(Some((id, _))) = self.verify_simple(view.as_ref(), &state, text)
@@ -270,18 +284,18 @@ impl Authenticator {
 
     fn is_newer_than_state(&self, credentials: &Credentials) -> bool {
         let Credentials::Token(token) = credentials else { return false };
-        SimpleToken::claimed_index(token).is_some_and(|index| index > self.inner.ops.status().applied_index)
+        SimpleToken::claimed_index(token).is_some_and(|index| index > self.inner.member.status().applied_index)
     }
 
     fn check_token(&self, text: &str) -> Result<TokenCheck, Status> {
-        let engine = self.inner.ops.store().engine();
+        let engine = self.inner.member.store().engine();
         let view = engine.view();
         let state = AuthState::load(view.as_ref()).or_status()?;
         let now_unix_ms = rt::wall_unix_ms();
         match &self.inner.tokens {
             TokenProvider::Jwt(jwt) => {
                 let Some(token) = jwt.verify(text, now_unix_ms) else { return Ok(TokenCheck::Invalid) };
-                let history_id = self.inner.ops.history_id();
+                let history_id = self.inner.member.history_id();
                 if token.auth_revision > state.revision || history_id == 0 {
                     return Ok(TokenCheck::StateTooOld);
                 }
@@ -293,8 +307,8 @@ impl Authenticator {
                 Ok(if is_current { TokenCheck::Valid(identity) } else { TokenCheck::Invalid })
             }
             TokenProvider::Simple { ttl } => {
-                let is_unknown_yet =
-                    SimpleToken::claimed_index(text).is_some_and(|index| index > self.inner.ops.status().applied_index);
+                let is_unknown_yet = SimpleToken::claimed_index(text)
+                    .is_some_and(|index| index > self.inner.member.status().applied_index);
                 let bad = if is_unknown_yet { TokenCheck::StateTooOld } else { TokenCheck::Invalid };
                 if !state.is_enabled {
                     return Ok(bad);
@@ -327,12 +341,12 @@ impl Authenticator {
         }
         // Sees password changes made through other members.
         let barrier_deadline = Deadline::after(deadline.remaining() / 2);
-        let is_current = self.inner.ops.read_barrier(barrier_deadline).await.is_ok();
+        let is_current = self.inner.reads.read_barrier(barrier_deadline).await.is_ok();
         let is_without_leader = !is_current && self.is_root_without_leader(name)?;
         if !is_current && !is_without_leader {
-            self.inner.ops.read_barrier(deadline).await?;
+            self.inner.reads.read_barrier(deadline).await?;
         }
-        let engine = self.inner.ops.store().engine();
+        let engine = self.inner.member.store().engine();
         let (state, user) = {
             let view = engine.view();
             (AuthState::load(view.as_ref()).or_status()?, auth::user(view.as_ref(), name).or_status()?)
@@ -346,7 +360,7 @@ impl Authenticator {
             None => auth::dummy_hash(self.inner.hash_cost).into(),
         };
         let turn = self.inner.login_queues.wait_for_turn(client, name, deadline.remaining()).await;
-        let turn = turn.ok_or_else(|| self.inner.ops.reject_by_overload(Priority::P1))?;
+        let turn = turn.ok_or_else(|| self.inner.admission.reject_by_overload(Priority::P1))?;
         let fits = run_hash(deadline, move || auth::verify_password(&password, &hash)).await?;
         drop(turn);
         let Some(user) = with_password.filter(|_| fits) else { return Err(grpc_status::auth_failed()) };
@@ -354,13 +368,13 @@ impl Authenticator {
         match &self.inner.tokens {
             TokenProvider::Jwt(jwt) => {
                 // The first leader of a cluster draws the id, soon after its election.
-                let history_id = Some(self.inner.ops.history_id()).filter(|id| *id != 0);
+                let history_id = Some(self.inner.member.history_id()).filter(|id| *id != 0);
                 let history_id = Some(history_id.ok_or_else(grpc_status::no_leader)?);
                 let identity = JwtIdentity { user: name.to_owned(), auth_revision: state.revision, history_id };
                 jwt.issue(&identity, now_unix_ms).ok_or_else(grpc_status::verify_only)
             }
             TokenProvider::Simple { .. } => {
-                let has_keys = self.inner.ops.feature_level()? >= FeatureLevel::MEMBER_KEYS;
+                let has_keys = self.inner.member.feature_level()? >= FeatureLevel::MEMBER_KEYS;
                 let key = has_keys.then(|| self.own_key(&state));
                 if let Some(key) = key.as_ref().filter(|_| !is_without_leader) {
                     self.publish_key(key, deadline).await;
@@ -369,7 +383,7 @@ impl Authenticator {
                     user: name.to_owned(),
                     credential_revision: user.credential_revision,
                     issued_unix_ms: now_unix_ms,
-                    index: self.inner.ops.status().applied_index,
+                    index: self.inner.member.status().applied_index,
                     nonce: rt::random_u64(),
                 };
                 let text = token.to_text(&state.token_secret);
@@ -385,18 +399,17 @@ impl Authenticator {
     /// Replicates the public key, unless the state has it. If that fails, only this member accepts its tokens until a
     /// later login succeeds in it: operators must be able to log in to a cluster that takes no writes.
     async fn publish_key(&self, key: &TokenKey, deadline: Deadline) {
-        let ops = &self.inner.ops;
         let deadline = Deadline::after(PUBLISH_KEY_TIMEOUT.min(deadline.remaining() / 2));
         let publish = async {
             let _one_at_a_time = self.inner.publishing_key.lock().await;
-            let keys = TokenKeys::load(ops.store().engine().view().as_ref())?;
+            let keys = TokenKeys::load(self.inner.member.store().engine().view().as_ref())?;
             if !keys.contains(key.public_key()) {
                 let add = command::auth_change(Change::AddTokenKey(Bytes::copy_from_slice(key.public_key())));
-                ops.propose(command::as_internal(add), deadline).await?;
+                self.inner.writes.propose(command::as_internal(add), deadline).await?;
                 // The token's log index must include the key.
-                ops.read_barrier(deadline).await?;
+                self.inner.reads.read_barrier(deadline).await?;
             }
-            Ok::<_, OpsError>(())
+            Ok::<_, RequestError>(())
         };
         if !matches!(rt::timeout(deadline.remaining(), Box::pin(publish)).await, Ok(Ok(()))) {
             tracing::warn!(doc = "docs/operate/users.md", "token key not replicated");
@@ -412,12 +425,12 @@ impl Authenticator {
     /// survivor's snapshot can be saved after a quorum loss. The token may be valid on this member only.
     /// A new leader counts from its first commit, which may wait for a whole snapshot transfer.
     fn is_root_without_leader(&self, name: &str) -> Result<bool, Status> {
-        let replica = self.inner.ops.replica();
+        let replica = self.inner.member.replica();
         let is_new_leader = replica.is_leader() && replica.awaits_first_commit();
         if replica.live_leader().is_some() && !is_new_leader {
             return Ok(false);
         }
-        let engine = self.inner.ops.store().engine();
+        let engine = self.inner.member.store().engine();
         let is_root = auth::user(engine.view().as_ref(), name).or_status()?.is_some_and(|user| user.is_root());
         if is_root {
             tracing::warn!(user = name, reason = "no working leader", "password checked against local state");
@@ -449,7 +462,7 @@ async fn run_hash<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     match rt::timeout(deadline.remaining(), rt::passwords().run_step(work)).await {
-        Ok(result) => Ok(result.map_err(OpsError::from)?),
+        Ok(result) => Ok(result.map_err(RequestError::from)?),
         Err(_elapsed) => Err(grpc_status::timed_out()),
     }
 }

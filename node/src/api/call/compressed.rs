@@ -28,7 +28,8 @@ pub(super) fn count_memory(head: &RequestHead, request_bytes: usize) -> net::Cal
 impl RpcMethod {
     /// Rejects a large compressed request at once if the local state does not know its caller.
     pub(super) fn check_compressed(&self, head: &RequestHead, request_bytes: usize) -> Result<(), Status> {
-        let needs_user = || self.required_role != RequiredRole::Nothing && self.context.ops().auth_cache().is_enabled();
+        let needs_user =
+            || self.required_role != RequiredRole::Nothing && self.context.member().auth_cache().is_enabled();
         if request_bytes <= UNKNOWN_CALLER_BYTES_MAX || !is_compressed(head) || !needs_user() {
             return Ok(());
         }

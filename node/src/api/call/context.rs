@@ -1,5 +1,6 @@
 //! What a handler knows about its call: the caller, the deadlines and the options.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use holdfast_store::auth::Caller;
 use super::RequiredRole;
 use super::idempotency::KeyedCall;
 use crate::api::ClientKind;
-use crate::ops::{Deadline, Requester};
+use crate::member::Deadline;
+use crate::requests::Requester;
 
 /// Maximum deadline of a request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);

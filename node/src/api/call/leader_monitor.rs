@@ -10,7 +10,7 @@ use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use tonic::Status;
 
 use crate::api::grpc_status;
-use crate::ops::Ops;
+use crate::member::Member;
 
 /// Election timeouts without a leader after which watches that require one end. As in etcd.
 const LEADER_LOST_ELECTION_TIMEOUTS: u32 = 3;
@@ -27,13 +27,13 @@ pub struct LeaderMonitor {
 
 impl LeaderMonitor {
     /// Runs until Raft stops.
-    pub fn start(ops: Ops) -> Self {
-        let is_learner = Arc::new(AtomicBool::new(is_learner(&ops)));
+    pub fn start(member: Arc<Member>) -> Self {
+        let is_learner = Arc::new(AtomicBool::new(is_learner(&member)));
         let (leader_sender, has_leader) = rt::watch::channel(true);
-        let leader_timeout = ops.timing().election_max() * LEADER_LOST_ELECTION_TIMEOUTS;
-        let halt = ops.halt().clone();
+        let leader_timeout = member.timing().election_max() * LEADER_LOST_ELECTION_TIMEOUTS;
+        let halt = member.halt().clone();
         let monitor = Self { is_learner, has_had_leader: Arc::default(), has_leader };
-        halt.supervise("leader-monitor", run(ops, monitor.clone(), leader_sender, leader_timeout));
+        halt.supervise("leader-monitor", run(member, monitor.clone(), leader_sender, leader_timeout));
         monitor
     }
 
@@ -62,17 +62,22 @@ impl LeaderMonitor {
     }
 }
 
-fn is_learner(ops: &Ops) -> bool {
-    let members = ops.members();
-    members.get(ops.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner)
+fn is_learner(member: &Member) -> bool {
+    let members = member.members();
+    members.get(member.member_id()).is_some_and(crate::raft::MemberEntry::is_plain_learner)
 }
 
-async fn run(ops: Ops, monitor: LeaderMonitor, has_leader: rt::watch::Sender<bool>, leader_timeout: Duration) {
-    let mut status_watcher = ops.replica().watch_status();
+async fn run(
+    member: Arc<Member>,
+    monitor: LeaderMonitor,
+    has_leader: rt::watch::Sender<bool>,
+    leader_timeout: Duration,
+) {
+    let mut status_watcher = member.replica().watch_status();
     let mut leaderless_since = None;
     loop {
-        monitor.is_learner.store(is_learner(&ops), Ordering::Relaxed);
-        let is_led = if ops.replica().live_leader().is_some() {
+        monitor.is_learner.store(is_learner(&member), Ordering::Relaxed);
+        let is_led = if member.replica().live_leader().is_some() {
             leaderless_since = None;
             monitor.has_had_leader.store(true, Ordering::Relaxed);
             true
@@ -83,7 +88,7 @@ async fn run(ops: Ops, monitor: LeaderMonitor, has_leader: rt::watch::Sender<boo
         has_leader.send_if_modified(|led| is_led != std::mem::replace(led, is_led));
         // Poll: a leader that loses its quorum causes no status change.
         if let Ok(Err(_raft_has_stopped)) =
-            rt::timeout(leader_timeout / 4, ops.replica().changed(&mut status_watcher)).await
+            rt::timeout(leader_timeout / 4, member.replica().changed(&mut status_watcher)).await
         {
             return;
         }

@@ -25,7 +25,7 @@ impl ApiContext {
             loop {
                 // Boxed, because the future of every call contains this one.
                 Box::pin(rt::sleep(client.hold_max())).await;
-                if !self.ops().can_reach_leader() {
+                if !self.health().can_reach_leader() {
                     return grpc_status::as_not_proposed(grpc_status::leaderless());
                 }
             }
@@ -39,11 +39,11 @@ impl ApiContext {
 
     /// The same before a write, which cannot be taken back once it waits for the leader.
     pub async fn reject_if_leaderless(&self, client: ClientKind) -> Result<(), Status> {
-        if client != ClientKind::Go || self.ops().can_reach_leader() {
+        if client != ClientKind::Go || self.health().can_reach_leader() {
             return Ok(());
         }
         let has_leader = async {
-            while !self.ops().can_reach_leader() {
+            while !self.health().can_reach_leader() {
                 rt::sleep(LEADER_POLL_INTERVAL).await;
             }
         };
@@ -65,7 +65,7 @@ impl RpcMethod {
 
     pub(super) async fn check_stream_policy(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let (client, monitor) = (ClientKind::of(metadata.as_ref()), self.context.leader_monitor());
-        shutdown::delay_if_removed(self.context.ops()).await;
+        shutdown::delay_if_removed(self.context.health()).await;
         match self.check_member_policy(self.learner_policy, client).await {
             // After etcd's error for learners, the Go client repeats other calls, but ends all watches of a stream.
             Err(status) if client == ClientKind::Go && status.code() != tonic::Code::Unavailable => {
@@ -81,25 +81,25 @@ impl RpcMethod {
         learner_policy: LearnerPolicy,
         client: ClientKind,
     ) -> Result<(), Status> {
-        let ops = self.context.ops();
+        let context = &self.context;
         // Status, Topology and Health.
         let is_monitoring = self.required_role == RequiredRole::Nothing && self.learner_policy == LearnerPolicy::Served;
         let is_for_operators = || is_monitoring || self.service == operations::SERVICE || self.method == "Authenticate";
         let needs_state = !is_monitoring || self.method == "Topology";
         if needs_state {
-            ops.hold_while_joining(client.hold_max()).await;
+            context.health().hold_while_joining(client.hold_max()).await;
         }
         if !is_monitoring {
             // Another member may have passed a read or write on, and can try its next upstream.
-            ops.hold_while_replaying(self.class != MethodClass::Essential, client.hold_max()).await;
+            context.health().hold_while_replaying(self.class != MethodClass::Essential, client.hold_max()).await;
         }
-        let rejection = if ops.is_removed() && !is_monitoring {
+        let rejection = if context.health().is_removed() && !is_monitoring {
             grpc_status::removed()
-        } else if ops.is_witness() && !is_for_operators() {
+        } else if context.member().is_witness() && !is_for_operators() {
             Status::unavailable(WITNESS)
-        } else if needs_state && ops.is_joining() && !ops.is_removed() {
+        } else if needs_state && context.health().is_joining() && !context.health().is_removed() {
             Status::unavailable(JOINING)
-        } else if !is_monitoring && ops.is_replaying() {
+        } else if !is_monitoring && context.health().is_replaying() {
             grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
             Status::unavailable(CUT_OFF)

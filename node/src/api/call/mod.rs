@@ -20,19 +20,17 @@ mod request_head;
 pub(super) mod shutdown;
 mod stream_caller;
 
+use std::fmt::Debug;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use audit_log::AuditLog;
-use authenticator::{Authenticator, Credentials};
 use holdfast_base::metrics::{GrpcMetrics, MethodMetrics, ReplicationMetrics, RpcKind};
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::metadata::REQUIRE_LEADER;
 use holdfast_store::auth::{Caller, RequiredAccess};
-use leader_monitor::LeaderMonitor;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -43,8 +41,14 @@ use super::wire::large_response::Reply;
 use super::wire::response_memory::BudgetUsedUp;
 use super::write::deferred_ranges::LargeTxns;
 use super::{ApiOptions, ClientKind, grpc_status, proxy};
+use crate::api::Components;
+use crate::health::Health;
+use crate::member::{Deadline, Member};
 use crate::net;
-use crate::ops::{Deadline, Ops};
+use crate::requests::{Admission, Reads, Writes};
+use audit_log::AuditLog;
+use authenticator::{Authenticator, Credentials};
+use leader_monitor::LeaderMonitor;
 
 pub use context::CallContext;
 use idempotency::KeyedCall;
@@ -59,29 +63,6 @@ pub use stream_caller::StreamCaller;
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between events about overload, which would displace all others in the journal.
 const OVERLOAD_EVENT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Context shared by all services. Cheap to clone.
-#[derive(Clone)]
-pub struct ApiContext {
-    inner: rt::SyncArc<Inner>,
-}
-
-struct Inner {
-    ops: Ops,
-    leader_monitor: LeaderMonitor,
-    authenticator: Authenticator,
-    audit_log: AuditLog,
-    grpc_metrics: GrpcMetrics,
-    raft_metrics: ReplicationMetrics,
-    /// Request counter, for request IDs in the log.
-    request_count: AtomicU64,
-    failure_log_limit: rt::LogLimit,
-    overload_sample: Mutex<OverloadSample>,
-    overload_event_limit: rt::LogLimit,
-    tracer: Option<rt::Tracer>,
-    allows_gameday: bool,
-    large_txns: LargeTxns,
-}
 
 /// Whether learners, whose state may lag far behind, serve the method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,18 +107,48 @@ pub struct RpcMethod {
     metrics: Arc<MethodMetrics>,
 }
 
+/// Context shared by all services. Cheap to clone.
+#[derive(Clone)]
+pub struct ApiContext {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    member: Arc<Member>,
+    health: Arc<Health>,
+    admission: Arc<Admission>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    leader_monitor: LeaderMonitor,
+    authenticator: Authenticator,
+    audit_log: AuditLog,
+    grpc_metrics: GrpcMetrics,
+    raft_metrics: ReplicationMetrics,
+    /// Request counter, for request IDs in the log.
+    request_count: AtomicU64,
+    failure_log_limit: rt::LogLimit,
+    overload_sample: Mutex<OverloadSample>,
+    overload_event_limit: rt::LogLimit,
+    tracer: Option<rt::Tracer>,
+    allows_gameday: bool,
+    large_txns: LargeTxns,
+}
+
 impl ApiContext {
-    pub fn new(
-        ops: Ops,
-        leader_monitor: LeaderMonitor,
-        options: &ApiOptions,
-        authenticator: Authenticator,
-        audit: AuditLog,
-    ) -> Self {
+    pub fn start(options: &ApiOptions) -> Self {
         let (grpc, raft) = (options.metrics.grpc.clone(), options.metrics.raft.clone());
         let (requests, failure_lines) = (AtomicU64::new(0), rt::LogLimit::new(FAILURE_LOG_INTERVAL));
+        let Components { member, health, admission, reads, writes, .. } = options.components.clone();
+        let leader_monitor = LeaderMonitor::start(Arc::clone(&member));
+        let authenticator = Authenticator::new(&options.components, options.tokens.clone(), options.hash_cost);
+        let member_id = member.member_id().to_string();
+        let audit = AuditLog::start(&options.audit, member_id, &options.disk, member.halt(), grpc.clone());
         let inner = Inner {
-            ops,
+            member,
+            health,
+            admission,
+            reads,
+            writes,
             leader_monitor,
             authenticator,
             audit_log: audit,
@@ -151,11 +162,27 @@ impl ApiContext {
             allows_gameday: options.allows_gameday,
             large_txns: LargeTxns::new(),
         };
-        Self { inner: rt::SyncArc::new(inner) }
+        Self { inner: Arc::new(inner) }
     }
 
-    pub fn ops(&self) -> &Ops {
-        &self.inner.ops
+    pub fn member(&self) -> &Arc<Member> {
+        &self.inner.member
+    }
+
+    pub fn health(&self) -> &Arc<Health> {
+        &self.inner.health
+    }
+
+    pub fn admission(&self) -> &Arc<Admission> {
+        &self.inner.admission
+    }
+
+    pub fn reads(&self) -> &Arc<Reads> {
+        &self.inner.reads
+    }
+
+    pub fn writes(&self) -> &Arc<Writes> {
+        &self.inner.writes
     }
 
     pub fn leader_monitor(&self) -> &LeaderMonitor {
@@ -276,7 +303,7 @@ impl RpcMethod {
             status = self.wait_until_cut_off() => Err(status),
         };
         if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
-            result = Err(self.context.ops().reject_by_overload(class.priority()).into());
+            result = Err(self.context.admission().reject_by_overload(class.priority()).into());
         }
         if result.is_err() && callers_end.is_some_and(Deadline::is_expired) {
             result = result.map_err(grpc_status::as_deadline_exceeded);
@@ -316,7 +343,7 @@ impl RpcMethod {
         let proxied = extensions.get::<proxy::Proxied>();
         call.served_revision = proxied.map(|proxied| proxied.served_revision);
         if let Some(deadline_ms) = proxied.and_then(|proxied| proxied.deadline_ms) {
-            call.long_deadline = self.context.ops().clocks().own_deadline(deadline_ms, call.long_deadline);
+            call.long_deadline = self.context.member().clocks().own_deadline(deadline_ms, call.long_deadline);
             call.deadline = call.deadline.min(call.long_deadline);
         }
         call_record.timed_out_from = call.timed_out_from(*received_at);
@@ -330,7 +357,9 @@ impl RpcMethod {
         let checked = checked.and_then(|()| self.require_leader_now(metadata));
         let checked = checked.and_then(|()| self.check_compressed(head, call.request_bytes));
         let admitted = match checked.and_then(|()| self.with_options(call, metadata, request)) {
-            Ok(call) if credentials == Credentials::None && !self.context.ops().auth_cache().is_enabled() => Ok(call),
+            Ok(call) if credentials == Credentials::None && !self.context.member().auth_cache().is_enabled() => {
+                Ok(call)
+            }
             // Boxed, because its future is larger than all the rest of a call.
             Ok(call) => Box::pin(self.authenticate(credentials, call, &mut call_record)).await,
             Err(status) => Err(status),
@@ -369,7 +398,7 @@ impl RpcMethod {
         let source = CallSource::of(extensions);
         let mut call_record = self.start(Subject::None, source);
         let credentials = Credentials::from_request(metadata, extensions);
-        let rotations = self.context.ops().auth_cache().rotations();
+        let rotations = self.context.member().auth_cache().rotations();
         let admitted = self.check_stream_policy(metadata).await;
         let identified = match admitted {
             Ok(()) => self.authenticate(credentials.clone(), self.call(metadata, rt::now(), 0), &mut call_record).await,
@@ -396,7 +425,7 @@ impl RpcMethod {
             // An expired token must not fail a method that needs none.
             RequiredRole::Nothing => {
                 // Nor must a new one wait for a state that does not catch up.
-                let deadline = if self.context.ops().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
+                let deadline = if self.context.health().is_degraded() { Deadline::after_ms(0) } else { call.deadline };
                 authenticator.identify(&credentials, deadline).await.unwrap_or_default()
             }
             RequiredRole::User | RequiredRole::Root => {
@@ -412,8 +441,10 @@ impl RpcMethod {
             RequiredRole::User => authenticator.authorize(&caller, &[RequiredAccess::User], call.deadline).await?,
             RequiredRole::Root => {
                 // The role may have been revoked long ago. Without upstreams, a survivor's snapshot must be saved.
-                let ops = self.context.ops();
-                if ops.auth_cache().is_enabled() && !Box::pin(ops.upstreams()).await.is_empty() {
+                let context = &self.context;
+                if context.member().auth_cache().is_enabled()
+                    && !Box::pin(context.health().upstreams()).await.is_empty()
+                {
                     self.context.read_barrier(&CallContext { caller: caller.clone(), ..call.clone() }).await?;
                 }
                 authenticator.authorize(&caller, &[RequiredAccess::Root], call.deadline).await?;
@@ -428,51 +459,14 @@ impl RpcMethod {
         self.call(&MetadataMap::new(), rt::now(), request_bytes)
     }
 
-    /// Counts a request.
-    pub fn record_request_bytes(&self, bytes: usize) {
-        self.metrics.messages_received.inc();
-        self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
-    }
-
-    /// Counts a response.
-    pub fn record_response(&self, answer: &impl Message) {
-        self.record_response_bytes(answer.encoded_len());
-    }
-
-    fn record_response_bytes(&self, bytes: usize) {
-        self.metrics.messages_sent.inc();
-        self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
-    }
-
-    fn start(&self, subject: Subject, source: CallSource) -> CallRecord {
-        self.metrics.start();
-        let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
-        let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
-        let (rpc, caller) = (self.clone(), Caller::Anonymous);
-        CallRecord {
-            rpc,
-            id,
-            subject,
-            source,
-            caller,
-            is_admin_action: false,
-            decompressed: net::CallMemory::default(),
-            span,
-            trace: None,
-            started: rt::now(),
-            timed_out_from: None,
-            is_finished: false,
-        }
-    }
-
     fn call(&self, metadata: &MetadataMap, received_at: rt::Instant, request_bytes: usize) -> CallContext {
-        let usual = Duration::from_millis(self.context.inner.ops.limits().request_deadline_ms);
+        let usual = Duration::from_millis(self.context.inner.member.limits().request_deadline_ms);
         let call = CallContext::new(net::timeout_of(metadata.as_ref()), usual, received_at, request_bytes);
         CallContext { client_kind: ClientKind::of(metadata.as_ref()), ..call }
     }
 
     fn require_leader_now(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        if requires_leader(metadata) && self.context.inner.ops.replica().live_leader().is_none() {
+        if requires_leader(metadata) && self.context.inner.member.replica().live_leader().is_none() {
             return Err(grpc_status::no_leader());
         }
         Ok(())

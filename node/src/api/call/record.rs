@@ -1,12 +1,14 @@
 //! What is recorded when a call ends: metrics, a log line for errors, and the audit log.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_base::metrics::{SERVER_ERROR_CODES, status_name};
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_store::auth::{AuthState, Caller};
+use prost::Message;
 use tonic::{Code, Extensions, Status};
 
 use super::RpcMethod;
@@ -97,7 +99,7 @@ impl CallRecord {
     }
 
     fn sample_overload(&self) {
-        self.rpc.context.ops().record_overload();
+        self.rpc.context.health().record_overload();
         let key = if let Subject::Key(key) = &self.subject { &key[..] } else { &[] };
         let client = self.source.client.map(|client| client.ip());
         let rejected = Rejected { method: self.rpc.method, user: self.caller.name(), client, key };
@@ -117,7 +119,7 @@ impl CallRecord {
         if !context.audit_log.is_enabled() || !(self.rpc.is_audited || is_turned_away) {
             return;
         }
-        let engine = context.ops.store().engine();
+        let engine = context.member.store().engine();
         let auth = AuthState::load(engine.view().as_ref()).unwrap_or_default();
         let is_admin_action = self.is_admin_action && !is_turned_away;
         context.audit_log.record(AuditRecord {
@@ -131,7 +133,7 @@ impl CallRecord {
             resource: if let Subject::Resource(resource) = &self.subject { resource.clone() } else { String::new() },
             code,
             reason: error.map_or(String::new(), |status| status.message().to_owned()),
-            revision: context.ops.revision().map_or(0, |revision| revision.0),
+            revision: context.member.revision().map_or(0, |revision| revision.0),
             auth_revision: auth.revision,
         });
     }
@@ -146,6 +148,45 @@ impl Drop for CallRecord {
             if self.rpc.is_audited {
                 self.audit(code, Some(&Status::new(code, "caller left before the answer")));
             }
+        }
+    }
+}
+
+impl RpcMethod {
+    /// Counts a request.
+    pub fn record_request_bytes(&self, bytes: usize) {
+        self.metrics.messages_received.inc();
+        self.context.inner.grpc_metrics.received_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts a response.
+    pub fn record_response(&self, answer: &impl Message) {
+        self.record_response_bytes(answer.encoded_len());
+    }
+
+    pub(super) fn record_response_bytes(&self, bytes: usize) {
+        self.metrics.messages_sent.inc();
+        self.context.inner.grpc_metrics.sent_bytes.inc_by(bytes as u64);
+    }
+
+    pub(super) fn start(&self, subject: Subject, source: CallSource) -> CallRecord {
+        self.metrics.start();
+        let id = self.context.inner.request_count.fetch_add(1, Ordering::Relaxed);
+        let span = tracing::debug_span!("rpc", request_id = id, service = self.service, method = self.method);
+        let (rpc, caller) = (self.clone(), Caller::Anonymous);
+        CallRecord {
+            rpc,
+            id,
+            subject,
+            source,
+            caller,
+            is_admin_action: false,
+            decompressed: net::CallMemory::default(),
+            span,
+            trace: None,
+            started: rt::now(),
+            timed_out_from: None,
+            is_finished: false,
         }
     }
 }

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::ApiContext;
 use crate::api::{ApiOptions, grpc_status};
-use crate::ops::Ops;
+use crate::health::Health;
 
 /// Delay before a removed member rejects a stream.
 const REMOVED_REJECTION_DELAY: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ pub struct TerminationSignal {
 
 impl TerminationSignal {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
-        Self { stopping: options.stopping.clone(), removed: context.ops().watch_removed() }
+        Self { stopping: options.stopping.clone(), removed: context.health().watch_removed() }
     }
 
     /// Runs `work`, unless calls must end first.
@@ -46,8 +46,8 @@ impl TerminationSignal {
 }
 
 /// Delays the rejection of a stream by a removed member, because clients without another endpoint retry at once.
-pub async fn delay_if_removed(ops: &Ops) {
-    if ops.is_removed() {
+pub async fn delay_if_removed(health: &Health) {
+    if health.is_removed() {
         rt::sleep(REMOVED_REJECTION_DELAY).await;
     }
 }

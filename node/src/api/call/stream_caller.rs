@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::{CallSource, RpcMethod};
 use crate::api::call::authenticator::Credentials;
-use crate::ops::Deadline;
+use crate::member::Deadline;
 
 /// The client of a stream. Each request is authorized again, because tokens expire and permissions change.
 #[derive(Clone)]
@@ -26,7 +26,7 @@ impl StreamCaller {
     /// Authorizes a request on the stream. Denials go to the audit log.
     pub async fn authorize(&self, needs: &[RequiredAccess], deadline: Deadline) -> Result<Caller, Status> {
         let authenticator = &self.rpc.context.inner.authenticator;
-        if !self.rpc.context.ops().auth_cache().is_enabled() {
+        if !self.rpc.context.member().auth_cache().is_enabled() {
             return Ok(Caller::Anonymous);
         }
         let mut caller = Caller::Anonymous;
@@ -49,7 +49,7 @@ impl StreamCaller {
     ///
     /// Fails with `Unavailable` after `auth rotate`, as the token may be a stolen one. Clients then log in and resume.
     pub fn reauthorize(&self, caller: &Caller, needs: &[RequiredAccess]) -> Result<(), Status> {
-        if self.rpc.context.ops().auth_cache().rotations() != self.rotations {
+        if self.rpc.context.member().auth_cache().rotations() != self.rotations {
             return Err(Status::unavailable("holdfast: all tokens were revoked; open the stream again"));
         }
         let permitted = self.rpc.context.inner.authenticator.reauthorize(caller, needs);

@@ -23,7 +23,7 @@ use crate::api::call::authenticator::{Authenticator, authorize_in};
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::{ApiOptions, proxy};
-use crate::ops::Deadline;
+use crate::member::Deadline;
 
 const SERVICE: &str = "etcdserverpb.Auth";
 
@@ -94,7 +94,7 @@ impl AuthService {
     /// token of the old cluster is valid.
     async fn create_token_secret(&self, call: &CallContext) -> Result<(), Status> {
         let lacks_secret = {
-            let engine = self.context.ops().store().engine();
+            let engine = self.context.member().store().engine();
             let state = AuthState::load(engine.view().as_ref()).or_status()?;
             state.is_enabled && state.token_secret.is_empty()
         };
@@ -117,8 +117,8 @@ impl AuthService {
         answer: impl FnOnce(&dyn View, Header) -> Result<A, Status>,
     ) -> Result<A, Status> {
         self.context.read_barrier(call).await?;
-        let header = Some(self.context.ops().header()?);
-        let engine = self.context.ops().store().engine();
+        let header = Some(self.context.member().header()?);
+        let engine = self.context.member().store().engine();
         let view = engine.view();
         answer(view.as_ref(), header)
     }
@@ -215,9 +215,9 @@ impl AuthService {
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
             authorize_in(view, &call.caller, &[RequiredAccess::Root])?;
-            answer(view, Some(context.ops().header()?))
+            answer(view, Some(context.member().header()?))
         };
-        self.context.ops().read(None, call.class, call.deadline, read).await
+        self.context.reads().read(None, call.class, call.deadline, read).await
     }
 
     async fn answer_authenticate(
@@ -234,7 +234,7 @@ impl AuthService {
         self.create_token_secret(&call).await?;
         let token =
             self.context.authenticator().authenticate(&request.name, request.password, client, call.deadline).await?;
-        Ok(pb::AuthenticateResponse { header: Some(self.context.ops().header()?), token })
+        Ok(pb::AuthenticateResponse { header: Some(self.context.member().header()?), token })
     }
 }
 
@@ -261,7 +261,6 @@ fn describe_role(name: &str) -> String {
     format!("role {:?}", shorten(name))
 }
 
-#[tonic::async_trait]
 impl Auth for AuthService {
     async fn auth_enable(
         &self,

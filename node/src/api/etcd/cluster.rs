@@ -1,6 +1,7 @@
 //! Cluster: lists and changes members. Response headers have no revision, as in etcd.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::rt;
@@ -14,14 +15,16 @@ use holdfast_proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequestHead, RequiredRole, RpcMethod, Subject};
-use crate::api::grpc_status;
 use crate::api::wire::large_response::Reply;
-use crate::raft::{Member, MemberChange, MemberEntry, MemberList};
+use crate::api::{ApiOptions, grpc_status};
+use crate::control::Membership;
+use crate::raft::{MemberAttributes, MemberChange, MemberEntry, MemberList};
 
 const SERVICE: &str = "etcdserverpb.Cluster";
 
 pub struct ClusterService {
     context: ApiContext,
+    membership: Arc<Membership>,
     add: RpcMethod,
     remove: RpcMethod,
     update: RpcMethod,
@@ -30,9 +33,10 @@ pub struct ClusterService {
 }
 
 impl ClusterService {
-    pub fn new(context: &ApiContext) -> Self {
+    pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
+            membership: Arc::clone(&options.components.membership),
             add: context.rpc(Unary, SERVICE, "MemberAdd"),
             remove: context.rpc(Unary, SERVICE, "MemberRemove"),
             update: context.rpc(Unary, SERVICE, "MemberUpdate"),
@@ -43,10 +47,10 @@ impl ClusterService {
 
     async fn answer_add(&self, request: MemberAddRequest, call: CallContext) -> Result<MemberAddResponse, Status> {
         let peer_urls = parse_peer_urls(request.peer_ur_ls)?;
-        let ops = self.context.ops();
+        let member = self.context.member();
         // The time makes the ID unique when a removed member is added again.
-        let id = derive_member_id(&peer_urls, &ops.peers().cluster().to_string(), Some(rt::wall_unix_ms()));
-        let member = Member { peer_urls, ..Member::default() };
+        let id = derive_member_id(&peer_urls, &member.peers().cluster().to_string(), Some(rt::wall_unix_ms()));
+        let member = MemberAttributes { peer_urls, ..MemberAttributes::default() };
         let change = if request.is_learner {
             MemberChange::AddLearner(id, member.clone())
         } else {
@@ -81,7 +85,7 @@ impl ClusterService {
         call: CallContext,
     ) -> Result<MemberUpdateResponse, Status> {
         // As in etcd, an unknown member is reported before invalid URLs.
-        let known = self.context.ops().applied_members()?;
+        let known = self.context.member().applied_members()?;
         let is_member = known.get(MemberId(request.id)).is_some();
         let peer_urls = parse_peer_urls(request.peer_ur_ls)
             .map_err(|bad| if is_member { bad } else { grpc_status::member_not_found() })?;
@@ -99,7 +103,7 @@ impl ClusterService {
             self.context.read_barrier(&call).await?;
         }
         // Not the members that Raft uses: an uncommitted change may be rolled back.
-        let members = members_to_wire(&self.context.ops().applied_members()?);
+        let members = members_to_wire(&self.context.member().applied_members()?);
         Ok(MemberListResponse { header: self.header(), members })
     }
 
@@ -130,11 +134,11 @@ impl ClusterService {
     /// current users and roles.
     async fn change_members(&self, change: MemberChange, call: &CallContext) -> Result<MemberList, Status> {
         self.context.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
-        Ok(self.context.ops().change_members(change, call.deadline).await?)
+        Ok(self.membership.change_members(change, call.deadline).await?)
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.context.ops().header_at(Revision(0)))
+        Some(self.context.member().header_at(Revision(0)))
     }
 }
 
@@ -170,7 +174,6 @@ fn member_to_wire(view: &MemberEntry) -> WireMember {
     }
 }
 
-#[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let about = request.get_ref().peer_ur_ls.join(",");

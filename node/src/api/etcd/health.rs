@@ -21,7 +21,7 @@ use super::reflection;
 use crate::api::call::{ApiContext, RequiredRole, RpcMethod, shutdown};
 use crate::api::wire::response_stream::streamed;
 use crate::api::{ApiOptions, grpc_status};
-use crate::ops::{NodeState, Ops};
+use crate::health::NodeState;
 
 const SERVICE: &str = "grpc.health.v1.Health";
 /// Polling interval of `Watch`.
@@ -52,8 +52,8 @@ impl HealthService {
     }
 }
 
-fn serving_status(ops: &Ops) -> ServingStatus {
-    let is_whole = match ops.node_state() {
+fn serving_status(context: &ApiContext) -> ServingStatus {
+    let is_whole = match context.health().node_state() {
         // A member that lags or cannot read passes calls on, unless no other is healthy.
         NodeState::Ok | NodeState::Lagging | NodeState::ReadStalled | NodeState::NoSpace | NodeState::LowSpace => true,
         NodeState::Removed
@@ -64,7 +64,10 @@ fn serving_status(ops: &Ops) -> ServingStatus {
         | NodeState::SpacePaused
         | NodeState::DiskFull => false,
     };
-    let is_serving = is_whole && !ops.is_joining() && !ops.is_replaying() && ops.replica().live_leader().is_some();
+    let is_serving = is_whole
+        && !context.health().is_joining()
+        && !context.health().is_replaying()
+        && context.member().replica().live_leader().is_some();
     if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
@@ -72,14 +75,13 @@ fn health_response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse { status: status.into() }
 }
 
-#[tonic::async_trait]
 impl Health for HealthService {
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let answer = |requested: HealthCheckRequest, _call| async move {
             if !self.has_service(&requested.service) {
                 return Err(grpc_status::unknown_service());
             }
-            Ok(health_response(serving_status(self.context.ops())))
+            Ok(health_response(serving_status(&self.context)))
         };
         self.check.unary(request, answer).await
     }
@@ -89,21 +91,21 @@ impl Health for HealthService {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (call_record, _request) = self.watch.open_stream(&request).await?;
         let is_known = self.has_service(&request.get_ref().service);
-        let ops = self.context.ops().clone();
+        let context = self.context.clone();
         let mut stopping = self.stopping.clone();
         let answers = async_stream::stream! {
-            let mut raft_status = ops.replica().watch_status();
+            let mut raft_status = context.member().replica().watch_status();
             let mut reported = None;
             let failed = loop {
                 // As the protocol requires, an unknown service does not end the stream.
-                let now = if is_known { serving_status(&ops) } else { ServingStatus::ServiceUnknown };
+                let now = if is_known { serving_status(&context) } else { ServingStatus::ServiceUnknown };
                 if reported.replace(now) != Some(now) {
                     yield Ok(health_response(now));
                 }
                 tokio::select! {
                     biased;
                     () = shutdown::wait_until_true(&mut stopping) => break grpc_status::stopped(),
-                    changed = ops.replica().changed(&mut raft_status) => {
+                    changed = context.member().replica().changed(&mut raft_status) => {
                         if changed.is_err() {
                             break grpc_status::stopped();
                         }

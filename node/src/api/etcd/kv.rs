@@ -32,7 +32,8 @@ use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::proxy::Proxy;
 use crate::api::wire::large_response::Reply;
 use crate::api::wire::response_stream::streamed;
-use crate::ops::range_kind;
+use crate::control::Compaction;
+use crate::requests::range_kind;
 
 const SERVICE: &str = "etcdserverpb.KV";
 
@@ -41,6 +42,7 @@ type Convert<A, T> = fn(A, &CountedView<'_>) -> Result<T, Status>;
 
 pub struct KvService {
     context: ApiContext,
+    compaction: Arc<Compaction>,
     proxy: Arc<Proxy>,
     page_counts: Arc<PageCounts>,
     stopping: TerminationSignal,
@@ -56,6 +58,7 @@ impl KvService {
     pub fn new(context: &ApiContext, proxy: &Arc<Proxy>, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
+            compaction: Arc::clone(&options.components.compaction),
             proxy: Arc::clone(proxy),
             page_counts: Arc::default(),
             stopping: TerminationSignal::new(context, options),
@@ -72,7 +75,7 @@ impl KvService {
         let read = async |mut range: RangeRequest, call| {
             // A given revision may be newer than the local state.
             let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
-            range.serializable |= age_max.is_some_and(|age_max| self.context.ops().is_current_within(age_max));
+            range.serializable |= age_max.is_some_and(|age_max| self.context.reads().is_current_within(age_max));
             self.read_range(range, call, Reply::of_key, Reply::of_read).await
         };
         self.range.serve(learner_policy(&request), Subject::Key(request.key.clone()), head, request, read).await
@@ -114,9 +117,11 @@ impl KvService {
         convert: Convert<RangeResponse, T>,
     ) -> Result<T, Status> {
         validate::range(&request).or_status()?;
-        let ops = self.context.ops();
-        let tenants = ops.admit_tenants(call.requester(), || auth::required_access(KeyRequest::Range(&request)))?;
-        ops.state_metrics().ranges.inc();
+        let context = &self.context;
+        let tenants = context
+            .admission()
+            .admit_tenants(call.requester(), || auth::required_access(KeyRequest::Range(&request)))?;
+        context.member().state_metrics().ranges.inc();
         // The newest version of one key takes two lookups. Ranges may be large, and old revisions may skip many
         // deleted rows.
         let is_cheap = request.range_end.is_empty() && request.revision <= 0;
@@ -126,10 +131,10 @@ impl KvService {
             (false, true) => self.context.read_barrier(&call).await?,
             (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
         }
-        let (start_by, class, state_id) = (call.deadline, call.class, ops.store().installs());
+        let (start_by, class, state_id) = (call.deadline, call.class, context.member().store().installs());
         if is_cheap {
             self.context.check_debt(&tenants, &call)?;
-            let (auth_cache, caller) = (Arc::clone(ops.auth_cache()), call.caller.clone());
+            let (auth_cache, caller) = (Arc::clone(context.member().auth_cache()), call.caller.clone());
             let read = move |view: &dyn View| -> Result<_, Status> {
                 // Loading the auth state would take as long as the read.
                 if auth_cache.is_enabled() {
@@ -137,7 +142,7 @@ impl KvService {
                 }
                 mvcc::range(view, &request).or_status()
             };
-            let mut response = ops.lookup(class, start_by, read).await??;
+            let mut response = context.reads().lookup(class, start_by, read).await??;
             // Again, because other responses may have used up the rate while this read waited.
             self.context.check_debt(&tenants, &call)?;
             self.context.complete_header(&mut response.header);
@@ -152,7 +157,7 @@ impl KvService {
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };
         // Boxed, to keep the future small for reads of one key.
-        Box::pin(ops.read(kind, class, start_by, read)).await
+        Box::pin(self.context.reads().read(kind, class, start_by, read)).await
     }
 
     pub async fn answer_put(
@@ -209,7 +214,7 @@ impl KvService {
         guard: Result<Option<Guard>, Status>,
         call: CallContext,
     ) -> Result<TxnResponse, Status> {
-        validate::txn(&request, self.context.ops().limits().txn_ops_max).or_status()?;
+        validate::txn(&request, self.context.member().limits().txn_ops_max).or_status()?;
         let guard = guard?;
         if is_local_read(&request, guard.as_ref()) {
             return self.read_txn(request, call, |response, _view| Ok(response)).await;
@@ -224,7 +229,7 @@ impl KvService {
         guard: Result<Option<Guard>, Status>,
         call: CallContext,
     ) -> Result<Reply<TxnResponse>, Status> {
-        validate::txn(&request, self.context.ops().limits().txn_ops_max).or_status()?;
+        validate::txn(&request, self.context.member().limits().txn_ops_max).or_status()?;
         let guard = guard?;
         if is_local_read(&request, guard.as_ref()) {
             return self.read_txn(request, call, Reply::of_read).await;
@@ -258,7 +263,7 @@ impl KvService {
         convert: Convert<TxnResponse, T>,
     ) -> Result<T, Status> {
         let needs = || auth::required_access(KeyRequest::Txn(&request));
-        let tenants = self.context.ops().admit_tenants(call.requester(), needs)?;
+        let tenants = self.context.admission().admit_tenants(call.requester(), needs)?;
         if validate::is_serializable(&request) {
             self.context.serializable_barrier(&call).await;
         } else {
@@ -272,7 +277,7 @@ impl KvService {
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))
         };
-        self.context.ops().read(None, class, start_by, read).await
+        self.context.reads().read(None, class, start_by, read).await
     }
 
     async fn answer_compact(
@@ -291,7 +296,7 @@ impl KvService {
         // As in etcd, a repeated call waits too: its client may have lost the first one during GC.
         let is_compacted = result.as_ref().err().is_none_or(grpc_status::is_compacted);
         if let Some(revision) = physical.filter(|_| is_compacted) {
-            let gc = async { Ok(self.context.ops().wait_for_gc(revision, call.long_deadline).await?) };
+            let gc = async { Ok(self.compaction.wait_for_gc(revision, call.long_deadline).await?) };
             self.stopping.clone().or_stopped(gc).await?;
         }
         let mut response = result?;
@@ -324,7 +329,6 @@ fn learner_policy(request: &RangeRequest) -> LearnerPolicy {
     if request.serializable { LearnerPolicy::Served } else { LearnerPolicy::Rejected }
 }
 
-#[tonic::async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let (head, request) = RequestHead::split(request);

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
@@ -33,9 +34,10 @@ use crate::api::wire::large_response::Reply;
 use crate::api::wire::response_stream::streamed;
 use crate::api::wire::transport;
 use crate::api::{ApiOptions, ClientKind};
+use crate::member::Deadline;
 use crate::net;
-use crate::ops::{Deadline, read_kind};
 use crate::raft::Timing;
+use crate::requests::{Leases, read_kind};
 
 const SERVICE: &str = "etcdserverpb.Lease";
 
@@ -54,26 +56,28 @@ pub fn ttl_min(timing: &Timing) -> Duration {
 
 pub struct LeaseService {
     context: ApiContext,
+    leases: Arc<Leases>,
     ttl_min: Duration,
     stopping: TerminationSignal,
     grant: RpcMethod,
     revoke: RpcMethod,
     keep_alive: RpcMethod,
     time_to_live: RpcMethod,
-    leases: RpcMethod,
+    list: RpcMethod,
 }
 
 impl LeaseService {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
-            ttl_min: ttl_min(context.ops().timing()),
+            leases: Arc::clone(&options.components.leases),
+            ttl_min: ttl_min(context.member().timing()),
             stopping: TerminationSignal::new(context, options),
             grant: context.rpc(Unary, SERVICE, "LeaseGrant").data_write(),
             revoke: context.rpc(Unary, SERVICE, "LeaseRevoke").data_write(),
             keep_alive: context.rpc(BidiStream, SERVICE, "LeaseKeepAlive").require_role(RequiredRole::User),
             time_to_live: context.rpc(Unary, SERVICE, "LeaseTimeToLive").data_read(),
-            leases: context.rpc(Unary, SERVICE, "LeaseLeases").data_read(),
+            list: context.rpc(Unary, SERVICE, "LeaseLeases").data_read(),
         }
     }
 
@@ -82,7 +86,7 @@ impl LeaseService {
         mut request: LeaseGrantRequest,
         call: CallContext,
     ) -> Result<LeaseGrantResponse, Status> {
-        validate::lease_grant(&request, self.context.ops().limits().lease_ttl_s_max).or_status()?;
+        validate::lease_grant(&request, self.context.member().limits().lease_ttl_s_max).or_status()?;
         if request.id == 0 {
             request.id = generate_lease_id();
         }
@@ -119,10 +123,11 @@ impl LeaseService {
         request: LeaseTimeToLiveRequest,
         call: CallContext,
     ) -> Result<Reply<LeaseTimeToLiveResponse>, Status> {
-        let ops = self.context.ops();
-        let tenants = ops.admit_tenants(call.requester(), Vec::new)?;
+        let context = &self.context;
+        let tenants = context.admission().admit_tenants(call.requester(), Vec::new)?;
         let id = LeaseId(request.id);
-        let term = self.context.unless_leaderless(call.client_kind, ops.lease_remaining(id, call.deadline)).await??;
+        let term =
+            self.context.unless_leaderless(call.client_kind, self.leases.lease_remaining(id, call.deadline)).await??;
         let mut response = LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() };
         if let Some(term) = term {
             response.ttl = term.remaining_s;
@@ -135,19 +140,19 @@ impl LeaseService {
                 let read = move |view: &CountedView<'_>| {
                     authorize_in(view, &call.caller, &[RequiredAccess::ReadKeysOf(id)])?;
                     let keys = lease::attached_keys(view, id).or_status()?;
-                    let header = Some(context.ops().header()?);
+                    let header = Some(context.member().header()?);
                     let response = LeaseTimeToLiveResponse { header, keys, ..response.clone() };
                     tenants.count_response_if_ok(response, |response| Reply::of_read(response, view))
                 };
-                return ops.read(None, call.class, call.deadline, read).await;
+                return self.context.reads().read(None, call.class, call.deadline, read).await;
             }
         }
-        response.header = Some(ops.header()?);
+        response.header = Some(context.member().header()?);
         Ok(response.into())
     }
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
-        let tenants = self.context.ops().admit_tenants(call.requester(), Vec::new)?;
+        let tenants = self.context.admission().admit_tenants(call.requester(), Vec::new)?;
         self.context.read_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
@@ -155,11 +160,11 @@ impl LeaseService {
                 lease::leases(view).or_status()?.into_iter().map(|(id, _ttl_s)| LeaseStatus { id: id.0 }).collect();
             let needs: Vec<_> = leases.iter().map(|lease| RequiredAccess::ReadKeysOf(LeaseId(lease.id))).collect();
             authorize_in(view, &call.caller, &needs)?;
-            let header = Some(context.ops().header()?);
+            let header = Some(context.member().header()?);
             tenants
                 .count_response_if_ok(LeaseLeasesResponse { header, leases }, |response| Reply::of_read(response, view))
         };
-        self.context.ops().read(read_kind("leases"), call.class, call.deadline, read).await
+        self.context.reads().read(read_kind("leases"), call.class, call.deadline, read).await
     }
 }
 
@@ -239,6 +244,7 @@ impl KeepAliveRequests {
 /// Returns the answers, and the reason if some renewals were denied.
 async fn renew(
     context: &ApiContext,
+    leases: &Leases,
     rpc: &RpcMethod,
     caller: &StreamCaller,
     requests: &[LeaseKeepAliveRequest],
@@ -251,8 +257,8 @@ async fn renew(
         return Ok((Vec::new(), denial));
     }
     // Read this before renewing: the keys of an expired lease are deleted at a later revision.
-    let header = context.ops().header()?;
-    let ttls = context.ops().renew_leases(&ids, call.deadline).await?;
+    let header = context.member().header()?;
+    let ttls = leases.renew_leases(&ids, call.deadline).await?;
     let answers = ids.iter().zip(ttls).map(|(id, ttl)| LeaseKeepAliveResponse { header: Some(header), id: id.0, ttl });
     Ok((answers.collect(), denial))
 }
@@ -265,7 +271,7 @@ async fn remove_denied(
     ids: &mut Vec<LeaseId>,
     deadline: Deadline,
 ) -> Result<Option<Status>, Status> {
-    if !context.ops().auth_cache().is_enabled() {
+    if !context.member().auth_cache().is_enabled() {
         return Ok(None);
     }
     let (authenticator, caller) = (context.authenticator(), caller.identify(deadline).await?);
@@ -277,7 +283,6 @@ async fn remove_denied(
     Ok(denial)
 }
 
-#[tonic::async_trait]
 impl Lease for LeaseService {
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {
         self.grant.unary(request, |grant, call| self.answer_grant(grant, call)).await
@@ -299,7 +304,7 @@ impl Lease for LeaseService {
         let (call_record, caller) = self.keep_alive.open_stream(&request).await?;
         let client = ClientKind::of(request.metadata().as_ref());
         let mut renewals = KeepAliveRequests::new(request);
-        let (context, rpc) = (self.context.clone(), self.keep_alive.clone());
+        let (context, leases, rpc) = (self.context.clone(), Arc::clone(&self.leases), self.keep_alive.clone());
         let mut stopping = self.stopping.clone();
         let answers = async_stream::stream! {
             let mut failed = None;
@@ -313,7 +318,8 @@ impl Lease for LeaseService {
                     None => break,
                     Some(Ok(arrived)) => {
                         // It may wait for a leader.
-                        let renewal = context.unless_leaderless(client, renew(&context, &rpc, &caller, &arrived));
+                        let renewal = renew(&context, &leases, &rpc, &caller, &arrived);
+                        let renewal = context.unless_leaderless(client, renewal);
                         let renewal = async { renewal.await? };
                         stopping.or_stopped(renewals.receive_during(renewal)).await
                     }
@@ -345,7 +351,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        self.leases.unary(request, |LeaseLeasesRequest {}, call| self.answer_leases(call)).await
+        self.list.unary(request, |LeaseLeasesRequest {}, call| self.answer_leases(call)).await
     }
 }
 

@@ -28,8 +28,10 @@ use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::wire::response_stream::streamed;
 use crate::api::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use crate::control::{Compaction, LeadershipController, Space};
 use crate::etcd_snapshot::STORAGE_VERSION;
-use crate::ops::{NodeState, OpsError, SpaceLevel};
+use crate::health::{NodeState, SpaceLevel};
+use crate::member::RequestError;
 use crate::raft::MemberChangeError;
 
 const SERVICE: &str = "etcdserverpb.Maintenance";
@@ -42,6 +44,9 @@ const SNAPSHOTS_MAX: usize = 4;
 
 pub struct MaintenanceService {
     context: ApiContext,
+    compaction: Arc<Compaction>,
+    space: Arc<Space>,
+    leadership: Arc<LeadershipController>,
     stopping: TerminationSignal,
     alarms: RpcMethod,
     alarm: RpcMethod,
@@ -60,9 +65,12 @@ pub struct MaintenanceService {
 impl MaintenanceService {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         let (kept_snapshots, expiry) = KeptSnapshots::new();
-        context.ops().halt().supervise_job("kept-snapshots", expiry);
+        context.member().halt().supervise_job("kept-snapshots", expiry);
         Self {
             context: context.clone(),
+            compaction: Arc::clone(&options.components.compaction),
+            space: Arc::clone(&options.components.space),
+            leadership: Arc::clone(&options.components.leadership),
             stopping: TerminationSignal::new(context, options),
             // Health checks list alarms, so any user may. Changing them requires `root`.
             alarms: context.rpc(Unary, SERVICE, "Alarm").require_role(RequiredRole::User),
@@ -81,13 +89,13 @@ impl MaintenanceService {
     }
 
     async fn answer_alarm(&self, request: AlarmRequest, call: CallContext) -> Result<AlarmResponse, Status> {
-        let ops = self.context.ops();
+        let member = self.context.member();
         if request.action() == AlarmAction::Get {
             self.context.read_barrier(&call).await?;
-            let mut alarms = ops.alarms()?;
+            let mut alarms = member.alarms()?;
             let wanted = request.alarm();
             alarms.retain(|alarm| wanted == AlarmType::None || alarm.alarm() == wanted);
-            return Ok(AlarmResponse { header: Some(ops.header()?), alarms });
+            return Ok(AlarmResponse { header: Some(member.header()?), alarms });
         }
         let mut response = self
             .context
@@ -111,31 +119,33 @@ impl MaintenanceService {
     }
 
     fn answer_status(&self) -> Result<StatusResponse, Status> {
-        let ops = self.context.ops();
-        let status = ops.status();
-        let usage = ops.usage().or_status()?;
+        let context = &self.context;
+        let status = context.member().status();
+        let usage = context.member().usage().or_status()?;
         let mut errors: Vec<String> = Vec::new();
         if status.leader.is_none() {
             errors.push(grpc_status::no_leader().message().to_owned());
         }
-        errors.extend(ops.alarms()?.iter().map(format_alarm));
-        if ops.is_removed() {
-            errors.push(format!("holdfast: {}", OpsError::Removed));
+        errors.extend(context.member().alarms()?.iter().map(format_alarm));
+        if context.health().is_removed() {
+            errors.push(format!("holdfast: {}", RequestError::Removed));
         }
-        let state = ops.node_state();
+        let state = context.health().node_state();
         if let NodeState::LogCorrupt { corrupt_entries: corrupt } = &state {
             errors.push(format!("holdfast: log-corrupt: {} entries", corrupt.len()));
         }
         if state == NodeState::StateCorrupt {
             errors.push("holdfast: state-corrupt: this member repairs itself from another one".to_owned());
         }
-        errors.extend(ops.quota_excess().map(|excess| format!("holdfast: {}: {excess}", NodeState::NoSpace.name())));
-        let space = ops.space();
+        errors.extend(
+            context.health().quota_excess().map(|excess| format!("holdfast: {}: {excess}", NodeState::NoSpace.name())),
+        );
+        let space = context.health().space();
         if space.level != SpaceLevel::Enough {
             errors.push(format!("holdfast: {}: {space}", state.name()));
         }
         Ok(StatusResponse {
-            header: Some(ops.header()?),
+            header: Some(context.member().header()?),
             version: ETCD_VERSION.to_owned(),
             db_size: to_wire_bytes(usage.total_bytes),
             leader: status.leader.map_or(0, |leader| leader.0),
@@ -144,9 +154,13 @@ impl MaintenanceService {
             raft_applied_index: status.applied_index,
             errors,
             db_size_in_use: to_wire_bytes(usage.live_bytes.min(usage.total_bytes)),
-            is_learner: ops.members().get(ops.member_id()).is_some_and(|member| member.is_learner()),
+            is_learner: context
+                .member()
+                .members()
+                .get(context.member().member_id())
+                .is_some_and(|member| member.is_learner()),
             storage_version: STORAGE_VERSION.to_owned(),
-            db_size_quota: to_wire_bytes(ops.limits().quota_bytes_max),
+            db_size_quota: to_wire_bytes(context.member().limits().quota_bytes_max),
             // Always empty, but clients of 3.6 expect the message.
             downgrade_info: Some(DowngradeInfo::default()),
         })
@@ -157,10 +171,10 @@ impl MaintenanceService {
         let permit = rt::timeout(call.long_deadline.remaining(), Arc::clone(&self.defragment_permit).acquire_owned());
         let Ok(Ok(permit)) = permit.await else { return Err(grpc_status::timed_out()) };
         let started = rt::now();
-        let gc = async { Ok(self.context.ops().wait_briefly_for_gc(call.long_deadline).await?) };
+        let gc = async { Ok(self.compaction.wait_briefly_for_gc(call.long_deadline).await?) };
         self.stopping.clone().or_stopped(gc).await?;
-        self.context.ops().defragment(permit).await.or_status()?;
-        self.context.ops().state_metrics().defragmentation.observe(rt::elapsed_since(started).as_secs_f64());
+        self.space.defragment(permit).await.or_status()?;
+        self.context.member().state_metrics().defragmentation.observe(rt::elapsed_since(started).as_secs_f64());
         // As in etcd, without a header.
         Ok(DefragmentResponse { header: None })
     }
@@ -168,7 +182,7 @@ impl MaintenanceService {
     /// Hashes the whole history: members need not be equal in anything else.
     async fn answer_hash(&self, call: CallContext) -> Result<HashResponse, Status> {
         let found = self.hash_rows(HashScope::History, Revision(0), call).await?;
-        Ok(HashResponse { header: Some(self.context.ops().header_at(found.hash_revision)), hash: found.hash })
+        Ok(HashResponse { header: Some(self.context.member().header_at(found.hash_revision)), hash: found.hash })
     }
 
     /// Hashes the keys at a revision, so that the result is the same before and after its compaction.
@@ -177,7 +191,7 @@ impl MaintenanceService {
         // etcd reports -1 if history was never compacted.
         let compact_revision = if found.compact_revision.0 == 0 { -1 } else { found.compact_revision.0 };
         Ok(HashKvResponse {
-            header: Some(self.context.ops().header()?),
+            header: Some(self.context.member().header()?),
             hash: found.hash,
             compact_revision,
             hash_revision: found.hash_revision.0,
@@ -187,12 +201,12 @@ impl MaintenanceService {
     async fn hash_rows(&self, scope: HashScope, at: Revision, call: CallContext) -> Result<KvHash, Status> {
         let started = rt::now();
         let hashed = self.hash_in_steps(scope, at, call).await;
-        self.context.ops().state_metrics().hashing.observe(rt::elapsed_since(started).as_secs_f64());
+        self.context.member().state_metrics().hashing.observe(rt::elapsed_since(started).as_secs_f64());
         hashed
     }
 
     async fn hash_in_steps(&self, scope: HashScope, at: Revision, call: CallContext) -> Result<KvHash, Status> {
-        let store = self.context.ops().store();
+        let store = self.context.member().store();
         let mut pass = HashPass::begin_over(scope, &*store.engine().view(), at).or_status()?;
         loop {
             // Continues in the new state if a snapshot replaced the old one.
@@ -201,7 +215,7 @@ impl MaintenanceService {
                 let step = pass.step(&*store.engine().view(), HASH_STEP_ROWS);
                 (pass, step)
             });
-            let (moved_on, step) = hash.await.map_err(OpsError::from)?;
+            let (moved_on, step) = hash.await.map_err(RequestError::from)?;
             pass = moved_on;
             if let HashStep::Done(found) = step.or_status()? {
                 return Ok(found);
@@ -217,16 +231,16 @@ impl MaintenanceService {
         request: MoveLeaderRequest,
         call: CallContext,
     ) -> Result<MoveLeaderResponse, Status> {
-        match self.context.ops().move_leader(MemberId(request.target_id), call.deadline).await {
+        match self.leadership.move_leader(MemberId(request.target_id), call.deadline).await {
             // As in etcd, without a header.
             Ok(leader) if leader.0 == request.target_id => Ok(MoveLeaderResponse { header: None }),
             // Clients do not retry this code: each attempt would pause writes again.
             Ok(leader) => Err(Status::failed_precondition(format!(
                 "holdfast: leadership transfer failed: {} was elected instead; check the target's disk and network",
-                self.context.ops().peers().name_or_id(leader.0)
+                self.context.member().peers().name_or_id(leader.0)
             ))),
-            Err(OpsError::Member(MemberChangeError::NotFound)) => Err(grpc_status::bad_transferee()),
-            Err(OpsError::NotLeader { .. }) => Err(grpc_status::not_leader()),
+            Err(RequestError::Member(MemberChangeError::NotFound)) => Err(grpc_status::bad_transferee()),
+            Err(RequestError::NotLeader { .. }) => Err(grpc_status::not_leader()),
             Err(error) => Err(error.into()),
         }
     }
@@ -273,7 +287,6 @@ fn format_alarm(alarm: &AlarmMember) -> String {
     member + &kind
 }
 
-#[tonic::async_trait]
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let rpc = if request.get_ref().action() == AlarmAction::Get { &self.alarms } else { &self.alarm };
@@ -309,8 +322,9 @@ impl Maintenance for MaintenanceService {
                 return Err(rejected);
             }
         };
-        let (ops, stopping, kept) = (self.context.ops().clone(), self.stopping.clone(), self.kept_snapshots.clone());
-        let source = snapshot_stream::SnapshotSource { ops, stopping, kept, resume, permit };
+        let (member, stopping, kept) =
+            (self.context.member().clone(), self.stopping.clone(), self.kept_snapshots.clone());
+        let source = snapshot_stream::SnapshotSource { member, stopping, kept, resume, permit };
         let mut response = streamed(snapshot_stream::blobs(source, self.snapshot.clone(), call_record));
         if let Some(resume) = resume {
             response.metadata_mut().insert(holdfast_proto::metadata::SNAPSHOT_OFFSET, resume.offset.into());
@@ -326,7 +340,7 @@ impl Maintenance for MaintenanceService {
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
         let answer = |requested, _call| async move {
             let response = Self::answer_downgrade(&requested)?;
-            Ok(DowngradeResponse { header: Some(self.context.ops().header()?), ..response })
+            Ok(DowngradeResponse { header: Some(self.context.member().header()?), ..response })
         };
         self.downgrade.unary(request, answer).await
     }

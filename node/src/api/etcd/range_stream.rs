@@ -17,13 +17,12 @@ use holdfast_store::storage::CountedView;
 use prost::Message as _;
 use tonic::{Status, Streaming};
 
-use crate::admission::OverRate;
 use crate::api::call::authenticator::authorize_in;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, CallRecord, RpcMethod};
 use crate::api::grpc_status::{self, IntoStatus as _, OrStatus as _};
 use crate::api::proxy::ProxyClient;
-use crate::ops::{range_kind, read_kind};
+use crate::requests::{OverRate, range_kind, read_kind};
 
 type Chunks = Streaming<RangeStreamResponse>;
 
@@ -90,8 +89,8 @@ impl RangeStreamReader {
     pub async fn begin(&mut self) -> Result<(), Status> {
         validate::range_stream(&self.request).or_status()?;
         let needs = || auth::required_access(KeyRequest::Range(&self.request));
-        self.context.ops().admit_tenants(self.call.requester(), needs)?;
-        self.context.ops().state_metrics().ranges.inc();
+        self.context.admission().admit_tenants(self.call.requester(), needs)?;
+        self.context.member().state_metrics().ranges.inc();
         if self.request.serializable {
             self.context.serializable_barrier(&self.call).await;
         } else {
@@ -126,7 +125,7 @@ impl RangeStreamReader {
 
     async fn open_upstream(&self, position: &RangeChunks) -> Option<Chunks> {
         let client = self.client.as_ref()?;
-        for upstream in self.context.ops().upstreams().await {
+        for upstream in self.context.health().upstreams().await {
             let mut kv = KvClient::new(client.channel(upstream)).max_decoding_message_size(usize::MAX);
             if let Ok(chunks) = kv.range_stream(position.remainder()).await {
                 return Some(chunks.into_inner());
@@ -137,15 +136,15 @@ impl RangeStreamReader {
 
     /// The next chunk and the position after it, unless a tenant is over its rate of bytes.
     async fn try_read(&self, before: RangeChunks) -> Result<Result<(RangeChunks, RangeResponse), OverRate>, Status> {
-        let (ops, request) = (self.context.ops(), &self.request);
+        let (context, request) = (&self.context, &self.request);
         // Checks the token only once, and the permissions for every chunk.
         let (caller, class) = match self.keys_read {
             0 => (self.call.caller.clone(), self.call.class),
-            _ => (ops.auth_cache().caller_of_open_call(&self.call.caller), RequestClass::Continuation),
+            _ => (context.member().auth_cache().caller_of_open_call(&self.call.caller), RequestClass::Continuation),
         };
         let needs = auth::required_access(KeyRequest::Range(request));
-        let tenants = ops.find_tenants(&caller, || needs.clone());
-        let tenants = tenants.map_err(|error| ops.count_rejection(error, class.priority()))?;
+        let tenants = context.admission().find_tenants(&caller, || needs.clone());
+        let tenants = tenants.map_err(|error| context.admission().count_rejection(error, class.priority()))?;
         let kind = read_kind(("stream", range_kind(request)));
         if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
@@ -161,15 +160,15 @@ impl RangeStreamReader {
             tenants.count_response(|| chunk.encoded_len());
             Ok(Ok((after, chunk)))
         };
-        ops.read(kind, class, self.call.long_deadline, read).await
+        context.reads().read(kind, class, self.call.long_deadline, read).await
     }
 
     /// Leaves `position` unchanged on an error.
     async fn read(&mut self, position: &mut RangeChunks) -> Result<RangeResponse, Status> {
-        let ops = self.context.ops();
+        let context = &self.context;
         let is_large = self.keys_read > SMALL_RANGE_KEYS_MAX || self.bytes_read > SMALL_RANGE_BYTES_MAX;
-        if let Some(switch) = ops.switched_off(Feature::LargeRanges).filter(|_| is_large) {
-            return Err(ops.reject_by_switch(&switch, Priority::P2).into());
+        if let Some(switch) = context.member().switched_off(Feature::LargeRanges).filter(|_| is_large) {
+            return Err(context.admission().reject_by_switch(&switch, Priority::P2).into());
         }
         let (after, mut chunk) = loop {
             match self.try_read(position.clone()).await? {

@@ -25,7 +25,7 @@ use crate::api::call::{CallRecord, RpcMethod};
 use crate::api::grpc_status::OrStatus as _;
 use crate::api::wire::large_response::drop_unread;
 use crate::etcd_snapshot::{OpenCheckpoint, STORAGE_VERSION, SnapshotWriter};
-use crate::ops::{Deadline, Ops, OpsError};
+use crate::member::{Deadline, Member, RequestError};
 
 /// Message size in bytes. As in etcd.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -39,7 +39,7 @@ const SKIP_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 const NAME_PREFIX: &str = "for-client-";
 
 pub struct SnapshotSource {
-    pub ops: Ops,
+    pub member: Arc<Member>,
     pub stopping: TerminationSignal,
     pub kept: KeptSnapshots<SnapshotFile>,
     pub resume: Option<Resume>,
@@ -144,7 +144,7 @@ fn all_blobs(
         reader.skip(&mut digest, &mut skipped);
         source.resume.inspect(|resume| source.kept.remove(resume.id));
         yield Ok(reader.message(&rpc, digest));
-        source.ops.state_metrics().snapshot.observe(rt::elapsed_since(begun).as_secs_f64());
+        source.member.state_metrics().snapshot.observe(rt::elapsed_since(begun).as_secs_f64());
         call_record.finish(None);
     }
 }
@@ -165,11 +165,11 @@ struct SnapshotFileReader {
 
 impl SnapshotFile {
     async fn create(source: &SnapshotSource) -> Result<Self, Status> {
-        let checkpoint = Arc::new(OpenCheckpoint::create(source.ops.store(), NAME_PREFIX).await.or_status()?);
+        let checkpoint = Arc::new(OpenCheckpoint::create(source.member.store(), NAME_PREFIX).await.or_status()?);
         let state = Arc::clone(&checkpoint);
         let plan = move |attempt: &ReadAttempt<'_>| SnapshotWriter::plan(&CountedView::new(&*state.view(), attempt));
         let info = ReadInfo::essential(None, Deadline::after(PLAN_TIMEOUT).instant());
-        let layout = rt::reads().read(info, plan).await.map_err(OpsError::from)?.or_status()?;
+        let layout = rt::reads().read(info, plan).await.map_err(RequestError::from)?.or_status()?;
         Ok(Self { checkpoint, layout })
     }
 }
@@ -205,7 +205,7 @@ impl SnapshotFileReader {
             }
             (hasher, chunk)
         });
-        let (hasher, piece) = made.await.map_err(OpsError::from)?;
+        let (hasher, piece) = made.await.map_err(RequestError::from)?;
         self.hasher = hasher;
         self.next_chunk_number += 1;
         piece.or_status()

@@ -1,6 +1,7 @@
 //! Backup: the archive, for `holdfastctl backup` and `holdfastctl restore`. Archiver: its part of the peer port.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
@@ -28,8 +29,8 @@ use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::wire::response_stream::streamed;
-use crate::archive::{ArchiveError, Progress};
-use crate::ops::{Archiver, Ops};
+use crate::archive::{ArchiveError, Archiver, Progress};
+use crate::member::Member;
 
 const SERVICE: &str = "holdfast.v1.Backup";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -99,11 +100,11 @@ impl BackupService {
 
     async fn answer_status(&self) -> Result<BackupStatusResponse, Status> {
         let status = self.archiver.as_ref().map(Archiver::status).unwrap_or_default();
-        Ok(BackupStatusResponse { header: Some(self.context.ops().header()?), ..status })
+        Ok(BackupStatusResponse { header: Some(self.context.member().header()?), ..status })
     }
 
     async fn answer_find_revision(&self, unix_s: u64, call: CallContext) -> Result<FindRevisionResponse, Status> {
-        let now = self.context.ops().peers().wall_clocks().cluster_unix_ms();
+        let now = self.context.member().peers().wall_clocks().cluster_unix_ms();
         let time = utc_text(unix_s.saturating_mul(1000));
         if unix_s > now / 1000 + FUTURE_S_MAX {
             return Err(Status::invalid_argument(format!(
@@ -112,17 +113,20 @@ impl BackupService {
             )));
         }
         self.context.read_barrier(&call).await?;
-        let ops = self.context.ops();
+        let context = &self.context;
         let find = move |view: &dyn View| -> Result<_, Status> {
             let compacted = mvcc::compacted(view).or_status()?;
             Ok(state::revision_at(view, unix_s).or_status()?.filter(|(revision, _)| *revision >= compacted))
         };
-        match ops.lookup(call.class, call.deadline, find).await?? {
+        match context.reads().lookup(call.class, call.deadline, find).await?? {
             Some((revision, next_unix_s)) => {
                 ArchiveError::check_clock(revision, next_unix_s.saturating_mul(1000), now).map_err(to_status)?;
-                Ok(FindRevisionResponse { header: Some(ops.header_at(ops.revision()?)), revision: revision.0 })
+                Ok(FindRevisionResponse {
+                    header: Some(context.member().header_at(context.member().revision()?)),
+                    revision: revision.0,
+                })
             }
-            None if ops.feature_level()? < FeatureLevel::TIME_INDEX => {
+            None if context.member().feature_level()? < FeatureLevel::TIME_INDEX => {
                 Err(Status::out_of_range("holdfast: the cluster records no times until `upgrade finish` has run"))
             }
             None => Err(Status::out_of_range(format!("holdfast: the cluster's history begins after {time}"))),
@@ -201,7 +205,6 @@ fn to_status(error: ArchiveError) -> Status {
     }
 }
 
-#[tonic::async_trait]
 impl Backup for BackupService {
     type ListStream = Updates;
     type VerifyStream = Updates;
@@ -278,15 +281,14 @@ impl Backup for BackupService {
 }
 
 pub struct ArchiverService {
-    pub ops: Ops,
+    pub member: Arc<Member>,
     pub archiver: Option<Archiver>,
 }
 
-#[tonic::async_trait]
 impl ArchiverApi for ArchiverService {
     async fn exchange(&self, request: Request<ExchangeRequest>) -> Result<Response<MemberState>, Status> {
         let ExchangeRequest { envelope, state } = request.into_inner();
-        let sender = self.ops.peers().check(envelope.as_ref())?;
+        let sender = self.member.peers().check(envelope.as_ref())?;
         let Some(archiver) = &self.archiver else { return Ok(Response::new(MemberState::default())) };
         archiver.receive(sender, state.unwrap_or_default());
         Ok(Response::new(archiver.own_state()))
@@ -294,7 +296,7 @@ impl ArchiverApi for ArchiverService {
 
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
         let FindRequest { envelope, key } = request.into_inner();
-        self.ops.peers().check(envelope.as_ref())?;
+        self.member.peers().check(envelope.as_ref())?;
         let archiver = self.archiver.as_ref().ok_or_else(|| Status::failed_precondition("no --archive-url"))?;
         let is_found =
             archiver.has_object(&key).await.map_err(|error| Status::failed_precondition(error.to_string()))?;

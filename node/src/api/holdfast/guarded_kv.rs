@@ -33,7 +33,6 @@ impl GuardedKvService {
     }
 }
 
-#[tonic::async_trait]
 impl GuardedKv for GuardedKvService {
     async fn put(&self, request: Request<GuardedPutRequest>) -> Result<Response<PutResponse>, Status> {
         let work = |GuardedPutRequest { guard, put }, call| {

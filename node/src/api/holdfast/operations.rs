@@ -19,7 +19,8 @@ use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
-use crate::ops::{Monitor, OpsError};
+use crate::journal::Monitor;
+use crate::member::RequestError;
 
 pub(crate) const SERVICE: &str = "holdfast.v1.Operations";
 const TOOL_KINDS: [&str; 3] = ["restore", "upgrade", "gameday"];
@@ -58,11 +59,11 @@ impl OperationsService {
 
     /// Without the revision, so that a damaged state does not fail the call.
     fn header(&self) -> Option<ResponseHeader> {
-        Some(self.monitor.ops().header_at(Revision(0)))
+        Some(self.monitor.member().header_at(Revision(0)))
     }
 
     async fn answer_events(&self, request: EventsRequest) -> Result<EventsResponse, Status> {
-        let _permit = self.queries.try_acquire().map_err(|_busy| OpsError::Overloaded)?;
+        let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
         let (silent_members, journal) = (self.monitor.fetch_new_events().await, self.monitor.journal());
         let to_unix_ms = if request.to_unix_ms == 0 { u64::MAX } else { request.to_unix_ms };
         let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
@@ -85,7 +86,7 @@ impl OperationsService {
     }
 
     async fn answer_traffic(&self, request: TrafficRequest) -> Result<TrafficResponse, Status> {
-        let _permit = self.queries.try_acquire().map_err(|_busy| OpsError::Overloaded)?;
+        let _permit = self.queries.try_acquire().map_err(|_busy| RequestError::Overloaded)?;
         let to = if request.to_unix_s == 0 { rt::wall_unix_ms() / 1000 } else { request.to_unix_s };
         let traffic = self.monitor.traffic(to.saturating_sub(request.seconds.into())..to).await;
         Ok(TrafficResponse { header: self.header(), ..traffic })
@@ -114,7 +115,6 @@ impl OperationsService {
     }
 }
 
-#[tonic::async_trait]
 impl Operations for OperationsService {
     async fn events(&self, request: Request<EventsRequest>) -> Result<Response<EventsResponse>, Status> {
         self.events.unary(request, |request, _| self.answer_events(request)).await
@@ -142,17 +142,16 @@ impl Operations for OperationsService {
 
 pub struct MonitorService(pub Monitor);
 
-#[tonic::async_trait]
 impl MonitorApi for MonitorService {
     async fn new_events(&self, request: Request<NewEventsRequest>) -> Result<Response<NewEventsResponse>, Status> {
         let NewEventsRequest { envelope, after } = request.into_inner();
-        self.0.ops().peers().check(envelope.as_ref())?;
+        self.0.member().peers().check(envelope.as_ref())?;
         Ok(Response::new(self.0.journal().after(after.unwrap_or_default())))
     }
 
     async fn traffic(&self, request: Request<MemberTrafficRequest>) -> Result<Response<MemberTraffic>, Status> {
         let MemberTrafficRequest { envelope, from_unix_s, to_unix_s } = request.into_inner();
-        self.0.ops().peers().check(envelope.as_ref())?;
+        self.0.member().peers().check(envelope.as_ref())?;
         Ok(Response::new(self.0.own_traffic(&(from_unix_s..to_unix_s))))
     }
 }

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::call::{ApiContext, CallContext, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::ops::Deadline;
+use crate::member::Deadline;
 
 /// For names, prefixes, authors and reasons, which every member keeps in memory and puts into errors.
 const TEXT_BYTES_MAX: usize = 512;
@@ -61,7 +61,7 @@ impl PolicyService {
         }
         change.status = Some(status);
         // Counting may have taken longer than the default deadline.
-        let deadline = Deadline::after_ms(self.context.ops().limits().request_deadline_ms).min(call.long_deadline);
+        let deadline = Deadline::after_ms(self.context.member().limits().request_deadline_ms).min(call.long_deadline);
         let call = CallContext { deadline, ..call };
         let (response, user) = (self.change(Change::Limit(change), &call).await?, call.caller.name());
         let (tenant, keys, stored_bytes) = (describe_tenant(limit.tenant.as_ref()), limit.keys, limit.stored_bytes);
@@ -84,12 +84,12 @@ impl PolicyService {
 
     /// Counts the usage, and then what was written meanwhile, so that little is left for apply.
     async fn count(&self, tenant: TenantKind, status: LimitStatus, call: &CallContext) -> Result<Counted, Status> {
-        let ops = self.context.ops();
+        let context = &self.context;
         let count = move |view: &CountedView<'_>| count_usage(view, &tenant, status.clone());
-        let mut counted = ops.read(None, call.class, call.long_deadline, count).await?;
-        while counted.1 > 0 && ops.revision()?.0 - counted.1 > UNCOUNTED_REVISIONS_MAX {
+        let mut counted = context.reads().read(None, call.class, call.long_deadline, count).await?;
+        while counted.1 > 0 && context.member().revision()?.0 - counted.1 > UNCOUNTED_REVISIONS_MAX {
             let catch_up = move |view: &CountedView<'_>| catch_up(view, counted.clone());
-            counted = ops.read(None, call.class, call.long_deadline, catch_up).await?;
+            counted = context.reads().read(None, call.class, call.long_deadline, catch_up).await?;
         }
         Ok(counted)
     }
@@ -140,11 +140,11 @@ impl PolicyService {
             self.context.read_barrier(&call).await?;
         }
         let read = |view: &CountedView<'_>| policy::load_with_usage(view).or_status();
-        self.response(self.context.ops().read(None, call.class, call.deadline, read).await?)
+        self.response(self.context.reads().read(None, call.class, call.deadline, read).await?)
     }
 
     fn response(&self, Policy { limits, switches_off }: Policy) -> Result<PolicyResponse, Status> {
-        Ok(PolicyResponse { header: Some(self.context.ops().header()?), limits, switches_off })
+        Ok(PolicyResponse { header: Some(self.context.member().header()?), limits, switches_off })
     }
 }
 
@@ -203,7 +203,6 @@ fn invalid(detail: &str) -> Status {
     Status::invalid_argument(format!("holdfast: invalid policy: {detail}"))
 }
 
-#[tonic::async_trait]
 impl PolicyApi for PolicyService {
     async fn set_limit(&self, request: Request<SetLimitRequest>) -> Result<Response<PolicyResponse>, Status> {
         let about = describe_tenant(request.get_ref().limit.as_ref().and_then(|limit| limit.tenant.as_ref()));

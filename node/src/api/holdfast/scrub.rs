@@ -1,6 +1,7 @@
 //! Audit: compares the data of all members, for `holdfastctl audit`. (`audit.rs` is the log of administrative actions.)
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
@@ -15,12 +16,13 @@ use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod};
 use crate::api::wire::response_stream::streamed;
-use crate::ops::{AuditPass, Pace};
+use crate::repair::{AuditPass, Pace, Scrubber};
 
 const SERVICE: &str = "holdfast.v1.Audit";
 
 pub struct StateAuditService {
     context: ApiContext,
+    scrubber: Arc<Scrubber>,
     stopping: TerminationSignal,
     run: RpcMethod,
     last: RpcMethod,
@@ -30,6 +32,7 @@ impl StateAuditService {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
+            scrubber: Arc::clone(&options.components.scrubber),
             stopping: TerminationSignal::new(context, options),
             run: context.rpc(ServerStream, SERVICE, "Run"),
             last: context.rpc(Unary, SERVICE, "Last"),
@@ -37,8 +40,8 @@ impl StateAuditService {
     }
 
     async fn answer_last(&self) -> Result<LastAuditResponse, Status> {
-        let ops = self.context.ops();
-        Ok(LastAuditResponse { header: Some(ops.header()?), ..ops.newest_audit().await })
+        let member = self.context.member();
+        Ok(LastAuditResponse { header: Some(member.header()?), ..self.scrubber.newest_audit().await })
     }
 }
 
@@ -56,41 +59,41 @@ fn keys_with_prefix(prefix: &Bytes) -> KeyRange {
 /// One message for each range, then the result. Ends when the client is gone.
 fn updates(
     context: ApiContext,
+    scrubber: Arc<Scrubber>,
     call: CallContext,
     request: RunAuditRequest,
 ) -> impl Stream<Item = Result<AuditUpdate, Status>> + Send {
     async_stream::try_stream! {
-        let ops = context.ops();
-        let _permit = ops.audit_permit()?;
+        let _permit = scrubber.audit_permit()?;
         // The audit covers all writes acknowledged before it. A damaged member may not apply them, and audits its own.
-        if ops.damage().is_none() {
+        if context.member().damage().is_none() {
             context.read_barrier(&call).await?;
         }
         let pace = if request.paced { Pace::Background } else { Pace::Full };
-        let mut pass = AuditPass::new(ops.clone(), &keys_with_prefix(&request.prefix), pace);
+        let mut pass = AuditPass::new(Arc::clone(&scrubber), &keys_with_prefix(&request.prefix), pace);
         while let Some(range) = pass.next().await? {
             yield AuditUpdate { update: Some(Update::Range(range)) };
         }
         let result = pass.finish();
         // Only a pass at full speed decides about repairs, because the ranges of a paced one may be hours old.
         if request.prefix.is_empty() && (!request.paced || result.differences.is_empty()) {
-            ops.conclude_audit(result.clone()).await;
+            scrubber.conclude_audit(result.clone()).await;
         } else if !result.differences.is_empty() {
-            ops.request_full_audit();
+            scrubber.request_full_audit();
         }
         yield AuditUpdate { update: Some(Update::Result(result)) };
     }
 }
 
-#[tonic::async_trait]
 impl Audit for StateAuditService {
     type RunStream = Pin<Box<dyn Stream<Item = Result<AuditUpdate, Status>> + Send>>;
 
     async fn run(&self, request: Request<RunAuditRequest>) -> Result<Response<Self::RunStream>, Status> {
         let (call_record, request, call) = self.run.open_response_stream(LearnerPolicy::Rejected, request).await?;
         let (context, rpc, mut stopping) = (self.context.clone(), self.run.clone(), self.stopping.clone());
+        let scrubber = Arc::clone(&self.scrubber);
         let stream = async_stream::stream! {
-            let mut updates = std::pin::pin!(updates(context, call, request));
+            let mut updates = std::pin::pin!(updates(context, scrubber, call, request));
             loop {
                 let next = tokio::select! {
                     biased;

@@ -28,24 +28,23 @@ impl TokensService {
     }
 
     async fn answer_rotate(&self, call: CallContext) -> Result<RotateTokensResponse, Status> {
-        let ops = self.context.ops();
+        let member = self.context.member();
         self.context.read_barrier(&call).await?;
-        if !ops.auth_cache().is_enabled() {
+        if !member.auth_cache().is_enabled() {
             return Err(grpc_status::auth_not_enabled());
         }
         if !self.context.authenticator().has_simple_tokens() {
             return Err(Status::failed_precondition(KEYS_ARE_FILES));
         }
-        if ops.feature_level()? < FeatureLevel::MEMBER_KEYS {
+        if member.feature_level()? < FeatureLevel::MEMBER_KEYS {
             return Err(Status::failed_precondition(NEEDS_UPGRADE));
         }
         let rotate = command::auth_change(Change::RotateTokenSecret(Authenticator::generate_secret().into()));
         self.context.propose(rotate, &call, |outcome| matches!(outcome, Outcome::AuthChange(_)).then_some(())).await?;
-        Ok(RotateTokensResponse { header: Some(ops.header()?) })
+        Ok(RotateTokensResponse { header: Some(member.header()?) })
     }
 }
 
-#[tonic::async_trait]
 impl Tokens for TokensService {
     async fn rotate(&self, request: Request<RotateTokensRequest>) -> Result<Response<RotateTokensResponse>, Status> {
         self.rotate.unary(request, |RotateTokensRequest {}, call| self.answer_rotate(call)).await

@@ -19,7 +19,9 @@ use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
 use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
-use crate::ops::{self, Archiver, Deadline, MemberHealth, Remedy};
+use crate::archive::Archiver;
+use crate::health::{self, MemberHealth, Remedy};
+use crate::member::Deadline;
 
 /// As for the alert `HoldfastCertificateExpires`.
 const CERTIFICATE_WARNING_S: i64 = 7 * 86_400;
@@ -45,66 +47,68 @@ impl TopologyService {
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
-        let ops = self.context.ops();
-        let zone = ops.members().get(ops.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
-        Ok(DescribeResponse { header: Some(ops.header()?), zone, feature_level: ops.feature_level()?.0 })
+        let member = self.context.member();
+        let zone = member.members().get(member.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
+        Ok(DescribeResponse { header: Some(member.header()?), zone, feature_level: member.feature_level()?.0 })
     }
 
     /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.
-    fn certificate_problems(&self) -> Vec<ops::Problem> {
-        let (ops, now_unix_s) = (self.context.ops(), (rt::wall_unix_ms() / 1000) as i64);
-        let name = ops.members().get(ops.member_id()).map(|entry| entry.member.name.clone()).unwrap_or_default();
+    fn certificate_problems(&self) -> Vec<health::Problem> {
+        let (member, now_unix_s) = (self.context.member(), (rt::wall_unix_ms() / 1000) as i64);
+        let name = member.members().get(member.member_id()).map(|entry| entry.member.name.clone()).unwrap_or_default();
         let expiring = self.tls.expiries().into_iter().filter(|(_, at)| *at < now_unix_s + CERTIFICATE_WARNING_S);
         let problem = |(port, at): (String, i64)| {
             let age = u64::try_from(now_unix_s - at).ok().map(Duration::from_secs);
             let (verb, at) =
                 (if age.is_some() { "expired" } else { "expires soon" }, utc_text(at.max(0) as u64 * 1000));
             let text = format!("certificate {verb}: member {name}, {port} port, {at}; replace its files");
-            ops::Problem { text, member: Some(ops.member_id()), age, remedy: Remedy::CERTIFICATE }
+            health::Problem { text, member: Some(member.member_id()), age, remedy: Remedy::CERTIFICATE }
         };
         expiring.map(problem).collect()
     }
 
-    fn peer_port_problem(&self) -> Option<ops::Problem> {
-        let ops = self.context.ops();
-        let reason = self.peer_port.open_reason().filter(|_| ops.auth_cache().is_enabled())?;
-        let name = ops.peers().name_or_id(ops.member_id().0);
+    fn peer_port_problem(&self) -> Option<health::Problem> {
+        let member = self.context.member();
+        let reason = self.peer_port.open_reason().filter(|_| member.auth_cache().is_enabled())?;
+        let name = member.peers().name_or_id(member.member_id().0);
         let text = format!("peer port open to clients, who are root there: member {name}, {reason}");
-        Some(ops::Problem { member: Some(ops.member_id()), ..ops::Problem::new(text, Remedy::OPEN_PEER_PORT) })
+        Some(health::Problem { member: Some(member.member_id()), ..health::Problem::new(text, Remedy::OPEN_PEER_PORT) })
     }
 
     /// It concerns the whole cluster, so only the leader reports it.
-    fn token_problem(&self) -> Option<ops::Problem> {
+    fn token_problem(&self) -> Option<health::Problem> {
         let text = "tokens can be forged from a backup, because the feature level is below 5".to_owned();
-        let is_found = self.context.ops().replica().is_leader() && self.context.authenticator().has_forgeable_tokens();
-        is_found.then(|| ops::Problem::new(text, Remedy::TOKENS))
+        let is_found =
+            self.context.member().replica().is_leader() && self.context.authenticator().has_forgeable_tokens();
+        is_found.then(|| health::Problem::new(text, Remedy::TOKENS))
     }
 
     /// Requires a user only while there is a leader: without one no tokens are issued, and operators need this call
     /// most.
     async fn answer(&self, request: TopologyRequest, call: CallContext) -> Result<TopologyResponse, Status> {
-        let ops = self.context.ops();
-        if ops.replica().live_leader().is_some() && !matches!(call.caller, Caller::User(_)) {
+        let context = &self.context;
+        if context.member().replica().live_leader().is_some() && !matches!(call.caller, Caller::User(_)) {
             self.context.authenticator().authorize(&call.caller, &[RequiredAccess::User], call.deadline).await?;
         }
         let deadline = match request.peer_wait_ms {
             0 => call.deadline,
             wait_ms => call.deadline.min(Deadline::after_ms(wait_ms.into())),
         };
-        let found = ops.topology(deadline).await;
+        let found = context.health().topology(deadline, |by| context.reads().read_barrier(by)).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
         local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.
-        let to_wire = |it: ops::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);
+        let to_wire = |it: health::Problem| problem_to_wire(it.clone(), it.remedy == Remedy::GAMEDAY);
         let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
-        let alarms: BTreeSet<_> = ops.alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
+        let alarms: BTreeSet<_> =
+            context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
         Ok(TopologyResponse {
-            header: Some(ops.header()?),
+            header: Some(context.member().header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
             tolerates_any_zone_loss: assessment.tolerates_any_zone_loss(),
-            warnings: found.warnings.iter().chain(&local).map(ops::Problem::warning).collect(),
+            warnings: found.warnings.iter().chain(&local).map(health::Problem::warning).collect(),
             problems: problems.collect(),
             spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
@@ -112,17 +116,17 @@ impl TopologyService {
             voters: to_u32(assessment.voters),
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
-            feature_level: ops.feature_level()?.0,
+            feature_level: context.member().feature_level()?.0,
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
-            preferred_leader_zones: ops.placement().leader_zones.clone(),
-            standby_delay_s: ops.placement().standby_delay.as_secs(),
+            preferred_leader_zones: context.member().placement().leader_zones.clone(),
+            standby_delay_s: context.member().placement().standby_delay.as_secs(),
             zones: assessment.zones.into_iter().map(zone_to_wire).collect(),
         })
     }
 }
 
-fn problem_to_wire(problem: ops::Problem, is_local: bool) -> Problem {
+fn problem_to_wire(problem: health::Problem, is_local: bool) -> Problem {
     Problem {
         text: problem.text,
         member_id: problem.member.map_or(0, |member| member.0),
@@ -137,20 +141,20 @@ fn to_u32(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-fn availability_to_wire(availability: ops::Availability) -> Availability {
+fn availability_to_wire(availability: health::Availability) -> Availability {
     match availability {
-        ops::Availability::Available => Availability::Available,
-        ops::Availability::ReadOnly(_) => Availability::ReadOnly,
-        ops::Availability::NoLeader => Availability::NoLeader,
+        health::Availability::Available => Availability::Available,
+        health::Availability::ReadOnly(_) => Availability::ReadOnly,
+        health::Availability::NoLeader => Availability::NoLeader,
         // Older clients would take an unknown value for a working cluster.
-        ops::Availability::NoSpace
-        | ops::Availability::CatchingUp
-        | ops::Availability::Stalled
-        | ops::Availability::NoQuorum => Availability::NoQuorum,
+        health::Availability::NoSpace
+        | health::Availability::CatchingUp
+        | health::Availability::Stalled
+        | health::Availability::NoQuorum => Availability::NoQuorum,
     }
 }
 
-fn zone_to_wire(found: ops::ZoneStatus) -> ZoneQuorum {
+fn zone_to_wire(found: health::ZoneStatus) -> ZoneQuorum {
     ZoneQuorum {
         zone: found.zone,
         voters: to_u32(found.voters),
@@ -159,7 +163,7 @@ fn zone_to_wire(found: ops::ZoneStatus) -> ZoneQuorum {
     }
 }
 
-fn role_of(found: &ops::TopologyMember) -> Role {
+fn role_of(found: &health::TopologyMember) -> Role {
     match &found.entry {
         _ if found.is_leader => Role::Leader,
         entry if entry.is_voter => Role::Follower,
@@ -168,7 +172,7 @@ fn role_of(found: &ops::TopologyMember) -> Role {
     }
 }
 
-fn member_to_wire(found: ops::TopologyMember) -> TopologyMember {
+fn member_to_wire(found: health::TopologyMember) -> TopologyMember {
     let role = role_of(&found);
     TopologyMember {
         id: found.entry.id.0,
@@ -190,7 +194,6 @@ fn member_to_wire(found: ops::TopologyMember) -> TopologyMember {
     }
 }
 
-#[tonic::async_trait]
 impl TopologyApi for TopologyService {
     async fn describe(&self, request: Request<DescribeRequest>) -> Result<Response<DescribeResponse>, Status> {
         self.describe.unary(request, async |_, _| self.description()).await
@@ -206,13 +209,13 @@ mod tests {
     use holdfast_base::types::MemberId;
 
     use super::*;
-    use crate::raft::{Member, MemberEntry};
+    use crate::raft::{MemberAttributes, MemberEntry};
 
     #[test]
     fn added_voter_is_joining_until_it_has_its_vote() {
         let role = |is_voter, is_pending_voter| {
-            let member = Member { is_pending_voter, ..Member::default() };
-            role_of(&ops::TopologyMember {
+            let member = MemberAttributes { is_pending_voter, ..MemberAttributes::default() };
+            role_of(&health::TopologyMember {
                 entry: MemberEntry { id: MemberId(4), member, is_voter },
                 is_leader: false,
                 health: MemberHealth::Unreachable,

@@ -4,6 +4,7 @@
 
 pub(super) mod scrub;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::types::{LeaseId, MemberId};
@@ -15,31 +16,40 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::grpc_status;
+use crate::api::Components;
+use crate::control::{Membership, STILL_RUNNING, change_error_name, change_from_wire};
+use crate::health::Health;
+use crate::member::{Deadline, Member, RequestError};
 use crate::net;
-use crate::ops::{CommandBatch, Deadline, Ops, OpsError, STILL_RUNNING, change_error_name, change_from_wire};
 use crate::raft::{MemberChangeError, REMOVED};
+use crate::requests::{CommandBatch, Leases, Writes};
 
 /// Maximum deadline of a forwarded request.
 const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 pub struct PeerService {
-    ops: Ops,
+    member: Arc<Member>,
+    health: Arc<Health>,
+    writes: Arc<Writes>,
+    leases: Arc<Leases>,
+    membership: Arc<Membership>,
 }
 
 impl PeerService {
-    pub fn new(ops: Ops) -> Self {
-        Self { ops }
+    pub fn new(components: &Components) -> Self {
+        let Components { member, health, writes, leases, membership, .. } = components.clone();
+        Self { member, health, writes, leases, membership }
     }
 
     /// The sender's deadline.
     fn deadline(&self, metadata: &MetadataMap) -> Deadline {
         let timeout = net::timeout_of(metadata.as_ref());
-        let usual = Duration::from_millis(self.ops.limits().request_deadline_ms);
+        let usual = Duration::from_millis(self.member.limits().request_deadline_ms);
         Deadline::after(timeout.unwrap_or(usual).min(DEADLINE_MAX))
     }
 
     fn members(&self) -> Result<Vec<WireMember>, Status> {
-        let members = self.ops.applied_members()?;
+        let members = self.member.applied_members()?;
         let to_wire = |view: &crate::raft::MemberEntry| WireMember {
             id: view.id.0,
             name: view.member.name.clone(),
@@ -52,30 +62,29 @@ impl PeerService {
 
     /// Returns the name of the rejection, or an empty string on success.
     async fn change(&self, change: Change) -> Result<&'static str, Status> {
-        match self.ops.change_members_as_leader(change_from_wire(change)).await {
+        match self.membership.change_members_as_leader(change_from_wire(change)).await {
             Ok(()) => Ok(""),
-            Err(OpsError::Member(rejection)) => Ok(change_error_name(&rejection)),
-            Err(OpsError::NotLeader { leader }) => Ok(change_error_name(&MemberChangeError::NotLeader { leader })),
+            Err(RequestError::Member(rejection)) => Ok(change_error_name(&rejection)),
+            Err(RequestError::NotLeader { leader }) => Ok(change_error_name(&MemberChangeError::NotLeader { leader })),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-#[tonic::async_trait]
 impl Peer for PeerService {
     async fn propose(&self, request: Request<peer::ProposeRequest>) -> Result<Response<peer::ProposeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let member = self.ops.peers().check(request.envelope.as_ref())?;
+        let member = self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
-        self.ops.peers().serving_followers().record_request(member);
+        self.member.peers().serving_followers().record_request(member);
         // A removed member would wait in vain for the entry. It notices its removal only seconds later.
-        if self.ops.replica().is_leader() && !self.ops.replica().has_member(member) {
+        if self.member.replica().is_leader() && !self.member.replica().has_member(member) {
             return Err(grpc_status::as_not_proposed(Status::failed_precondition(REMOVED)));
         }
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
         let proposed = self
-            .ops
+            .writes
             .propose_forwarded(commands, (request.term, request.propose_by_ms), request.is_urgent, deadline)
             .await;
         proposed.map(Response::new).map_err(grpc_status::from_proposal_error)
@@ -86,8 +95,8 @@ impl Peer for PeerService {
         request: Request<peer::FindOutcomesRequest>,
     ) -> Result<Response<peer::ProposeResponse>, Status> {
         let request = request.into_inner();
-        self.ops.peers().check(request.envelope.as_ref())?;
-        let found = self.ops.recent_outcomes(&request.part.unwrap_or_default());
+        self.member.peers().check(request.envelope.as_ref())?;
+        let found = self.writes.recent_outcomes(&request.part.unwrap_or_default());
         found.map(Response::new).ok_or_else(|| Status::not_found("holdfast: outcomes not known"))
     }
 
@@ -96,18 +105,18 @@ impl Peer for PeerService {
         request: Request<peer::ReadIndexRequest>,
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let member = self.ops.peers().check(request.envelope.as_ref())?;
+        let member = self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
-        self.ops.peers().serving_followers().record_request(member);
-        let position = self.ops.read_index_for(member, request.raft_term, deadline).await?;
+        self.member.peers().serving_followers().record_request(member);
+        let position = self.member.read_index_for(member, request.raft_term, deadline).await?;
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
         // would wait in vain.
-        if !self.ops.replica().has_member(member) {
+        if !self.member.replica().has_member(member) {
             return Err(Status::failed_precondition(REMOVED));
         }
         Ok(Response::new(peer::ReadIndexResponse {
             read_log: Some(peer::LogId { term: position.term, index: position.index }),
-            raft_term: self.ops.replica().term(),
+            raft_term: self.member.replica().term(),
         }))
     }
 
@@ -116,10 +125,10 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRenewRequest>,
     ) -> Result<Response<peer::LeaseRenewResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.ops.peers().check(request.envelope.as_ref())?;
+        self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
         let ids: Vec<LeaseId> = request.lease_ids.into_iter().map(LeaseId).collect();
-        let ttls = self.ops.renew_leases_as_leader(&ids, deadline).await?;
+        let ttls = self.leases.renew_leases_as_leader(&ids, deadline).await?;
         Ok(Response::new(peer::LeaseRenewResponse { ttls }))
     }
 
@@ -128,9 +137,9 @@ impl Peer for PeerService {
         request: Request<peer::LeaseRemainingRequest>,
     ) -> Result<Response<peer::LeaseRemainingResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.ops.peers().check(request.envelope.as_ref())?;
+        self.member.peers().check(request.envelope.as_ref())?;
         let deadline = self.deadline(&metadata);
-        let term = self.ops.lease_remaining_as_leader(LeaseId(request.lease_id), deadline).await?;
+        let term = self.leases.lease_remaining_as_leader(LeaseId(request.lease_id), deadline).await?;
         let (remaining, granted) = term.map_or((-1, 0), |term| (term.remaining_s, term.granted_s));
         Ok(Response::new(peer::LeaseRemainingResponse { remaining, granted }))
     }
@@ -140,7 +149,7 @@ impl Peer for PeerService {
         request: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
         let request = request.into_inner();
-        self.ops.peers().check(request.envelope.as_ref())?;
+        self.member.peers().check(request.envelope.as_ref())?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("holdfast: empty membership change"))?;
         let replaced = match &change {
             Change::Replace(replacement) => Some(replacement.old_id),
@@ -148,9 +157,9 @@ impl Peer for PeerService {
             _ => None,
         };
         if let Some(member) = replaced
-            && self.ops.is_running(MemberId(member)).await
+            && self.health.is_running(MemberId(member)).await
         {
-            let (peer_id, peer_name) = (MemberId(member), self.ops.peers().name_of(MemberId(member)));
+            let (peer_id, peer_name) = (MemberId(member), self.member.peers().name_of(MemberId(member)));
             let doc = "docs/runbooks/automatic-rejoin.md";
             tracing::warn!(%peer_id, peer_name, doc, "replacement of a running member rejected");
             let rejection = STILL_RUNNING.to_owned();
@@ -163,14 +172,14 @@ impl Peer for PeerService {
     async fn hello(&self, request: Request<peer::HelloRequest>) -> Result<Response<peer::HelloResponse>, Status> {
         let hello_request = request.into_inner();
         // The member list of a joining member lacks even itself.
-        let replica = self.ops.replica();
+        let replica = self.member.replica();
         if let Some(envelope) = &hello_request.envelope
-            && envelope.cluster_id == self.ops.peers().cluster().0
-            && replica.has_member(self.ops.member_id())
+            && envelope.cluster_id == self.member.peers().cluster().0
+            && replica.has_member(self.member.member_id())
             && !replica.has_member(MemberId(envelope.from_member))
         {
             return Err(Status::failed_precondition(REMOVED));
         }
-        Ok(Response::new(self.ops.answer_hello(hello_request).await))
+        Ok(Response::new(self.health.answer_hello(hello_request).await))
     }
 }

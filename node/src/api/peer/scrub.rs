@@ -1,36 +1,41 @@
 //! Auditor: hashes of this member's data for comparison, requested by another member, and the results.
 
+use std::sync::Arc;
+
 use holdfast_proto::peer;
 use holdfast_proto::peer::auditor_server::Auditor;
 use tonic::{Request, Response, Status};
 
-use crate::ops::{Ops, answer_to_wire, request_from_wire};
+use crate::api::Components;
+use crate::member::Member;
+use crate::repair::{Scrubber, answer_to_wire, request_from_wire};
 
 pub struct AuditorService {
-    ops: Ops,
+    member: Arc<Member>,
+    scrubber: Arc<Scrubber>,
 }
 
 impl AuditorService {
-    pub fn new(ops: Ops) -> Self {
-        Self { ops }
+    pub fn new(components: &Components) -> Self {
+        let Components { member, scrubber, .. } = components.clone();
+        Self { member, scrubber }
     }
 
     /// The flag is read after the hash, so it is not older than the state that was hashed.
     fn respond(&self, answer: peer::HashChunkResponse) -> Response<peer::HashChunkResponse> {
-        Response::new(peer::HashChunkResponse { is_unconfirmed: self.ops.store().is_unconfirmed(), ..answer })
+        Response::new(peer::HashChunkResponse { is_unconfirmed: self.member.store().is_unconfirmed(), ..answer })
     }
 }
 
-#[tonic::async_trait]
 impl Auditor for AuditorService {
     async fn hash_chunk(
         &self,
         request: Request<peer::HashChunkRequest>,
     ) -> Result<Response<peer::HashChunkResponse>, Status> {
         let request = request.into_inner();
-        self.ops.peers().check(request.envelope.as_ref())?;
+        self.member.peers().check(request.envelope.as_ref())?;
         let answer = match request_from_wire(request) {
-            Ok(request) => self.ops.hash_chunk(request).await,
+            Ok(request) => self.scrubber.hash_chunk(request).await,
             Err(answer) => answer,
         };
         Ok(self.respond(answer_to_wire(answer)))
@@ -41,15 +46,15 @@ impl Auditor for AuditorService {
         request: Request<peer::HashMetadataRequest>,
     ) -> Result<Response<peer::HashChunkResponse>, Status> {
         let request = request.into_inner();
-        self.ops.peers().check(request.envelope.as_ref())?;
-        Ok(self.respond(answer_to_wire(self.ops.metadata_hash(request.index).await)))
+        self.member.peers().check(request.envelope.as_ref())?;
+        Ok(self.respond(answer_to_wire(self.scrubber.metadata_hash(request.index).await)))
     }
 
     async fn report(&self, request: Request<peer::AuditReport>) -> Result<Response<peer::Blank>, Status> {
         let report = request.into_inner();
-        self.ops.peers().check(report.envelope.as_ref())?;
+        self.member.peers().check(report.envelope.as_ref())?;
         let result = report.result.ok_or_else(|| Status::invalid_argument("audit report without a result"))?;
-        self.ops.accept_audit_report(result, report.verified_members).await;
+        self.scrubber.accept_audit_report(result, report.verified_members).await;
         Ok(Response::new(peer::Blank {}))
     }
 
@@ -57,7 +62,7 @@ impl Auditor for AuditorService {
         &self,
         request: Request<peer::LastReportRequest>,
     ) -> Result<Response<peer::LastReportResponse>, Status> {
-        self.ops.peers().check(request.get_ref().envelope.as_ref())?;
-        Ok(Response::new(peer::LastReportResponse { result: self.ops.last_audit() }))
+        self.member.peers().check(request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(peer::LastReportResponse { result: self.scrubber.last_audit() }))
     }
 }

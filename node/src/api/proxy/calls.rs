@@ -107,13 +107,13 @@ impl Proxy {
             let (needs_keys, client) = (methods::needs_keys(request.uri().path()), ClientKind::of(request.headers()));
             let (proxy, local) = (Arc::clone(&self), Arc::clone(&local));
             Box::pin(async move {
-                let read = ReplayableRequest::read(request, message_bytes_max(proxy.context.ops().limits())).await;
+                let read = ReplayableRequest::read(request, message_bytes_max(proxy.context.member().limits())).await;
                 let call = match (read, kind) {
                     (Ok(request), Some(kind)) => UnaryCall { kind, needs_keys, client, request },
                     (Ok(request), None) => return local.router.handle(request.to_request()).await,
                     (Err(invalid), _) => return local.router.handle(invalid).await,
                 };
-                let (path, parts_max) = (call.request.uri.path(), proxy.context.ops().limits().request_parts_max());
+                let (path, parts_max) = (call.request.uri.path(), proxy.context.member().limits().request_parts_max());
                 if let Some(Err(status)) = call.request.message().map(|it| txn_shape::check(path, &it, parts_max)) {
                     proxy.metrics.unreadable.inc();
                     return Ok(status.into_http());
@@ -129,21 +129,21 @@ impl Proxy {
 
     /// The calls to upstreams are boxed, to keep the future small for healthy members.
     async fn answer(self: &Arc<Self>, call: &UnaryCall, local: &LocalServices) -> Response<Body> {
-        let ops = self.context.ops();
-        ops.hold_while_replaying(true, call.client.hold_max()).await;
-        if ops.is_degraded() {
+        let context = &self.context;
+        context.health().hold_while_replaying(true, call.client.hold_max()).await;
+        if context.health().is_degraded() {
             if let Some(response) = Box::pin(self.try_upstreams(call)).await {
                 return response;
             }
             // No checksum shows which of its rows are wrong.
-            if ops.store().is_different() && call.needs_keys {
+            if context.member().store().is_different() && call.needs_keys {
                 return grpc_status::state_corrupt().into_http();
             }
         }
         // The member may fall behind while a read waits for its state.
         let from_upstream = async {
             loop {
-                call.abandon_after(ops.wait_for_upstream()).await;
+                call.abandon_after(context.health().wait_for_upstream()).await;
                 if let Some(response) = Box::pin(self.try_upstreams(call)).await {
                     return response;
                 }
@@ -166,13 +166,13 @@ impl Proxy {
     /// Passes a whole stream on if this member cannot authorize its client. Otherwise renewals go to the leader
     /// anyway, and `watch/relay.rs` moves watches.
     async fn open_stream(self: Arc<Self>, request: Request<Body>, local: net::Handler) -> Response<Body> {
-        let ops = self.context.ops();
-        ops.hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
-        let is_replaying = ops.is_replaying();
+        let context = &self.context;
+        context.health().hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
+        let is_replaying = context.health().is_replaying();
         if (is_replaying || request.uri().path() == KEEP_ALIVE)
-            && let Some(&upstream) = ops.upstreams().await.first()
+            && let Some(&upstream) = context.health().upstreams().await.first()
             && let Some(client) = self.client(request.headers(), request.extensions())
-            && (is_replaying || ops.auth_cache().is_enabled() || client.has_unknown_token())
+            && (is_replaying || context.member().auth_cache().is_enabled() || client.has_unknown_token())
         {
             return match client.send(upstream, without_connection(request)).await {
                 Ok(response) => self.while_upstream(upstream, response),
@@ -185,9 +185,9 @@ impl Proxy {
 
     /// Ends a stream that cannot move back, so that the client opens a new one.
     fn while_upstream(&self, upstream: MemberId, response: Response<Body>) -> Response<Body> {
-        let (ops, mut stopping) = (self.context.ops().clone(), self.stopping.clone());
+        let (health, mut stopping) = (self.context.health().clone(), self.stopping.clone());
         let end = async move {
-            let stopped = stopping.or_stopped(ops.wait_until_no_upstream(upstream).map(Ok)).await;
+            let stopped = stopping.or_stopped(health.wait_until_no_upstream(upstream).map(Ok)).await;
             stopped.err().unwrap_or_else(grpc_status::upstream_lost)
         };
         response.map(|body| relay(body, end))
@@ -195,13 +195,13 @@ impl Proxy {
 
     /// `None` if the call may still be executed elsewhere.
     async fn try_upstreams(self: &Arc<Self>, call: &UnaryCall) -> Option<Response<Body>> {
-        let (ops, mut stopping) = (self.context.ops(), self.stopping.clone());
+        let (health, mut stopping) = (self.context.health(), self.stopping.clone());
         let client = self.client(call.request.head.metadata.as_ref(), &call.request.head.extensions)?;
-        for upstream in ops.upstreams().await {
+        for upstream in health.upstreams().await {
             let sent = tokio::select! {
                 biased;
                 sent = client.send(upstream, without_connection(call.request.to_request())) => sent,
-                () = call.abandon_after(ops.wait_until_no_upstream(upstream)) => continue,
+                () = call.abandon_after(health.wait_until_no_upstream(upstream)) => continue,
                 // A lock may never be granted, and the shutdown would wait for it.
                 stopped = stopping.shutdown_requested(), if call.kind == MethodKind::Compound => {
                     return Some(stopped.into_http());

@@ -15,8 +15,8 @@ use tonic::{Code, Status};
 use super::{ACCEPTED, PROXIED_CALL, Proxied, client_address};
 use crate::api::call::ApiContext;
 use crate::api::call::authenticator::Credentials;
+use crate::member::Member;
 use crate::net;
-use crate::ops::Ops;
 
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -52,7 +52,9 @@ pub fn accept_proxied(
             }
             let Ok(mut response) = services.handle(http::Request::from_parts(head, body)).await;
             drop(in_progress);
-            response.headers_mut().insert(ACCEPTED, HeaderValue::from(context.ops().revision().unwrap_or_default().0));
+            response
+                .headers_mut()
+                .insert(ACCEPTED, HeaderValue::from(context.member().revision().unwrap_or_default().0));
             Ok(response)
         })
     })
@@ -69,9 +71,8 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
     let metadata = MetadataMap::from_headers(head.headers.clone());
     let call = metadata.get_bin(PROXIED_CALL).and_then(|value| ProxiedCall::decode(value.to_bytes().ok()?).ok());
     let call = call.ok_or_else(|| Status::failed_precondition("holdfast: invalid proxied call"))?;
-    let ops = context.ops();
-    let (sender, extensions) = (ops.peers().check(call.envelope.as_ref())?, &mut head.extensions);
-    if !is_from_member(ops, sender, &call.sender_secret).await {
+    let (sender, extensions) = (context.member().peers().check(call.envelope.as_ref())?, &mut head.extensions);
+    if !is_from_member(context.member(), sender, &call.sender_secret).await {
         if let Some(suppressed) = log_limit.admit(rt::now()) {
             let remote_addr = client_address(extensions).map(tracing::field::display);
             let doc = "docs/runbooks/open-peer-port.md";
@@ -79,7 +80,7 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
         }
         return Err(Status::failed_precondition("holdfast: proxied call is not from a current member"));
     }
-    if ops.is_degraded() || ops.is_removed() || ops.halt().is_stopping() {
+    if context.health().is_degraded() || context.health().is_removed() || context.member().halt().is_stopping() {
         return Err(Status::unavailable("holdfast: member takes no proxied calls"));
     }
     extensions.insert(Proxied {
@@ -101,8 +102,8 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
 }
 
 /// The sender names the client's user. So it must prove its own ID while users matter, once all members can.
-async fn is_from_member(ops: &Ops, sender: MemberId, secret: &[u8]) -> bool {
-    let is_before_keys = || ops.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS);
-    ops.replica().has_member(sender)
-        && (!ops.auth_cache().is_enabled() || is_before_keys() || ops.has_secret(sender, secret).await)
+async fn is_from_member(member: &Member, sender: MemberId, secret: &[u8]) -> bool {
+    let is_before_keys = || member.feature_level().is_ok_and(|level| level < FeatureLevel::MEMBER_KEYS);
+    member.replica().has_member(sender)
+        && (!member.auth_cache().is_enabled() || is_before_keys() || member.has_secret(sender, secret).await)
 }

@@ -1,4 +1,4 @@
-//! Passes the calls of clients to a healthy member while this one is degraded (`ops/upstreams.rs`).
+//! Passes the calls of clients to a healthy member while this one is degraded (`health/upstreams.rs`).
 //!
 //! ```text
 //!   client --> client port --> calls.rs --+--> local services
@@ -16,6 +16,7 @@ mod inbound;
 mod methods;
 mod replay;
 
+use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +46,8 @@ use super::call::ApiContext;
 use super::call::authenticator::{Credentials, TOKEN_FIELDS};
 use super::call::shutdown::TerminationSignal;
 use super::{ApiOptions, grpc_status};
+use crate::member::Deadline;
 use crate::net::PROXIED_CALL;
-use crate::ops::Deadline;
 use crate::raft::Purpose;
 
 /// Response metadata of an upstream that accepted the call. Its value is the upstream's revision after the call, or 1
@@ -144,7 +145,7 @@ impl ProxyClient {
     }
 
     async fn send(&self, upstream: MemberId, mut request: Request<Body>) -> Result<Response<Body>, SendError> {
-        let peers = self.proxy.context.ops().peers();
+        let peers = self.proxy.context.member().peers();
         let permits = match methods::kind_of(request.uri().path()) {
             Some(MethodKind::Read | MethodKind::Txn | MethodKind::Write) => &self.proxy.call_permits,
             Some(MethodKind::Compound | MethodKind::Subscription) | None => &self.proxy.stream_permits,
@@ -172,7 +173,7 @@ impl ProxyClient {
             return Err(if is_rejected { SendError::NotAccepted } else { SendError::NoResponse });
         };
         if let Some(revision) = accepted.to_str().ok().and_then(|revision| revision.parse().ok()) {
-            self.proxy.context.ops().record_proxied_revision(Revision(revision));
+            self.proxy.context.reads().record_proxied_revision(Revision(revision));
         }
         self.proxy.metrics.proxied.inc();
         let to_retryable = move |_: Status| {
@@ -185,11 +186,11 @@ impl ProxyClient {
     fn headers(&self, upstream: MemberId, deadline: Option<Deadline>) -> HeaderMap {
         let context = &self.proxy.context;
         let mut call = ProxiedCall {
-            envelope: Some(context.ops().peers().envelope(upstream.0)),
+            envelope: Some(context.member().peers().envelope(upstream.0)),
             client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
-            deadline_ms: deadline.and_then(|deadline| context.ops().clocks().to_upstream_ms(upstream, deadline)),
-            served_revision: context.ops().served_revision().0,
-            sender_secret: context.ops().peers().secrets().own(),
+            deadline_ms: deadline.and_then(|deadline| context.member().clocks().to_upstream_ms(upstream, deadline)),
+            served_revision: context.reads().served_revision().0,
+            sender_secret: context.member().peers().secrets().own(),
             ..ProxiedCall::default()
         };
         match &self.credentials {

@@ -43,7 +43,7 @@ use super::pieces::{PIECE_BYTES, pieces_of};
 use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory};
 use super::transport::{COMPRESSED_BYTES_MAX, encode_message, message_prefix};
 use crate::api::grpc_status::OrStatus as _;
-use crate::ops::OpsError;
+use crate::member::RequestError;
 
 /// Responses with fewer rows are encoded by the library, unless they are long.
 const INLINE_ROWS_MAX: usize = 1000;
@@ -167,7 +167,7 @@ impl<A: LargeResponse> Reply<A> {
         match rt::conversions().run_step(move || Self::encode(response, ResponseKind::Write, &mut || Ok(()))).await {
             Ok(Ok(reply)) => Ok(reply),
             // The write was executed, and clients repeat one that was rejected for overload.
-            Ok(Err(_)) | Err(_) => Err(OpsError::OutcomeUnknown.into()),
+            Ok(Err(_)) | Err(_) => Err(RequestError::OutcomeUnknown.into()),
         }
     }
 

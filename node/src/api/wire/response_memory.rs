@@ -1,12 +1,13 @@
 //! Memory of large responses that are not sent yet, and how fast their clients must read them.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt::{self, ResponseKind};
 use tonic::Status;
 
-use crate::ops::OpsError;
+use crate::member::RequestError;
 
 /// A client must read this many pieces, or the rest, in this time.
 const PROGRESS_PIECES: usize = 16;
@@ -30,7 +31,7 @@ pub fn check_memory(kind: ResponseKind) -> Result<(), Status> {
     if kind == ResponseKind::LongRead || !rt::response_memory(kind).is_full() {
         return Ok(());
     }
-    let mut status = Status::from(OpsError::Overloaded);
+    let mut status = Status::from(RequestError::Overloaded);
     status.set_source(Arc::new(BudgetUsedUp));
     Err(status)
 }

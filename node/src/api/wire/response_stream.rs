@@ -22,8 +22,8 @@ use tonic::body::Body;
 
 use super::transport::encode_message;
 use crate::api::grpc_status::as_deadline_exceeded;
+use crate::member::Deadline;
 use crate::net;
-use crate::ops::Deadline;
 
 /// Responses that are ready together share a frame, until it has this size.
 const FRAME_BYTES: usize = 32 * 1024;

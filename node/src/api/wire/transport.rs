@@ -15,8 +15,8 @@ use tonic::{Code, Status};
 
 use super::large_response::with_encoded_body;
 use super::response_stream::with_streamed_body;
+use crate::member::Deadline;
 use crate::net;
-use crate::ops::Deadline;
 
 /// The prefix of a gRPC message: compression flag and length.
 pub const PREFIX_BYTES: usize = 5;

@@ -23,11 +23,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
 use super::large_ranges::if_authorized;
-use crate::admission::Tenants;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::wire::response_memory::check_memory;
-use crate::ops::{Deadline, Ops, OpsError, range_kind, read_kind};
+use crate::member::{Deadline, RequestError};
+use crate::requests::{Tenants, range_kind, read_kind};
 
 /// Transactions with large ranges between their proposal and their response, and those that wait for that.
 const RUNNING_MAX: usize = 4;
@@ -70,10 +70,10 @@ impl LargeTxns {
     /// the other running ones too.
     pub async fn wait_for_turn(
         &self,
-        ops: &Ops,
+        context: &ApiContext,
         command: &Command,
         call: &CallContext,
-    ) -> Result<Option<SemaphorePermit<'_>>, OpsError> {
+    ) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
         let Some(Request::Txn(txn)) = &command.request else { return Ok(None) };
         let ranges = ranges_of(txn);
         if ranges.is_empty() {
@@ -82,13 +82,14 @@ impl LargeTxns {
         let read = move |view: &CountedView<'_>| ranges.iter().for_each(|range| drop(mvcc::range(view, range)));
         let read = if_authorized(command, call, read);
         // With the caller's class, so that the pool sheds a flood of trials like other reads.
-        if ops.read_within(SMALL_ROWS_MAX, None, call.class, call.deadline, read).await?.is_some() {
+        if context.reads().read_within(SMALL_ROWS_MAX, None, call.class, call.deadline, read).await?.is_some() {
             return Ok(None);
         }
-        let _place = self.waiting.try_acquire().map_err(|_full| ops.reject_by_overload(Priority::P2))?;
+        let _place =
+            self.waiting.try_acquire().map_err(|_full| context.admission().reject_by_overload(Priority::P2))?;
         match rt::timeout(call.deadline.remaining() / 4, self.running.acquire()).await {
             Ok(Ok(turn)) => Ok(Some(turn)),
-            Ok(Err(_)) | Err(_) => Err(ops.reject_by_overload(Priority::P2)),
+            Ok(Err(_)) | Err(_) => Err(context.admission().reject_by_overload(Priority::P2)),
         }
     }
 }
@@ -112,7 +113,7 @@ pub async fn complete_txn(
     call: &CallContext,
 ) -> Result<TxnResponse, Status> {
     sometimes!(RangesDeferred);
-    let (ops, deadline, bytes) = (context.ops(), call.outcome_by.unwrap_or(call.deadline), txn.encoded_len());
+    let (deadline, bytes) = (call.outcome_by.unwrap_or(call.deadline), txn.encoded_len());
     let _unfinished = UnfinishedRead(Arc::clone(&context.large_txns().read_at));
     let kind = read_kind(txn.ranges.iter().flat_map(|range| &range.request).map(range_kind).collect::<Vec<_>>());
     let completing = async {
@@ -122,15 +123,18 @@ pub async fn complete_txn(
         let held = rt::response_memory(ResponseKind::Write).hold(bytes);
         // The outcome may be the leader's.
         let revision = txn.response.as_ref().and_then(|response| response.header).unwrap_or_default().revision;
-        if ops.revision()?.0 < revision {
-            ops.read_barrier(deadline).await?;
+        if context.member().revision()?.0 < revision {
+            context.reads().read_barrier(deadline).await?;
         }
         let class = if call.class == RequestClass::Essential { call.class } else { RequestClass::Completion };
         let read = move |view: &CountedView<'_>| {
             let _until_read = &held;
             tenants.count_response_if_ok(read_deferred(view, &txn).or_status()?, Ok)
         };
-        ops.read(kind, class, deadline.max(call.long_deadline.min(Deadline::after(START_TIMEOUT))), read).await
+        context
+            .reads()
+            .read(kind, class, deadline.max(call.long_deadline.min(Deadline::after(START_TIMEOUT))), read)
+            .await
     };
     completing.await.map_err(|status: Status| {
         context.record_damage(&status);

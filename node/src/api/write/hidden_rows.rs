@@ -102,10 +102,10 @@ fn deletion_bytes(keys: u64) -> u64 {
     keys.saturating_mul(DELETED_KEY_MEMORY_BYTES)
 }
 
-/// Returns [`crate::ops::CommandBatch::hidden_bytes`]. Reads only what may exceed a limit. So ranges count as empty if
-/// all keys that this member knows could be deleted at once.
+/// Returns [`crate::requests::CommandBatch::hidden_bytes`]. Reads only what may exceed a limit. So ranges count as
+/// empty if all keys that this member knows could be deleted at once.
 pub async fn check(context: &ApiContext, command: &Command, call: &CallContext) -> Result<u64, Status> {
-    let (counts, limits, rows) = (context.ops().key_counts(), context.ops().limits(), HiddenRows::of(command));
+    let (counts, limits, rows) = (context.member().key_counts(), context.member().limits(), HiddenRows::of(command));
     let mut bytes = rows.estimate(counts, limits);
     let value_bytes_max = (deletion_bytes(limits.delete_keys_max) / VALUE_COPIES).max(LOWEST_VALUE_BYTES_MAX);
     if rows.kept_bytes_bound(limits) > value_bytes_max {
@@ -138,7 +138,7 @@ async fn require_small_leases(
     call: &CallContext,
     puts: Vec<(LeaseId, Bytes)>,
 ) -> Result<(), Status> {
-    let (counts, keys_max) = (context.ops().key_counts().clone(), context.ops().limits().delete_keys_max);
+    let (counts, keys_max) = (context.member().key_counts().clone(), context.member().limits().delete_keys_max);
     let find_full = move |view: &dyn View| {
         let mut added = BTreeMap::<LeaseId, BTreeSet<&Bytes>>::new();
         for (id, key) in &puts {
@@ -194,7 +194,7 @@ async fn require_small_deletion(
     if counted.is_empty() && returned.is_empty() {
         return Ok(0);
     }
-    let keys_max = context.ops().limits().delete_keys_max;
+    let keys_max = context.member().limits().delete_keys_max;
     let measure = move |view: &dyn View| {
         let keys = sum_over(view, &counted, keys_max, |key, _| Ok(deletion_weight(key)))?;
         let size = |key: &[u8], meta: &KeyMeta| Ok(key.len() + mvcc::read_value(view, key, meta)?.value.len());
@@ -231,7 +231,7 @@ async fn read_before<T: Default + Send + 'static>(
     let class = if call.class.priority() == Priority::P0 { call.class } else { RequestClass::Continuation };
     let reading = async {
         context.read_barrier(call).await?;
-        let result = context.ops().read_within(u64::MAX, None, class, call.deadline, read).await?;
+        let result = context.reads().read_within(u64::MAX, None, class, call.deadline, read).await?;
         result.flatten().unwrap_or_else(|| Ok(T::default()))
     };
     reading.await.map_err(grpc_status::as_not_proposed)

@@ -10,9 +10,9 @@ use holdfast_store::state::command;
 use holdfast_store::storage::{CountedView, View};
 use tonic::Status;
 
-use crate::admission::Tenants;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::OrStatus as _;
+use crate::requests::Tenants;
 
 /// Counts each value for the tenants of its key, as of this member's state, and in both branches of a transaction.
 pub async fn count_kept_values(
@@ -34,12 +34,12 @@ pub async fn count_kept_values(
             let sizes = keys.iter().map(|key| value_bytes(view, key)).collect::<Result<Vec<_>, _>>()?;
             for (key, bytes) in keys.iter().zip(sizes) {
                 let needs = || vec![RequiredAccess::Write(KeyRange::from_wire(key.clone(), Bytes::new()))];
-                context.ops().find_tenants(&call.caller, needs)?.count_response(|| bytes);
+                context.admission().find_tenants(&call.caller, needs)?.count_response(|| bytes);
             }
             Ok(())
         }
     };
-    context.ops().read(None, call.class, call.deadline, count).await
+    context.reads().read(None, call.class, call.deadline, count).await
 }
 
 /// 0 for a missing key.

@@ -13,15 +13,14 @@ use holdfast_store::storage::CountedView;
 use holdfast_store::{auth, mvcc};
 use tonic::Status;
 
-use crate::api::call::CallContext;
 use crate::api::call::authenticator::authorize_in;
-use crate::ops::Ops;
+use crate::api::call::{ApiContext, CallContext};
 
 /// So many single keys are no large range, whatever their values.
 const UNTRIED_KEYS_MAX: usize = 32;
 
 /// Fails if the switch would reject the reads of the write.
-pub async fn require_small_reads(ops: &Ops, command: &Command, call: &CallContext) -> Result<(), Status> {
+pub async fn require_small_reads(context: &ApiContext, command: &Command, call: &CallContext) -> Result<(), Status> {
     let (Some(request), guard) = (&command.request, command.guard.as_ref()) else { return Ok(()) };
     let mut reads = Vec::new();
     if let Some((key, range_end)) = guard.and_then(auth::keys_of_guard).map(KeyRange::into_wire) {
@@ -41,7 +40,7 @@ pub async fn require_small_reads(ops: &Ops, command: &Command, call: &CallContex
         read(view);
         Ok::<_, Status>(())
     };
-    ops.read(None, call.class, call.deadline, try_reads).await
+    context.reads().read(None, call.class, call.deadline, try_reads).await
 }
 
 /// Skips a trial read without the permissions for `command`, because a rejection would reveal the size of a range.

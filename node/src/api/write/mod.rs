@@ -6,7 +6,6 @@ mod kept_values;
 mod large_ranges;
 mod release;
 
-use deferred_ranges::complete_txn;
 use holdfast_base::metrics::RejectionReason;
 use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, RequestClass, Revision};
@@ -17,16 +16,17 @@ use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Guard, Replay};
 use holdfast_proto::v1::switch::Feature;
 use holdfast_store::auth::{self, Caller, RequiredAccess};
-use kept_values::count_kept_values;
-use large_ranges::require_small_reads;
 use prost::Message as _;
-use release::is_exempt_release;
 use tonic::Status;
 
 use super::call::{ApiContext, CallContext, RequiredRole};
 use super::grpc_status;
-use crate::admission::Tenants;
-use crate::ops::{OpsError, WriteDeadlines};
+use crate::member::{RequestError, WriteDeadlines};
+use crate::requests::Tenants;
+use deferred_ranges::complete_txn;
+use kept_values::count_kept_values;
+use large_ranges::require_small_reads;
+use release::is_exempt_release;
 
 impl ApiContext {
     /// Proposes a command and extracts the matching response.
@@ -46,7 +46,7 @@ impl ApiContext {
         call: &CallContext,
         answer_of: fn(Outcome) -> Option<A>,
     ) -> Result<A, Status> {
-        if call.request_bytes > self.ops().limits().request_bytes_max {
+        if call.request_bytes > self.member().limits().request_bytes_max {
             return Err(grpc_status::request_too_large());
         }
         self.reject_if_leaderless(call.client_kind).await?;
@@ -66,8 +66,8 @@ impl ApiContext {
         {
             Box::pin(count_kept_values(self, request, tenants, call)).await?;
         }
-        if call.class != RequestClass::Essential && self.ops().switched_off(Feature::LargeRanges).is_some() {
-            Box::pin(require_small_reads(self.ops(), &command, call)).await?;
+        if call.class != RequestClass::Essential && self.member().switched_off(Feature::LargeRanges).is_some() {
+            Box::pin(require_small_reads(self, &command, call)).await?;
         }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
@@ -77,7 +77,7 @@ impl ApiContext {
         match self.execute(command, hidden_bytes, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
-                    let metrics = &self.ops().state_metrics().admission;
+                    let metrics = &self.member().state_metrics().admission;
                     metrics.count_rejection(call.class.priority(), RejectionReason::StorageLimit);
                 }
                 Err(grpc_status::from_rejection(&rejection))
@@ -98,22 +98,22 @@ impl ApiContext {
     ) -> Result<Option<Outcome>, Status> {
         let _turn = match &command.request {
             Some(Request::Txn(_)) if call.class != RequestClass::Essential && self.large_txns().is_busy() => {
-                Box::pin(self.large_txns().wait_for_turn(self.ops(), &command, call)).await?
+                Box::pin(self.large_txns().wait_for_turn(self, &command, call)).await?
             }
             _ => None,
         };
-        let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.ops().hold_gc());
+        let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.writes().hold_gc());
         let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
         let deadlines =
             WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
         let outcome =
-            self.ops().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
+            self.writes().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
                 |error| {
                     self.raft_metrics().proposals_failed.inc();
                     match error {
                         // A lock takes several writes, and an earlier one may have been executed.
                         _ if call.class == RequestClass::Essential => Status::from(error),
-                        OpsError::NoLeader | OpsError::Removed => grpc_status::as_not_proposed(error.into()),
+                        RequestError::NoLeader | RequestError::Removed => grpc_status::as_not_proposed(error.into()),
                         _ => Status::from(error),
                     }
                 },
@@ -123,7 +123,7 @@ impl ApiContext {
         }
         tenants.count_response(|| outcome.encoded_len());
         if let Some(keyed) = call.idempotency.as_ref().filter(|_| outcome.replay() != Replay::First) {
-            self.ops().state_metrics().admission.replays.inc();
+            self.member().state_metrics().admission.replays.inc();
             keyed.replay.get_or_init(|| outcome.replay());
         }
         Ok(outcome.result)
@@ -140,20 +140,22 @@ impl ApiContext {
         let needs = |guard| -> Vec<_> {
             auth::required_access_of_command(request, guard).into_iter().filter(|need| !need.needs_disk()).collect()
         };
-        if self.ops().auth_cache().is_enabled() {
+        if self.member().auth_cache().is_enabled() {
             Box::pin(self.authorize_write(&needs(guard), call)).await?;
         }
         let admit = || {
             // Only for switches: the bytes of a write do not count for the prefix of its lock.
             if let Some(queue) = guard.and_then(auth::keys_of_guard) {
-                self.ops().find_tenants(&call.caller, || vec![RequiredAccess::Read(queue)])?;
+                self.admission().find_tenants(&call.caller, || vec![RequiredAccess::Read(queue)])?;
             }
-            Ok::<_, OpsError>(self.ops().find_tenants(&call.caller, || needs(None))?.admit(call.request_bytes)?)
+            Ok::<_, RequestError>(
+                self.admission().find_tenants(&call.caller, || needs(None))?.admit(call.request_bytes)?,
+            )
         };
         match admit() {
             Ok(tenants) => Ok(tenants),
             Err(_) if Box::pin(is_exempt_release(self, request, call)).await? => Ok(Tenants::default()),
-            Err(error) => Err(self.ops().count_rejection(error, call.class.priority()).into()),
+            Err(error) => Err(self.admission().count_rejection(error, call.class.priority()).into()),
         }
     }
 
@@ -172,7 +174,7 @@ impl ApiContext {
     /// See [`Tenants::check_debt`].
     pub fn check_debt(&self, tenants: &Tenants, call: &CallContext) -> Result<(), Status> {
         let checked = tenants.check_debt(call.request_bytes);
-        checked.map_err(|over| self.ops().count_rejection(over, call.class.priority()).into())
+        checked.map_err(|over| self.admission().count_rejection(over, call.class.priority()).into())
     }
 
     /// Fails unless the cluster has limits and switches.
@@ -181,7 +183,7 @@ impl ApiContext {
     }
 
     async fn require_level(&self, call: &CallContext, error: fn() -> Status) -> Result<(), Status> {
-        let has_level = || self.ops().feature_level().map(|level| level >= FeatureLevel::OVERLOAD_CONTROL);
+        let has_level = || self.member().feature_level().map(|level| level >= FeatureLevel::OVERLOAD_CONTROL);
         if has_level()? {
             return Ok(());
         }
@@ -193,27 +195,29 @@ impl ApiContext {
     /// Fills in the header of a response, keeping its revision.
     pub fn complete_header(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
-        *header = Some(self.ops().header_at(Revision(revision)));
+        *header = Some(self.member().header_at(Revision(revision)));
     }
 
     /// Records the damage of the state that an error shows. Returns whether there is some.
     pub fn record_damage(&self, status: &Status) -> bool {
-        grpc_status::damage(status).inspect(|detail| self.ops().store().record_damage_without_waiting(detail)).is_some()
+        grpc_status::damage(status)
+            .inspect(|detail| self.member().store().record_damage_without_waiting(detail))
+            .is_some()
     }
 
     /// Waits briefly until a local read is not older than earlier responses through the client's member.
     pub async fn serializable_barrier(&self, call: &CallContext) {
-        self.ops().wait_for_served_revision(call.served_revision, call.deadline).await;
+        self.reads().wait_for_served_revision(call.served_revision, call.deadline).await;
     }
 
     /// Waits until a local read is linearizable.
     pub async fn read_barrier(&self, call: &CallContext) -> Result<(), Status> {
-        let barrier = self.unless_leaderless(call.client_kind, self.ops().read_barrier(call.deadline));
+        let barrier = self.unless_leaderless(call.client_kind, self.reads().read_barrier(call.deadline));
         rt::Trace::in_span(call.trace.as_ref(), "read index", barrier).await?.map_err(|error| {
             self.raft_metrics().read_indexes_failed.inc();
-            Status::from(self.ops().count_rejection(error, call.class.priority()))
+            Status::from(self.admission().count_rejection(error, call.class.priority()))
         })?;
-        if !self.ops().auth_cache().is_enabled() {
+        if !self.member().auth_cache().is_enabled() {
             return Ok(());
         }
         // The entries that were missing may have enabled authentication, or revoked the role.
@@ -225,9 +229,9 @@ impl ApiContext {
         self.authenticator().authorize_locally(&call.caller, &[need])
     }
 
-    /// The same before [`crate::ops::Ops::read`]. Rejects the read at once if that would.
+    /// The same before [`crate::requests::Reads::read`]. Rejects the read at once if that would.
     pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
-        let _place = self.ops().admit_read(kind, call.class, call.deadline).await?;
+        let _place = self.reads().admit_read(kind, call.class, call.deadline).await?;
         self.read_barrier(call).await
     }
 }

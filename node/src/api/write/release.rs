@@ -11,10 +11,9 @@ use holdfast_store::lock::key;
 use holdfast_store::mvcc;
 use tonic::Status;
 
-use crate::admission::Hold;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::ops::Ops;
+use crate::requests::Hold;
 
 /// Whether a write passes although a limit or a switch would reject it.
 pub(super) async fn is_exempt_release(
@@ -22,23 +21,24 @@ pub(super) async fn is_exempt_release(
     request: &Request,
     call: &CallContext,
 ) -> Result<bool, Status> {
-    let (ops, Some(release)) = (context.ops(), Release::of(request)) else { return Ok(false) };
+    let Some(release) = Release::of(request) else { return Ok(false) };
     let (caller, mut needs) = (call.caller.clone(), auth::required_access_of_command(request, None));
     // An unknown lease has no keys, and a flood of them must not queue ahead of real releases.
-    needs.retain(|need| !matches!(need, RequiredAccess::WriteKeysOf(id) if !ops.has_lease(*id)));
-    if !ops
+    needs.retain(|need| !matches!(need, RequiredAccess::WriteKeysOf(id) if !context.member().has_lease(*id)));
+    if !context
+        .reads()
         .lookup(RequestClass::Completion, call.deadline, move |view| auth::is_permitted(view, &caller, &needs))
         .await?
         .or_status()?
     {
         return Ok(false);
     }
-    match release.target(ops, call).await? {
-        Target::Held(hold) => Ok(ops.admit_release(Some(hold))),
-        Target::Absent if ops.admit_release(None) => {
+    match release.target(context, call).await? {
+        Target::Held(hold) => Ok(context.admission().admit_release(Some(hold))),
+        Target::Absent if context.admission().admit_release(None) => {
             // It may be an ordinary key that this member has not applied yet.
             context.read_barrier(call).await.map_err(grpc_status::as_not_proposed)?;
-            Ok(!matches!(release.target(ops, call).await?, Target::OtherKey))
+            Ok(!matches!(release.target(context, call).await?, Target::OtherKey))
         }
         Target::Absent | Target::OtherKey => Ok(false),
     }
@@ -74,15 +74,16 @@ impl<'r> Release<'r> {
         (is_lock_key && is_plain && delete.range_end.is_empty()).then_some(Self::Lock(&delete.key))
     }
 
-    async fn target(&self, ops: &Ops, call: &CallContext) -> Result<Target, Status> {
+    async fn target(&self, context: &ApiContext, call: &CallContext) -> Result<Target, Status> {
         let name = match *self {
-            Self::Lease(id) if ops.has_lease(id) => return Ok(Target::Held(Hold::Lease(id))),
+            Self::Lease(id) if context.member().has_lease(id) => return Ok(Target::Held(Hold::Lease(id))),
             Self::Lease(_) => return Ok(Target::Absent),
             Self::Lock(name) => name,
         };
         let key = name.clone();
         // Overload must not reject it either.
-        let found = ops
+        let found = context
+            .reads()
             .lookup(RequestClass::Completion, call.deadline, move |view| mvcc::key_meta(view, &key))
             .await?
             .or_status()?;

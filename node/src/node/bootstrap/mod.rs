@@ -4,10 +4,11 @@
 //! when such a member may start. An added member gets its ID from the others (`join.rs`).
 
 pub(super) mod earlier_data;
-pub(super) mod join;
+pub(crate) mod join;
 pub(super) mod wait;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -19,7 +20,7 @@ use tonic::Response;
 use super::data_dir::identity::NodeIdentity;
 use crate::net::{self, Dialer};
 use crate::node::settings::{ClusterState, Settings};
-use crate::raft::{Member, PeerPool, peer_client};
+use crate::raft::{MemberAttributes, PeerPool, peer_client};
 
 const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -71,7 +72,7 @@ pub fn check_known(settings: &Settings, identity: &NodeIdentity) -> Result<(), B
 }
 
 /// The initial members, if this node is one of them.
-pub fn first_members(settings: &Settings, identity: &NodeIdentity) -> Option<BTreeMap<u64, Member>> {
+pub fn first_members(settings: &Settings, identity: &NodeIdentity) -> Option<BTreeMap<u64, MemberAttributes>> {
     let initial = initial_cluster(settings);
     (settings.initial_cluster_state == ClusterState::New && initial.cluster == identity.cluster)
         .then_some(initial.members)
@@ -80,17 +81,18 @@ pub fn first_members(settings: &Settings, identity: &NodeIdentity) -> Option<BTr
 /// A new cluster, as computed by each initial member.
 pub struct InitialCluster {
     cluster: ClusterId,
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<u64, MemberAttributes>,
 }
 
 pub fn initial_cluster(settings: &Settings) -> InitialCluster {
     let token = &settings.initial_cluster_token;
     // Client URLs and zones are empty until each member publishes them itself. This shows which members have run.
-    let members: BTreeMap<u64, Member> = settings
+    let members: BTreeMap<u64, MemberAttributes> = settings
         .initial_cluster
         .iter()
         .map(|(name, urls)| {
-            let member = Member { name: name.clone(), peer_urls: urls.clone(), ..Member::default() };
+            let member =
+                MemberAttributes { name: name.clone(), peer_urls: urls.clone(), ..MemberAttributes::default() };
             (derive_member_id(urls, token, None).0, member)
         })
         .collect();

@@ -14,7 +14,7 @@
 //! See decisions/0014 for the cases that are not detected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::fmt::{self, Debug};
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -24,13 +24,13 @@ use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloRe
 
 use super::earlier_data::EarlierData;
 use super::{BootstrapError, check_feature_level, initial_cluster, query_all_peers};
+use crate::control::{STALE_INCARNATION, publish_change};
 use crate::net::{self, Dialer};
 use crate::node::StartError;
 use crate::node::data_dir::identity::NodeIdentity;
 use crate::node::settings::Settings;
 use crate::node::startup::status::StartupStatus;
-use crate::ops::{STALE_INCARNATION, publish_change};
-use crate::raft::{BootstrapRecord, Incarnation, Member, peer_client};
+use crate::raft::{BootstrapRecord, Incarnation, MemberAttributes, peer_client};
 
 /// Interval between queries to the other members.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
@@ -137,14 +137,14 @@ impl InitialMember {
         leader: u64,
         urls: &[String],
     ) -> Result<bool, StartRejection> {
-        let this_member = Member {
+        let this_member = MemberAttributes {
             name: settings.name.clone(),
             peer_urls: settings.advertise_peer_urls.clone(),
             client_urls: settings.advertise_client_urls.clone(),
             zone: settings.zone.clone(),
             incarnation: self.incarnation.0,
             feature_level: settings.feature_level,
-            ..Member::default()
+            ..MemberAttributes::default()
         };
         let (cluster_id, from_member) = (self.cluster.0, self.member.0);
         let envelope = Envelope { cluster_id, from_member, to_member: leader, ..Envelope::default() };

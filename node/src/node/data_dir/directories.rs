@@ -8,12 +8,12 @@ use holdfast_base::env::{Disk, DiskLock};
 use holdfast_store::wal;
 
 use super::identity::NodeIdentity;
+use crate::control::start_reserve;
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::self_replacement::REJOINING;
 use crate::node::settings::Settings;
 use crate::node::{StartError, restore};
-use crate::ops::start_reserve;
 
 /// Permission bits of the group and of other users.
 const OTHER_USERS: u32 = 0o077;

@@ -4,7 +4,7 @@
 //! `PEER-URLS` has one URL per line, and then a crc32. It only contains hints, so a file that is invalid is ignored.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use holdfast_base::codec::checksum::{append_checksum, strip_checksum};
 use holdfast_base::env::{Disk, read_either, replace_twice};
 use holdfast_base::rt;
 
-use crate::ops::Ops;
+use crate::member::Member;
 
 const FILE: &str = "PEER-URLS";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -29,10 +29,11 @@ pub fn load(disk: &dyn Disk, data_dir: &Path) -> BTreeSet<String> {
 }
 
 /// Runs as long as the node. `saved` is what [`load`] has returned.
-pub async fn run_saving(ops: Ops, disk: Arc<dyn Disk>, data_dir: PathBuf, mut saved: BTreeSet<String>) {
+pub async fn run_saving(member: Arc<Member>, mut saved: BTreeSet<String>) {
+    let (disk, data_dir) = (Arc::clone(member.disk()), member.data_dir().to_owned());
     loop {
-        let members = ops.members();
-        let others = members.members.iter().filter(|entry| entry.id != ops.member_id());
+        let members = member.members();
+        let others = members.members.iter().filter(|entry| entry.id != member.member_id());
         let urls: BTreeSet<String> = others.flat_map(|entry| entry.member.peer_urls.clone()).collect();
         // The list is empty while a new member has no entries, or the membership entry is corrupt.
         if urls != saved && !members.members.is_empty() {

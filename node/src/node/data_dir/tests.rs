@@ -22,9 +22,9 @@ use holdfast_store::wal::WalOptions;
 use holdfast_store::{auth, lease, mvcc};
 
 use crate::config::{CompatMode, Sources, resolve};
+use crate::member::Deadline;
 use crate::node::Node;
 use crate::node::supervision_tests::start_ready;
-use crate::ops::Deadline;
 
 const DIRS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data-dirs");
 /// Names the directory to make.
@@ -47,7 +47,7 @@ async fn start(data_dir: &Path, log: WalOptions) -> Node {
     let mut settings = resolve(&sources, |_| false).unwrap().settings;
     settings.log = log;
     let node = start_ready(settings).await;
-    node.ops().read_barrier(Deadline::after_ms(20_000)).await.unwrap();
+    node.components().reads.read_barrier(Deadline::after_ms(20_000)).await.unwrap();
     node
 }
 
@@ -111,9 +111,9 @@ async fn make_data_dir() {
     let node = start(&folder.path().join("data"), log).await;
     for round in 0..LEASES.len() {
         // Only the first round is in the state on disk, both are in the log.
-        node.ops().store().engine().flush().unwrap();
+        node.member().store().engine().flush().unwrap();
         for command in commands(round) {
-            let outcome = node.ops().propose(command, Deadline::after_ms(20_000)).await.unwrap();
+            let outcome = node.components().writes.propose(command, Deadline::after_ms(20_000)).await.unwrap();
             assert!(!matches!(outcome.result, None | Some(outcome::Result::Rejection(_))), "{outcome:?}");
         }
     }
@@ -122,7 +122,7 @@ async fn make_data_dir() {
 
 /// The state after [`commands`].
 fn check_state(node: &Node) {
-    let engine = node.ops().store().engine();
+    let engine = node.member().store().engine();
     let view = engine.view();
     let all = RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let found = mvcc::range(&*view, &all).unwrap().kvs;
@@ -158,9 +158,9 @@ async fn data_directories_of_earlier_versions_open() {
         copy_dir(&dir, &data_dir);
         let node = start(&data_dir, WalOptions::default()).await;
         check_state(&node);
-        let level = node.ops().feature_level().unwrap();
+        let level = node.member().feature_level().unwrap();
         assert_eq!(level, FeatureLevel::FIRST, "an operator decides when no member will return to the old version");
-        node.ops().propose(command::put(put("new", "1", 0)), Deadline::after_ms(20_000)).await.unwrap();
+        node.components().writes.propose(command::put(put("new", "1", 0)), Deadline::after_ms(20_000)).await.unwrap();
         node.stop().await;
     }
 }

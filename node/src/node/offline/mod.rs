@@ -3,8 +3,9 @@
 //! Nothing in the data directory changes. This is the way out if a bug stops apply at the same entry on all members: no
 //! member may skip an entry, but a new cluster can start from a snapshot of everything before it.
 
-pub(super) mod verify;
+pub(crate) mod verify;
 
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -113,7 +113,6 @@ fn not_serving() -> HealthCheckResponse {
     HealthCheckResponse { status: ServingStatus::NotServing.into() }
 }
 
-#[tonic::async_trait]
 impl Health for StartupHealth {
     async fn check(&self, _: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         Ok(Response::new(not_serving()))

@@ -87,7 +87,6 @@ struct BootstrapPeer {
     acknowledged: Arc<Acknowledged>,
 }
 
-#[tonic::async_trait]
 impl Peer for BootstrapPeer {
     async fn hello(&self, request: Request<peer::HelloRequest>) -> Result<Response<peer::HelloResponse>, Status> {
         let hello_request = request.into_inner();

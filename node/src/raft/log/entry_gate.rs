@@ -1,8 +1,9 @@
 //! Limits which entries this member accepts while its disk is short of space, so that openraft never gets an entry that
-//! the log cannot store. `ops/disk_space/mod.rs` sets the mode.
+//! the log cannot store. `control/space/mod.rs` sets the mode.
 //!
 //! The leader resends rejected appends, as if they were lost. Heartbeats and votes always pass, until the member stops.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;

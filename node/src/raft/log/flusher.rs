@@ -3,7 +3,7 @@
 //! Disk errors are never retried, because the page cache cannot be trusted after a failed fsync: they halt the node.
 //!
 //! A full disk is different: the log detects it before writing ([`WalError::NoSpace`]). The flusher retries, and
-//! meanwhile runs purges, which may free space. `ops/disk_space/mod.rs` keeps this rare.
+//! meanwhile runs purges, which may free space. `control/space/mod.rs` keeps this rare.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
 //! Measures how long the flusher waits for the Raft log's disk.
 //!
-//! On a hung disk, no call returns, so none fails. `ops/disk_stall.rs` polls the time since the current call began.
+//! On a hung disk, no call returns, so none fails. `control/leadership/disk_stall.rs` polls the time since the current
+//! call began.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,6 +3,7 @@
 //! openraft does not know of it, and regards these entries as purged. The limits let the purge go on before the log
 //! endangers the member: the archive then has a gap.
 
+use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::flusher::WalTask;
 
 /// The log has an index of its entries in memory.
 const ENTRIES_MAX: u64 = 4_000_000;
-/// More than any level of `ops/disk_space/mod.rs`, so that held entries never cost a client's write.
+/// More than any level of `control/space/mod.rs`, so that held entries never cost a client's write.
 const FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -3,19 +3,19 @@
 //! openraft alone changes voters in one step if the old and new quorums intersect. But half of the old voters could
 //! then lack a committed entry, and `entry_copies.rs` would take it for uncommitted.
 
-use std::fmt;
+use std::fmt::{self, Debug};
 
 use openraft::errors::MembershipError;
 use openraft::impls::ChangeMembers;
 use openraft::membership::{RaftMembership as _, RaftMembershipEdit};
 
-use crate::raft::types::{Member, OpenraftMembership};
+use crate::raft::types::{MemberAttributes, OpenraftMembership};
 
 /// What one membership entry changes.
 #[derive(Debug)]
 pub enum MembershipStep {
     /// Results in a joint configuration if it changes the voters.
-    Change(ChangeMembers<u64, Member>),
+    Change(ChangeMembers<u64, MemberAttributes>),
     /// Keeps only the new voters of a joint configuration.
     LeaveJoint,
 }

@@ -1,6 +1,7 @@
 //! The list of members, with their votes and zones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 
 use holdfast_base::types::{LogId, MemberId, MemberRole};
 use holdfast_proto::peer;
@@ -8,13 +9,13 @@ use holdfast_store::wal::Wal;
 
 use super::joint_consensus::is_joint;
 use crate::raft::convert::{self, member_from_wire};
-use crate::raft::types::{Member, OpenraftMembership};
+use crate::raft::types::{MemberAttributes, OpenraftMembership};
 
 /// One member, as of the newest membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberEntry {
     pub id: MemberId,
-    pub member: Member,
+    pub member: MemberAttributes,
     /// Whether it counts in a quorum now.
     pub is_voter: bool,
 }

@@ -14,29 +14,30 @@ mod list;
 pub(super) mod reconciler;
 mod replacement;
 mod second_bootstrap;
+pub(super) mod standbys;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
 use holdfast_base::types::MemberId;
-use joint_consensus::{MembershipStep, is_joint};
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 
-use super::Replica;
-use super::types::{Member, TypeConfig};
-
 use self::list::voter_sets;
 pub use self::list::{CriticalZone, MemberEntry, MemberList};
+use super::Replica;
+use super::types::{MemberAttributes, TypeConfig};
+use joint_consensus::{MembershipStep, is_joint};
 
 /// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    AddVoter(MemberId, Member),
-    AddLearner(MemberId, Member),
+    AddVoter(MemberId, MemberAttributes),
+    AddLearner(MemberId, MemberAttributes),
     Promote(MemberId),
     Remove(MemberId),
     /// Adds a successor of a member that has lost its data (`member_replacement.rs`).
@@ -48,7 +49,7 @@ pub enum MemberChange {
     /// New peer URLs, set by an operator.
     UpdatePeerUrls(MemberId, Vec<String>),
     /// Name, zone, client URLs and feature level, published by the member at startup.
-    Publish(MemberId, Member),
+    Publish(MemberId, MemberAttributes),
 }
 
 impl std::fmt::Display for MemberChange {
@@ -165,7 +166,7 @@ impl Replica {
             MemberChange::AddVoter(id, member) => {
                 check_not_known(&members, id, &member)?;
                 self.check_started_quorum(&members)?;
-                let member = Member { is_pending_voter: true, ..member };
+                let member = MemberAttributes { is_pending_voter: true, ..member };
                 self.propose(ChangeMembers::AddNodes(BTreeMap::from([(id.0, member)]))).await?;
             }
             MemberChange::AddLearner(id, member) => {
@@ -202,7 +203,7 @@ impl Replica {
                 if members.has_peer_url_of_other(id, &peer_urls) {
                     return Err(MemberChangeError::PeerUrlExists);
                 }
-                let member = Member { peer_urls, ..known.member.clone() };
+                let member = MemberAttributes { peer_urls, ..known.member.clone() };
                 self.propose(ChangeMembers::SetNodes(BTreeMap::from([(id.0, member)]))).await?;
             }
             MemberChange::Publish(id, published) => {
@@ -217,7 +218,7 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) async fn propose(&self, change: ChangeMembers<u64, Member>) -> Result<(), MemberChangeError> {
+    pub(super) async fn propose(&self, change: ChangeMembers<u64, MemberAttributes>) -> Result<(), MemberChangeError> {
         if !self.has_member(self.peers.member_id()) {
             // This member was removed, and leads only until there is a new leader.
             return Err(MemberChangeError::NotLeader { leader: None });
@@ -299,8 +300,8 @@ impl Replica {
 
 /// Updates a member with what it published. Keeps what an operator set. The first member that is published gets a new
 /// history id, and all others the same.
-fn merge_published(members: &MemberList, known: &Member, published: Member) -> Member {
-    Member {
+fn merge_published(members: &MemberList, known: &MemberAttributes, published: MemberAttributes) -> MemberAttributes {
+    MemberAttributes {
         peer_urls: known.peer_urls.clone(),
         is_pending_voter: known.is_pending_voter,
         incarnation: published.incarnation.max(known.incarnation),
@@ -310,7 +311,7 @@ fn merge_published(members: &MemberList, known: &Member, published: Member) -> M
 }
 
 /// Rejects an initial member that lost its disk: it has the same id, but has lost its votes and acknowledgements.
-fn check_incarnation(known: &Member, incarnation: u64) -> Result<(), MemberChangeError> {
+fn check_incarnation(known: &MemberAttributes, incarnation: u64) -> Result<(), MemberChangeError> {
     let has_run = known.incarnation != 0 || !known.client_urls.is_empty();
     // Zero for members that joined later.
     let is_another = incarnation != 0 && incarnation != known.incarnation;
@@ -323,7 +324,7 @@ fn missing_quorum_error<'m>(voters: impl Iterator<Item = &'m MemberEntry>, quoru
     if have_started < quorum { MemberChangeError::TooFewStarted } else { MemberChangeError::UnhealthyCluster }
 }
 
-fn check_not_known(members: &MemberList, id: MemberId, member: &Member) -> Result<(), MemberChangeError> {
+fn check_not_known(members: &MemberList, id: MemberId, member: &MemberAttributes) -> Result<(), MemberChangeError> {
     if members.get(id).is_some() {
         return Err(MemberChangeError::IdExists);
     }
@@ -349,14 +350,11 @@ fn change_error(error: ClientWriteError<TypeConfig>) -> MemberChangeError {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_base::types::ClusterId;
-    use holdfast_store::wal::{WalIdentity, WalOptions};
+    use holdfast_base::types::{ClusterId, LogId};
+    use holdfast_store::wal::{Wal, WalIdentity, WalOptions};
     use openraft::EntryPayload;
 
     use super::super::types::OpenraftEntry;
-    use holdfast_base::types::LogId;
-    use holdfast_store::wal::Wal;
-
     use super::*;
     use crate::raft::convert;
     use crate::raft::types::OpenraftMembership;
@@ -364,7 +362,7 @@ mod tests {
     fn layout(zones: &[&str]) -> MemberList {
         let members = zones.iter().enumerate().map(|(i, zone)| MemberEntry {
             id: MemberId(i as u64 + 1),
-            member: Member { zone: (*zone).to_owned(), ..Member::default() },
+            member: MemberAttributes { zone: (*zone).to_owned(), ..MemberAttributes::default() },
             is_voter: true,
         });
         MemberList { members: members.collect(), joint_voters: None }
@@ -372,10 +370,10 @@ mod tests {
 
     #[test]
     fn initial_member_with_a_new_disk_is_rejected() {
-        let ran = |incarnation, urls: &[&str]| Member {
+        let ran = |incarnation, urls: &[&str]| MemberAttributes {
             incarnation,
             client_urls: urls.iter().map(|url| (*url).to_owned()).collect(),
-            ..Member::default()
+            ..MemberAttributes::default()
         };
         assert_eq!(check_incarnation(&ran(0, &[]), 7), Ok(()), "it runs for the first time");
         assert_eq!(check_incarnation(&ran(7, &["http://me"]), 7), Ok(()), "it started again");
@@ -390,7 +388,7 @@ mod tests {
         for index in [1, 0, 2, 0] {
             let known = members.members[index].member.clone();
             // A member does not know the history when it publishes itself.
-            members.members[index].member = merge_published(&members, &known, Member::default());
+            members.members[index].member = merge_published(&members, &known, MemberAttributes::default());
         }
         let ids: BTreeSet<u64> = members.members.iter().map(|view| view.member.history_id).collect();
         assert!(ids.len() == 1 && !ids.contains(&0), "{ids:?}");
@@ -398,9 +396,9 @@ mod tests {
 
     #[test]
     fn membership_stored_in_the_state_equals_that_of_raft() {
-        let joining = Member { is_pending_voter: true, ..Member::default() };
-        let nodes: BTreeMap<u64, Member> =
-            (1..=4).map(|id| (id, if id == 4 { joining.clone() } else { Member::default() })).collect();
+        let joining = MemberAttributes { is_pending_voter: true, ..MemberAttributes::default() };
+        let nodes: BTreeMap<u64, MemberAttributes> =
+            (1..=4).map(|id| (id, if id == 4 { joining.clone() } else { MemberAttributes::default() })).collect();
         let joint =
             OpenraftMembership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([2, 3])], nodes.clone()).unwrap();
         let alone = OpenraftMembership::new(vec![BTreeSet::from([1, 2])], nodes).unwrap();
@@ -416,7 +414,8 @@ mod tests {
         let identity = WalIdentity { cluster: ClusterId(1), member: MemberId(1) };
         let log = Wal::open(disk, std::path::Path::new("/log"), WalOptions::default(), identity).unwrap().0;
         let of = |voters: u64| {
-            let nodes: BTreeMap<u64, Member> = (1..=voters).map(|id| (id, Member::default())).collect();
+            let nodes: BTreeMap<u64, MemberAttributes> =
+                (1..=voters).map(|id| (id, MemberAttributes::default())).collect();
             OpenraftMembership::new(vec![nodes.keys().copied().collect()], nodes).unwrap()
         };
         for (index, payload) in
@@ -450,7 +449,7 @@ mod tests {
         let lack = |names: [&str; 3]| {
             let members = names.map(|name| MemberEntry {
                 id: MemberId(1),
-                member: Member { name: name.to_owned(), ..Member::default() },
+                member: MemberAttributes { name: name.to_owned(), ..MemberAttributes::default() },
                 is_voter: true,
             });
             missing_quorum_error(members.iter(), 3)

@@ -6,6 +6,7 @@
 //!   Voters that they replace leave in the same change.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,7 +16,7 @@ use openraft::ChangeMembers;
 use super::MemberChangeError;
 use super::joint_consensus::MembershipStep;
 use super::replacement::replaced_voters;
-use crate::raft::types::Member;
+use crate::raft::types::MemberAttributes;
 use crate::raft::{MemberEntry, MemberList, Replica};
 
 /// How many entries a member may lack when it gets its vote.
@@ -70,8 +71,8 @@ fn pending_change(members: &MemberList) -> Option<PendingMemberChange> {
 }
 
 /// One change that gives all these members their vote.
-fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64, Member> {
-    let done = |view: &&MemberEntry| (view.id.0, Member { is_pending_voter: false, ..view.member.clone() });
+fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64, MemberAttributes> {
+    let done = |view: &&MemberEntry| (view.id.0, MemberAttributes { is_pending_voter: false, ..view.member.clone() });
     ChangeMembers::Batch(vec![
         ChangeMembers::SetNodes(ready.iter().map(done).collect()),
         ChangeMembers::AddVoterIds(ready.iter().map(|view| view.id.0).collect()),
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     fn joining(id: u64) -> MemberEntry {
-        let member = Member { name: format!("n{id}"), is_pending_voter: true, ..Member::default() };
+        let member = MemberAttributes { name: format!("n{id}"), is_pending_voter: true, ..MemberAttributes::default() };
         MemberEntry { id: MemberId(id), member, is_voter: false }
     }
 
@@ -175,8 +176,8 @@ mod tests {
         let ChangeMembers::Batch(changes) = promotion(&MemberList::default(), &[&one, &two]) else {
             panic!("not one change")
         };
-        let done = |id: u64| (id, Member { name: format!("n{id}"), ..Member::default() });
-        let nodes: BTreeMap<u64, Member> = BTreeMap::from([done(4), done(5)]);
+        let done = |id: u64| (id, MemberAttributes { name: format!("n{id}"), ..MemberAttributes::default() });
+        let nodes: BTreeMap<u64, MemberAttributes> = BTreeMap::from([done(4), done(5)]);
         assert_eq!(changes[..2], [ChangeMembers::SetNodes(nodes), ChangeMembers::AddVoterIds(BTreeSet::from([4, 5]))]);
     }
 

@@ -12,7 +12,7 @@ use holdfast_base::types::MemberId;
 use openraft::ChangeMembers;
 
 use super::{MemberChangeError, MemberEntry, MemberList};
-use crate::raft::types::Member;
+use crate::raft::types::MemberAttributes;
 
 /// The first step. `None` if an earlier request has done it.
 pub(super) fn add_successor(
@@ -20,7 +20,7 @@ pub(super) fn add_successor(
     old: MemberId,
     new: MemberId,
     peer_urls: Vec<String>,
-) -> Result<Option<ChangeMembers<u64, Member>>, MemberChangeError> {
+) -> Result<Option<ChangeMembers<u64, MemberAttributes>>, MemberChangeError> {
     let at_address = || members.members.iter().filter(|other| other.id != old && other.has_any_url(&peer_urls));
     if at_address().any(|other| !other.is_voter && other.member.client_urls.is_empty()) {
         return Ok(None);
@@ -30,10 +30,16 @@ pub(super) fn add_successor(
     if at_address().any(|other| !old.replaces(other)) {
         return Err(MemberChangeError::PeerUrlExists);
     }
-    let successor = Member { peer_urls: peer_urls.clone(), is_pending_voter: !old.is_learner(), ..Member::default() };
+    let successor = MemberAttributes {
+        peer_urls: peer_urls.clone(),
+        is_pending_voter: !old.is_learner(),
+        ..MemberAttributes::default()
+    };
     let added = ChangeMembers::AddNodes(BTreeMap::from([(new.0, successor)]));
     let of_old = match old.is_voter {
-        true => ChangeMembers::SetNodes(BTreeMap::from([(old.id.0, Member { peer_urls, ..old.member.clone() })])),
+        true => {
+            ChangeMembers::SetNodes(BTreeMap::from([(old.id.0, MemberAttributes { peer_urls, ..old.member.clone() })]))
+        }
         false => ChangeMembers::RemoveNodes(BTreeSet::from([old.id.0])),
     };
     Ok(Some(ChangeMembers::Batch(vec![of_old, added])))
@@ -52,17 +58,28 @@ mod tests {
     fn entry(id: u64, url: &str, role: &str) -> MemberEntry {
         let client_urls = if role.ends_with("new") { Vec::new() } else { vec!["client".to_owned()] };
         let is_pending_voter = role.starts_with("pending");
-        let member = Member { peer_urls: vec![url.to_owned()], client_urls, is_pending_voter, ..Member::default() };
+        let member = MemberAttributes {
+            peer_urls: vec![url.to_owned()],
+            client_urls,
+            is_pending_voter,
+            ..MemberAttributes::default()
+        };
         MemberEntry { id: MemberId(id), member, is_voter: role == "voter" }
     }
 
     /// Member 9 is to replace `old` at the URL `a`.
-    fn replace(members: &[MemberEntry], old: u64) -> Result<Option<ChangeMembers<u64, Member>>, MemberChangeError> {
+    fn replace(
+        members: &[MemberEntry],
+        old: u64,
+    ) -> Result<Option<ChangeMembers<u64, MemberAttributes>>, MemberChangeError> {
         let members = MemberList { members: members.to_vec(), joint_voters: None };
         add_successor(&members, MemberId(old), MemberId(9), vec!["a".to_owned()])
     }
 
-    fn with_successor(of_old: ChangeMembers<u64, Member>, role: &str) -> Option<ChangeMembers<u64, Member>> {
+    fn with_successor(
+        of_old: ChangeMembers<u64, MemberAttributes>,
+        role: &str,
+    ) -> Option<ChangeMembers<u64, MemberAttributes>> {
         let added = ChangeMembers::AddNodes(BTreeMap::from([(9, entry(9, "a", role).member)]));
         Some(ChangeMembers::Batch(vec![of_old, added]))
     }

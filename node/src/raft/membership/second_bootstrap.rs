@@ -52,7 +52,7 @@ mod tests {
     use holdfast_base::types::MemberId;
 
     use super::*;
-    use crate::raft::{Member, MemberEntry};
+    use crate::raft::{MemberAttributes, MemberEntry};
 
     const OWN: u64 = 5;
     const OTHER: u64 = 6;
@@ -72,7 +72,7 @@ mod tests {
     fn rejects(voters: u64, answers: &[HelloResponse]) -> bool {
         let peers = PeerPool::in_memory();
         peers.acknowledged().set_history_id(OWN);
-        let voter = |id| MemberEntry { id: MemberId(id), member: Member::default(), is_voter: true };
+        let voter = |id| MemberEntry { id: MemberId(id), member: MemberAttributes::default(), is_voter: true };
         let members = MemberList { members: (1..=voters).map(voter).collect(), joint_voters: None };
         peers.check_bootstrapped_once(&members, answers).is_err()
     }

@@ -1,13 +1,14 @@
 //! How long committed entries wait for their apply on the followers. The leader slows down for them
-//! (`admission/pacer.rs`).
+//! (`requests/admission/pacer.rs`).
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::{self, Instant};
 use parking_lot::Mutex;
 
-/// A member with a longer wait passes its calls to others (`ops/apply_lag.rs`), so the leader ignores it.
+/// A member with a longer wait passes its calls to others (`health/detectors/apply_lag.rs`), so the leader ignores it.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// For a member that stops answering.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 //! it, so requests get one here, based on the follower's rate (`flow.rs`). The stream ends if the next entry cannot be
 //! read or must be purged, and openraft then checks again what the follower needs.
 
+use std::fmt::Debug;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,7 +44,7 @@ use crate::raft::log::snapshot_fallback::SnapshotFallback;
 use crate::raft::membership::acknowledged::AckPosition;
 use crate::raft::snapshot::checkpoints::Checkpoints;
 use crate::raft::snapshot::{self, SnapshotFiles};
-use crate::raft::types::{Member, TypeConfig};
+use crate::raft::types::{MemberAttributes, TypeConfig};
 
 /// A late answer still confirms the leader. But a lost one delays the next heartbeat, whose answer must arrive before
 /// the leader's lease ends: after three intervals by default.
@@ -91,7 +92,7 @@ impl PeerNetwork {
         self.reachability.clone()
     }
 
-    fn to(&self, target: u64, member: &Member, purpose: Purpose) -> PeerConnection {
+    fn to(&self, target: u64, member: &MemberAttributes, purpose: Purpose) -> PeerConnection {
         // openraft may know a member before `PeerPool` does.
         self.peers.set_address(target, &member.peer_urls);
         PeerConnection {
@@ -114,15 +115,15 @@ impl PeerNetwork {
 impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: u64, member: &Member) -> PeerConnection {
+    async fn new_client(&mut self, target: u64, member: &MemberAttributes) -> PeerConnection {
         self.to(target, member, Purpose::Append)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> PeerConnection {
+    async fn new_heartbeat_client(&mut self, target: u64, member: &MemberAttributes) -> PeerConnection {
         self.to(target, member, Purpose::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, member: &Member) -> PeerConnection {
+    async fn new_snapshot_client(&mut self, target: u64, member: &MemberAttributes) -> PeerConnection {
         self.to(target, member, Purpose::Snapshot)
     }
 }

@@ -149,7 +149,6 @@ fn vote_response(response: &openraft::raft::VoteResponse<TypeConfig>, data_dir_i
     }
 }
 
-#[tonic::async_trait]
 impl RaftApi for RaftService {
     type FetchSnapshotStream = Pin<Box<dyn Stream<Item = Result<peer::SnapshotPart, Status>> + Send>>;
     type AppendStreamStream = Pin<Box<dyn Stream<Item = Result<peer::AppendResponse, Status>> + Send>>;

@@ -1,8 +1,8 @@
 //! Membership of the simulated cluster: nodes join, leave, join again with an empty disk, or are replaced.
 
-use super::{DiskFaults, Machine, NODES_MAX, SimTestbed};
-use holdfast_node::ops::NodeState;
+use holdfast_node::health::NodeState;
 
+use super::{DiskFaults, Machine, NODES_MAX, SimTestbed};
 use crate::nemesis::{CorruptionTarget, Fault};
 use crate::testbed::sim::{corruption, members};
 use crate::testbed::{FaultResult, NodeIndex, Testbed as _};
@@ -68,7 +68,7 @@ impl SimTestbed {
         let state = &mut *self.state.lock();
         let may_corrupt = state.corrupt_nodes.is_empty() && state.machines[node].runs;
         let server = self.cluster.server(node).filter(|_| may_corrupt);
-        let Some(member) = server.map(|server| server.ops().member_id()) else { return FaultResult::Unsupported };
+        let Some(member) = server.map(|server| server.member().member_id()) else { return FaultResult::Unsupported };
         self.stop(node, state, |cluster, node| cluster.kill(node));
         let flipped = corruption::flip_bit(&self.cluster.disk(node), target);
         if let Some(what) = &flipped {
@@ -85,7 +85,7 @@ impl SimTestbed {
     pub(super) fn are_members_repaired(&self) -> bool {
         let corrupt_nodes = &mut self.state.lock().corrupt_nodes;
         corrupt_nodes.retain(|node| {
-            let state = self.cluster.server(*node).map(|server| server.ops().node_state());
+            let state = self.cluster.server(*node).map(|server| server.components().health.node_state());
             matches!(state, None | Some(NodeState::LogCorrupt { .. } | NodeState::StateCorrupt))
         });
         corrupt_nodes.is_empty()

@@ -11,10 +11,11 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, ready};
 use holdfast_base::env::safety_events::{self, SafetyEvent};
 use holdfast_base::rt;
+use holdfast_node::health::NodeState;
+use holdfast_node::member::Deadline;
 use holdfast_node::net::{self, LinkFaults};
 use holdfast_node::node::Node;
 use holdfast_node::node::settings::Settings;
-use holdfast_node::ops::{Deadline, NodeState};
 use madsim::net::NetSim;
 use parking_lot::Mutex;
 
@@ -246,11 +247,11 @@ impl SimTestbed {
 
     fn status_sample(&self, node: NodeIndex, run: u32) -> Option<StatusSample> {
         let server = self.cluster.server(node)?;
-        let active = server.ops().status();
-        let revision = u64::try_from(server.ops().revision().ok()?.0).ok()?;
+        let active = server.member().status();
+        let revision = u64::try_from(server.member().revision().ok()?.0).ok()?;
         let role = if active.is_leader { RaftRole::Leader } else { RaftRole::Follower };
         // Not the index: a node that joins again with an empty disk is another member.
-        let member = server.ops().member_id().0;
+        let member = server.member().member_id().0;
         Some(StatusSample { member, run, term: active.term, revision, role })
     }
 
@@ -301,10 +302,10 @@ impl SimTestbed {
         let Some((leader, target)) = self.cluster.leader().zip(self.cluster.server(to)) else {
             return FaultResult::Unsupported;
         };
-        let target = target.ops().member_id();
+        let target = target.member().member_id();
         let moved = self.cluster.on_node(leader, LEADER_TRANSFER_TIMEOUT, |node| async move {
             // The cluster may reject the transfer, or it may time out.
-            node.ops().move_leader(target, Deadline::after(LEADER_TRANSFER_TIMEOUT)).await.is_ok()
+            node.components().leadership.move_leader(target, Deadline::after(LEADER_TRANSFER_TIMEOUT)).await.is_ok()
         });
         if moved.await.is_some() { FaultResult::Injected } else { FaultResult::Unsupported }
     }
@@ -324,7 +325,7 @@ impl SimTestbed {
 
     fn is_short_of_space(&self) -> bool {
         let short = |server: Arc<Node>| {
-            let state = server.ops().node_state();
+            let state = server.components().health.node_state();
             let short = [NodeState::SpacePaused, NodeState::DiskFull, NodeState::NoSpace, NodeState::LowSpace];
             short.contains(&state)
         };
@@ -424,7 +425,7 @@ impl Testbed for SimTestbed {
 
     fn applied(&self) -> Vec<Applied> {
         let of = |node| {
-            let entry = self.cluster.server(node)?.ops().replica().applied();
+            let entry = self.cluster.server(node)?.member().replica().applied();
             Some(Applied { member: node as u64, index: entry.index, term: entry.term })
         };
         (0..self.cluster.len()).filter_map(of).collect()

@@ -32,7 +32,8 @@ impl SimTestbed {
         if state.truncation_crash == TruncationCrash::Never {
             return None;
         }
-        let is_it = |node: &usize| self.cluster.server(*node).is_some_and(|server| server.ops().member_id() == member);
+        let is_it =
+            |node: &usize| self.cluster.server(*node).is_some_and(|server| server.member().member_id() == member);
         let node = (0..self.cluster.len()).find(is_it).filter(|node| state.machines[*node].runs)?;
         self.trace.log(format!("n{} has cut its log", node + 1));
         let fault = Fault::PowerLoss { nodes: vec![node], left: CrashPolicy::LoseUnsynced };

@@ -5,7 +5,7 @@ use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, Smal
 
 /// Enough for two log segments, the state, and the reserve.
 const DISK_MB: u64 = 700;
-/// Below the limit in `node/src/ops/disk_space/mod.rs` (256 MiB), growing writes are rejected.
+/// Below the limit in `node/src/control/space/mod.rs` (256 MiB), growing writes are rejected.
 const SCARCE: u64 = 200 * 1024 * 1024;
 const VALUE_BYTES: usize = 10_000;
 /// On a completely full disk.

@@ -66,7 +66,7 @@ pub async fn overload(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     let node = thread_rng().gen_range(0..cluster.len());
     (0..cluster.len()).for_each(|node| nemesis::set_disk_latency(cluster.machine_id(node), Duration::from_millis(40)));
-    let term = || cluster.server(leader).map(|server| server.ops().status().term);
+    let term = || cluster.server(leader).map(|server| server.member().status().term);
     let (first_term, factor) = (term(), [1, 2, 5, 10][thread_rng().gen_range(0..4)]);
     let unloaded = lock_latency(&cluster, node, Instant::now() + Duration::from_secs(5)).await;
     let counted = std::cell::Cell::new(0);
@@ -130,7 +130,7 @@ pub async fn scan_flood(trace: Trace) {
     cluster.converge().await;
     let row_time = Duration::from_micros(thread_rng().gen_range(500..1500));
     (0..cluster.len()).for_each(|node| nemesis::set_row_read_time(cluster.machine_id(node), row_time));
-    let term = || cluster.server(leader).map(|server| server.ops().status().term);
+    let term = || cluster.server(leader).map(|server| server.member().status().term);
     let (first_term, unloaded) = (term(), lock_latency(&cluster, node, Instant::now() + FLOOD / 5).await);
     let scan_each = async || {
         let begun = Instant::now();

@@ -53,7 +53,7 @@ pub(super) async fn start(trace: &Trace) -> SimCluster {
 /// Returns when the cluster uses all features.
 pub(super) async fn start_with(options: &ClusterOptions, trace: &Trace) -> SimCluster {
     let cluster = SimCluster::start(options, trace.clone());
-    let level = |node| cluster.server(node)?.ops().feature_level().ok();
+    let level = |node| cluster.server(node)?.member().feature_level().ok();
     while (0..cluster.len()).any(|node| level(node) != Some(FeatureLevel::SUPPORTED)) {
         sleep(Duration::from_millis(50)).await;
     }

@@ -7,7 +7,7 @@ use holdfast_base::env::probe::{self, Probe};
 use holdfast_base::rt::nemesis;
 use holdfast_base::types::MemberId;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
-use holdfast_node::ops::Deadline;
+use holdfast_node::member::Deadline;
 
 use crate::scenarios::basic::{Acked, put_many, read};
 use crate::scenarios::changes::wait_for;
@@ -41,14 +41,14 @@ async fn follower_reads(trace: Trace, zones: &[&str]) {
     // Heartbeats get no response from now on, while openraft's lease still lasts.
     cluster.isolate(leader);
     let [leader_id, follower_id] =
-        [leader, follower].map(|node| cluster.server(node).expect("it runs").ops().member_id());
+        [leader, follower].map(|node| cluster.server(node).expect("it runs").member().member_id());
     let confirmed = cluster.on_node(leader, Duration::from_secs(2), |node| async move {
-        let (ops, term) = (node.ops(), node.ops().replica().term());
+        let (server, term) = (node.components(), node.member().replica().term());
         let other_terms = [0, term - 1, term + 1].map(|term| (follower_id, term));
         let other_members = [leader_id, MemberId(7)].map(|member| (member, term));
         let requests = [(follower_id, term)].into_iter().chain(other_terms).chain(other_members);
         let answers: Vec<_> =
-            requests.map(|(id, term)| ops.read_index_for(id, term, Deadline::after_ms(500))).collect();
+            requests.map(|(id, term)| server.member.read_index_for(id, term, Deadline::after_ms(500))).collect();
         join_all(answers).await.iter().map(Result::is_ok).collect::<Vec<bool>>()
     });
     assert_eq!(confirmed.await.expect("answers in time"), [two_suffice, false, false, false, false, false]);
@@ -57,7 +57,7 @@ async fn follower_reads(trace: Trace, zones: &[&str]) {
     cluster.kill(follower);
     cluster.restart(follower);
     wait_for(&cluster, "the restart", |cluster| cluster.server(follower).is_some()).await;
-    assert_eq!(cluster.server(follower).expect("it runs").ops().replica().confirming_term(leader_id), 0);
+    assert_eq!(cluster.server(follower).expect("it runs").member().replica().confirming_term(leader_id), 0);
 }
 
 /// A read that arrives during a round needs the next one, because another leader may have been elected meanwhile.
@@ -69,7 +69,7 @@ pub async fn late_reader(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     let barrier = || {
         cluster.on_node(leader, Duration::from_secs(5), |node| async move {
-            node.ops().read_barrier(Deadline::after_ms(2000)).await.is_ok()
+            node.components().reads.read_barrier(Deadline::after_ms(2000)).await.is_ok()
         })
     };
 

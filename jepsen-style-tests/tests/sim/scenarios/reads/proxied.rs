@@ -100,8 +100,8 @@ pub async fn proxied_reads_outlast_their_upstreams(trace: Trace) {
     events.recv().await.expect("an upstream has the watch");
     let written = put(&cluster, leader, "key", &[], TIMEOUT).await.expect("two members are a quorum").revision;
     events.recv().await.expect("a second event");
-    let ops = cluster.server(lagging).expect("it runs").ops().clone();
-    assert_eq!(ops.served_revision().0, written);
+    let server = cluster.server(lagging).expect("it runs").components().clone();
+    assert_eq!(server.reads.served_revision().0, written);
 
     (0..cluster.len()).filter(|node| *node != lagging).for_each(|node| cluster.kill(node));
     sleep(Duration::from_secs(5)).await;
@@ -111,7 +111,7 @@ pub async fn proxied_reads_outlast_their_upstreams(trace: Trace) {
         let took = rt::elapsed_since(since);
         assert!(expected_ms.contains(&took.as_millis()), "a read with a timeout of {timeout:?} took {took:?}");
     }
-    assert_eq!(ops.state_metrics().out_of_order_reads.get(), 3);
+    assert_eq!(server.member.state_metrics().out_of_order_reads.get(), 3);
 }
 
 async fn start_lagging(cluster: &SimCluster, node: NodeIndex, leader: NodeIndex) {

@@ -8,7 +8,7 @@
 //! - `key.rs` derives the keys from a name and a lease, as etcd's clients do.
 //! - `queue.rs` finds the holder and a waiter's predecessor in a state.
 //! - `state/txn/fencing.rs` rejects writes whose token (the holder's create revision) is outdated.
-//! - `ops/lock_wait.rs` waits for the predecessor's deletion; `api/etcd/recipes/` serves Lock and Election.
+//! - `requests/locks.rs` waits for the predecessor's deletion; `api/etcd/recipes/` serves Lock and Election.
 
 pub mod key;
 mod queue;

@@ -6,8 +6,8 @@
 //!        "policy/" | "user/" or "prefix/" | name     keys u64 | bytes u64 that count against the tenant's limit
 //! ```
 //!
-//! `state/policy.rs` changes the rows and enforces the limits of storage. `ops/admission.rs` enforces rates and
-//! switches.
+//! `state/policy.rs` changes the rows and enforces the limits of storage. `requests/admission/mod.rs` enforces rates
+//! and switches.
 
 mod cache;
 mod usage;

@@ -3,7 +3,7 @@
 //! The lost cluster, and earlier restores of the same backup, have issued revisions that the backup does not show. So
 //! the first revision comes from the clock, which grows faster than a cluster writes. A restore only leaves a row in
 //! the state, because each member is restored on its own. The members then agree on the value through the log
-//! (`ops/revision_jump.rs`), and apply removes the row.
+//! (`control/membership/revision_jump.rs`), and apply removes the row.
 //!
 //! ```text
 //! Meta:  "jump"     issued i64 | at_least i64

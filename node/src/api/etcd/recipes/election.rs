@@ -27,7 +27,7 @@ use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, CallRecord, RequiredRole, RpcMethod, StreamCaller};
 use crate::api::wire::response_stream::streamed;
 use crate::api::{ApiOptions, grpc_status};
-use crate::ops::{InternalWatch, LockWaiter};
+use crate::requests::{InternalWatch, LockWaiter};
 
 const SERVICE: &str = "v3electionpb.Election";
 
@@ -63,7 +63,6 @@ fn lock_waiter(leader: &LeaderKey) -> LockWaiter {
     LockWaiter { prefix: queue, key: leader.key.clone(), created: Revision(leader.rev) }
 }
 
-#[tonic::async_trait]
 impl Election for ElectionService {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Result<Response<CampaignResponse>, Status> {
         let until = deadline_of(request.metadata());
@@ -164,12 +163,12 @@ fn response_stream(
     call_record: CallRecord,
 ) -> impl Stream<Item = Result<LeaderResponse, Status>> + Send {
     async_stream::stream! {
-        let ops = observer.context.ops().clone();
+        let health = observer.context.health().clone();
         let failed = loop {
             let next = tokio::select! {
                 biased;
                 next = stopping.or_stopped(observer.next()) => next,
-                () = ops.wait_until_stalled() => Err(grpc_status::lagging()),
+                () = health.wait_until_stalled() => Err(grpc_status::lagging()),
             };
             match next {
                 Ok(leaders) => {
@@ -240,7 +239,7 @@ impl Observer {
             let filters = vec![FilterType::Nodelete as i32];
             let start_revision = revision.next().0;
             let create = WatchCreateRequest { key, range_end, start_revision, filters, ..Default::default() };
-            self.state = ObserverState::NoLeader(Box::new(InternalWatch::open(self.context.ops(), vec![create])?));
+            self.state = ObserverState::NoLeader(Box::new(InternalWatch::open(self.context.reads(), vec![create])?));
             return Ok(Vec::new());
         };
         self.watch_leader(&leader, revision)?;
@@ -251,12 +250,12 @@ impl Observer {
     fn watch_leader(&mut self, leader: &KeyValue, revision: Revision) -> Result<(), Status> {
         let start_revision = revision.next().0;
         let create = WatchCreateRequest { key: leader.key.clone(), start_revision, ..Default::default() };
-        self.state = ObserverState::Leader(Box::new(InternalWatch::open(self.context.ops(), vec![create])?));
+        self.state = ObserverState::Leader(Box::new(InternalWatch::open(self.context.reads(), vec![create])?));
         Ok(())
     }
 
     fn to_response(&self, Leader { revision, kv }: Leader) -> LeaderResponse {
-        LeaderResponse { header: Some(self.context.ops().header_at(revision)), kv: Some(kv) }
+        LeaderResponse { header: Some(self.context.member().header_at(revision)), kv: Some(kv) }
     }
 }
 

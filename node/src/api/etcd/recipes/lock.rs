@@ -34,7 +34,6 @@ impl LockService {
     }
 }
 
-#[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let until = deadline_of(request.metadata());
@@ -43,7 +42,7 @@ impl Lock for LockService {
             let held = self.recipes.acquire(AcquireRequest { name, lease, value: None, deadline: until }, call).await?;
             // Cannot fail: this closure runs once.
             let _first = token.set(held.created);
-            let header = Some(self.context.ops().header_at(held.acquired_revision));
+            let header = Some(self.context.member().header_at(held.acquired_revision));
             Ok(LockResponse { header, key: held.key })
         };
         let mut response = self.lock.unary(request, work).await?;

@@ -41,8 +41,9 @@ use super::lease::LeaseService;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::{ApiOptions, ClientKind, grpc_status};
+use crate::member::Deadline;
 use crate::net;
-use crate::ops::{Deadline, LockOutcome, LockWaiter};
+use crate::requests::{LockOutcome, LockWaiter};
 
 /// TTL of new leases in seconds. As in etcd.
 const LEASE_TTL_S: i64 = 60;
@@ -127,7 +128,7 @@ impl LockRecipe {
         call: CallContext,
     ) -> Result<AcquiredKey, Status> {
         let Some(permit) = self.waiters.admit(call.caller.name()) else {
-            return Err(self.context.ops().reject_by_overload(call.class.priority()).into());
+            return Err(self.context.admission().reject_by_overload(call.class.priority()).into());
         };
         self.context.reject_if_leaderless(call.client_kind).await?;
         // From its first write on, the call must not be rejected as if it had done nothing.
@@ -163,8 +164,8 @@ impl LockRecipe {
             () = answer.closed() => Err(Status::cancelled("context canceled")),
             stopped = stopping.shutdown_requested() => Err(stopped),
             // The key would reach the front unnoticed, and block all others.
-            () = self.context.ops().wait_until_stalled() => Err(grpc_status::lagging()),
-            waited = self.context.ops().wait_for_lock(&enqueued.waiter) => match waited {
+            () = self.context.health().wait_until_stalled() => Err(grpc_status::lagging()),
+            waited = self.context.reads().wait_for_lock(&enqueued.waiter) => match waited {
                 Ok(LockOutcome::Acquired(reached)) => {
                     self.check_read_access(&enqueued.waiter.prefix, &call).map(|()| reached)
                 }
@@ -188,7 +189,7 @@ impl LockRecipe {
 
     /// Permissions may have changed during the wait.
     fn check_read_access(&self, queue: &Bytes, call: &CallContext) -> Result<(), Status> {
-        if !self.context.ops().auth_cache().is_enabled() {
+        if !self.context.member().auth_cache().is_enabled() {
             return Ok(());
         }
         self.context.authenticator().reauthorize(&call.caller, &[RequiredAccess::Read(key::queue_range(queue))])
@@ -222,7 +223,7 @@ impl LockRecipe {
             failure: vec![operation(Op::RequestRange(read_existing)), operation(Op::RequestPut(take_over))],
             ..txn_if_created_at(&key, Revision(0), Op::RequestPut(put))
         };
-        let before = self.context.ops().revision()?;
+        let before = self.context.member().revision()?;
         let (mut is_uncertain, is_temporary) = (false, |status: &Status| status.code() == Code::ResourceExhausted);
         let outcome_by = candidate.deadline.map(|_| Deadline::at(call.deadline.instant() + LATE_OUTCOME_WAIT));
         let answered = loop {
@@ -296,12 +297,12 @@ impl LockRecipe {
             return Ok(named);
         }
         // A grant belongs to no prefix, so a caller whose write will be rejected could still fill the log with them.
-        let (ops, keys) = (self.context.ops(), KeyRange::from_wire(key.clone(), Bytes::new()));
+        let (admission, keys) = (self.context.admission(), KeyRange::from_wire(key.clone(), Bytes::new()));
         let needs = [RequiredAccess::Write(keys)];
         self.context.authorize_write(&needs, &call).await?;
-        let tenants = ops.find_tenants(&call.caller, || needs.to_vec());
+        let tenants = admission.find_tenants(&call.caller, || needs.to_vec());
         let checked = tenants.and_then(|tenants| Ok(tenants.check_rates()?));
-        checked.map_err(|error| ops.count_rejection(error, call.class.priority()))?;
+        checked.map_err(|error| admission.count_rejection(error, call.class.priority()))?;
         Ok(self.leases.answer_grant(LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 }, call).await?.id)
     }
 

@@ -39,8 +39,8 @@ use crate::api::proxy::{Proxy, ProxyClient};
 use crate::api::wire::response_stream::streamed;
 use crate::api::wire::transport;
 use crate::api::{ApiOptions, grpc_status};
+use crate::health::Health;
 use crate::net;
-use crate::ops::Ops;
 
 /// Minimum time between two attempts to move a stream to an upstream.
 const MOVE_INTERVAL: Duration = Duration::from_millis(500);
@@ -68,7 +68,6 @@ impl WatchService {
     }
 }
 
-#[tonic::async_trait]
 impl Watch for WatchService {
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
@@ -87,7 +86,7 @@ impl Watch for WatchService {
             client: self.proxy.client(metadata.as_ref(), &extensions),
             relay: None,
             relay_memory: net::call_memory(&extensions),
-            should_move: upstream_after(self.context.ops(), std::future::ready(())),
+            should_move: upstream_after(self.context.health(), std::future::ready(())),
         };
         let (mut stopping, waiting_memory) = (self.stopping.clone(), net::call_memory(&extensions));
         Ok(streamed(async_stream::stream! {
@@ -126,9 +125,9 @@ fn as_resumable(status: Status, requires_leader: bool) -> Status {
 }
 
 /// Resolves after `delay`, when this member has an upstream.
-fn upstream_after(ops: &Ops, delay: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
-    let ops = ops.clone();
-    delay.then(|()| async move { ops.wait_for_upstream().await }).boxed()
+fn upstream_after(health: &Arc<Health>, delay: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+    let health = health.clone();
+    delay.then(|()| async move { health.wait_for_upstream().await }).boxed()
 }
 
 /// The stream of a client of this member, whichever member has its watchers.
@@ -150,7 +149,7 @@ impl ClientStream {
                     Relayed::Response(response) => {
                         self.relay_memory.raise_to(response.encoded_len());
                         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-                        self.session.context.ops().record_proxied_revision(Revision(revision));
+                        self.session.context.reads().record_proxied_revision(Revision(revision));
                         return Ok(vec![response]);
                     }
                     Relayed::Position(position) => self.session.resume(&position),
@@ -165,9 +164,9 @@ impl ClientStream {
                 SessionStep::Damaged(status) => Some(status),
             };
             self.relay = Box::pin(self.move_to_upstream()).await;
-            self.should_move = upstream_after(self.session.context.ops(), rt::sleep(MOVE_INTERVAL));
+            self.should_move = upstream_after(self.session.context.health(), rt::sleep(MOVE_INTERVAL));
             // A stream that cannot move must not stay silent.
-            let stalled = self.session.context.ops().wait_until_stalled().now_or_never();
+            let stalled = self.session.context.health().wait_until_stalled().now_or_never();
             if let (Some(status), None) = (damage.or(stalled.map(|()| grpc_status::lagging())), &self.relay) {
                 return Err(status);
             }
@@ -175,9 +174,9 @@ impl ClientStream {
     }
 
     async fn move_to_upstream(&mut self) -> Option<Relay> {
-        let (client, ops) = (self.client.as_ref()?, self.session.context.ops().clone());
-        for upstream in ops.upstreams().await {
-            if let Some(relay) = Relay::open(&ops, client, upstream, self.session.position()).await {
+        let (client, context) = (self.client.as_ref()?, self.session.context.clone());
+        for upstream in context.health().upstreams().await {
+            if let Some(relay) = Relay::open(context.health(), client, upstream, self.session.position()).await {
                 sometimes!(WatchProxied);
                 self.session.suspend();
                 return Some(relay);

@@ -12,6 +12,7 @@
 //! If the upstream fails, the position is lost. Then the stream ends with `Unavailable`, and the client resumes its
 //! watches as after the loss of any member.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -21,6 +22,8 @@ use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::WatchRequest;
 use holdfast_proto::peer::proxied_watch_request::Step as Sent;
+
+use crate::health::Health;
 pub(super) use holdfast_proto::peer::proxied_watch_response::Step as Relayed;
 use holdfast_proto::peer::{ProxiedWatchRequest, ProxiedWatchResponse, WatchPosition, proxy_client, proxy_server};
 use tokio::sync::{mpsc, oneshot};
@@ -33,7 +36,6 @@ use super::session::{Session, SessionStep};
 use crate::api::grpc_status;
 use crate::api::proxy::ProxyClient;
 use crate::api::wire::response_stream::streamed;
-use crate::ops::Ops;
 
 /// How long an upstream may be silent while a stream moves there or back.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,15 +50,20 @@ pub(super) struct Relay {
 
 impl Relay {
     /// `None` if the upstream did not take the stream.
-    pub async fn open(ops: &Ops, client: &ProxyClient, upstream: MemberId, position: WatchPosition) -> Option<Self> {
+    pub async fn open(
+        health: &Arc<Health>,
+        client: &ProxyClient,
+        upstream: MemberId,
+        position: WatchPosition,
+    ) -> Option<Self> {
         let (requests, queued) = mpsc::channel(1);
         requests.try_send(Sent::Position(position)).ok()?;
         let queued = ReceiverStream::new(queued).map(|step| ProxiedWatchRequest { step: Some(step) });
         // As for clients, a response has a whole revision of any size.
         let mut proxy = proxy_client::ProxyClient::new(client.channel(upstream)).max_decoding_message_size(usize::MAX);
         let responses = rt::timeout(MOVE_TIMEOUT, proxy.watch(queued)).await.ok()?.ok()?.into_inner();
-        let ops = ops.clone();
-        let should_return = async move { ops.wait_until_no_upstream(upstream).await }.boxed();
+        let health = health.clone();
+        let should_return = async move { health.wait_until_no_upstream(upstream).await }.boxed();
         Some(Self { requests: Some(requests), responses, should_return })
     }
 
@@ -86,7 +93,6 @@ async fn forward(from_client: &mut Requests, to_upstream: &mpsc::Sender<Sent>) -
 }
 
 /// The upstream's end.
-#[tonic::async_trait]
 impl proxy_server::Proxy for WatchService {
     type WatchStream = BoxStream<'static, Result<ProxiedWatchResponse, Status>>;
 

@@ -8,7 +8,7 @@ use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::WatchRequest;
 use tonic::Status;
 
-use crate::ops::Deadline;
+use crate::member::Deadline;
 
 /// They never end: a client that has closed its side may still receive.
 pub(super) struct Requests {

@@ -23,7 +23,7 @@ use super::requests::{NextRequest, Requests};
 use crate::api::call::leader_monitor::LeaderMonitor;
 use crate::api::call::{ApiContext, RpcMethod, StreamCaller, requires_leader};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::ops::Deadline;
+use crate::member::Deadline;
 
 /// Progress notices are spread over this fraction of the interval.
 const JITTER_DIVISOR: u64 = 10;
@@ -84,7 +84,7 @@ impl Session {
         let context = &service.context;
         let woken = Arc::new(Notify::new());
         let wake = Arc::clone(&woken);
-        let options = StreamOptions::new(context.ops().limits(), with_jitter(service.progress_interval));
+        let options = StreamOptions::new(context.member().limits(), with_jitter(service.progress_interval));
         Self {
             context: context.clone(),
             requests,
@@ -92,8 +92,8 @@ impl Session {
             epoch: service.epoch,
             stream_caller,
             authorized_watches: BTreeMap::new(),
-            checked_auth_changes: Some(context.ops().auth_cache().changes()),
-            watchers: Some(context.ops().hub().open(options, Arc::new(move || wake.notify_one()))),
+            checked_auth_changes: Some(context.member().auth_cache().changes()),
+            watchers: Some(context.member().hub().open(options, Arc::new(move || wake.notify_one()))),
             woken,
             leader_monitor: requires_leader(metadata).then(|| context.leader_monitor().clone()),
         }
@@ -105,7 +105,7 @@ impl Session {
             if futures::poll!(&mut interrupt).is_ready() {
                 return Ok(SessionStep::Interrupted);
             }
-            if self.context.ops().store().is_different() {
+            if self.context.member().store().is_different() {
                 return Ok(SessionStep::Damaged(grpc_status::state_corrupt()));
             }
             // So that watchers can be created and canceled on a busy stream.
@@ -174,15 +174,15 @@ impl Session {
 
     /// Requests wait meanwhile. Otherwise a stream with frequent ones would always lose its place in the queue.
     async fn step(&mut self) -> Result<Step, Status> {
-        let (ops, now) = (self.context.ops(), || rt::elapsed_since(self.epoch));
+        let (context, now) = (&self.context, || rt::elapsed_since(self.epoch));
         // The watchers cannot move while a thread has them, so the client must resume them.
         let stalled = async {
             rt::sleep(STALLED_STEP_TIMEOUT).await;
-            ops.wait_until_stalled().await;
+            context.health().wait_until_stalled().await;
         };
         tokio::select! {
             biased;
-            step = ops.step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
+            step = context.reads().step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
             () = wait_leader_lost(self.leader_monitor.as_mut()) => Err(grpc_status::no_leader()),
             () = stalled => Err(grpc_status::lagging()),
         }
@@ -203,7 +203,7 @@ impl Session {
         if !was_delayed {
             self.rpc.record_request_bytes(request.encoded_len());
         }
-        let deadline = Deadline::after_ms(self.context.ops().limits().request_deadline_ms);
+        let deadline = Deadline::after_ms(self.context.member().limits().request_deadline_ms);
         let keys = match &request.request_union {
             Some(RequestUnion::CreateRequest(create)) => Some(watched_range(create)),
             Some(RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_)) | None => None,
@@ -214,7 +214,7 @@ impl Session {
         };
         let permitted =
             permitted.and_then(|caller| Ok((if was_delayed { None } else { self.admit(&request, &caller)? }, caller)));
-        let engine = self.context.ops().store().engine();
+        let engine = self.context.member().store().engine();
         let now = rt::elapsed_since(self.epoch);
         let caller = match permitted {
             Ok((None, caller)) => caller,
@@ -237,19 +237,21 @@ impl Session {
     /// Applies switches and limits to a new watcher. Returns how long a limit delays it.
     fn admit(&self, request: &WatchRequest, caller: &Caller) -> Result<Option<Duration>, Status> {
         let Some(RequestUnion::CreateRequest(create)) = &request.request_union else { return Ok(None) };
-        let ops = self.context.ops();
-        if let Some(switch) = ops.switched_off(Feature::WatchHistory)
-            && (1..ops.revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
+        let context = &self.context;
+        if let Some(switch) = context.member().switched_off(Feature::WatchHistory)
+            && (1..context.member().revision()?.0 - RECENT_REVISIONS).contains(&create.start_revision)
         {
-            return Err(ops.reject_by_switch(&switch, Priority::P2).into());
+            return Err(context.admission().reject_by_switch(&switch, Priority::P2).into());
         }
-        let tenants = ops.find_tenants(caller, || auth::required_access(KeyRequest::Watch(&watched_range(create))));
-        Ok(tenants.map_err(|error| ops.count_rejection(error, Priority::P1))?.reserve())
+        let tenants = context
+            .admission()
+            .find_tenants(caller, || auth::required_access(KeyRequest::Watch(&watched_range(create))));
+        Ok(tenants.map_err(|error| context.admission().count_rejection(error, Priority::P1))?.reserve())
     }
 
     /// Cancels watchers that lost read permission. Events after the change have not been sent yet.
     async fn recheck_access(&mut self) -> Result<Option<Revoked>, Status> {
-        let changes = Some(self.context.ops().auth_cache().changes());
+        let changes = Some(self.context.member().auth_cache().changes());
         if changes == self.checked_auth_changes {
             return Ok(None);
         }
@@ -263,8 +265,8 @@ impl Session {
             }
             let needs = auth::required_access(KeyRequest::Watch(&keys));
             if may_be_stale && self.context.authenticator().reauthorize(&caller, &needs).is_err() {
-                let ops = self.context.ops();
-                ops.read_barrier(Deadline::after_ms(ops.limits().request_deadline_ms)).await?;
+                let context = &self.context;
+                context.reads().read_barrier(Deadline::after_ms(context.member().limits().request_deadline_ms)).await?;
                 may_be_stale = false;
             }
             let rejected = match self.stream_caller.reauthorize(&caller, &needs) {
@@ -272,7 +274,7 @@ impl Session {
                 Err(status) if grpc_status::is_auth_failure(&status) => status,
                 Err(unreadable) => return Err(unreadable),
             };
-            let engine = self.context.ops().store().engine();
+            let engine = self.context.member().store().engine();
             revoked.insert(id, self.watchers().revoke(WatchId(id), &go_status_text(&rejected), &engine).or_status()?);
         }
         self.checked_auth_changes = changes;
@@ -282,7 +284,7 @@ impl Session {
     /// Completes the response header, keeping its revision.
     pub fn complete_header(&self, mut response: WatchResponse) -> WatchResponse {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        response.header = Some(self.context.ops().header_at(Revision(revision)));
+        response.header = Some(self.context.member().header_at(Revision(revision)));
         self.rpc.record_response(&response);
         response
     }

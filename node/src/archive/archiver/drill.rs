@@ -1,0 +1,140 @@
+//! Restore drills: the newest archived revision and a random one are restored, and compared with this member's state.
+
+use std::sync::Arc;
+
+use holdfast_base::rt;
+use holdfast_base::types::Revision;
+use holdfast_proto::archive::Summary;
+use holdfast_proto::v1::{DrillReport, DrillRestore, RestoreTarget};
+use holdfast_store::mvcc;
+
+use super::maintenance::Inspected;
+use super::{Archiver, finish};
+use crate::archive::{Archive, ArchiveError, Progress, hash_keys};
+
+impl Archiver {
+    /// Fails only if it is canceled or cannot begin: any other error is the result of the drill.
+    pub async fn drill(&self, progress: &Progress) -> Result<DrillReport, ArchiveError> {
+        let archive = self.archive()?;
+        // What a follower knows of the archive is up to a second old, and would hide the newest writes.
+        self.exchange_with_all().await;
+        let mut report = DrillReport {
+            started_unix_ms: rt::wall_unix_ms(),
+            member_name: self.member_name(),
+            recovery_point_ms: self.lag_ms(),
+            ..DrillReport::default()
+        };
+        let compacted = || mvcc::compacted(&*self.member().store().engine().view()).ok();
+        let (compacted_before, blank) = (compacted(), report.clone());
+        let mut result = self.run_drill(&archive, &mut report, progress).await;
+        // The cluster may have compacted the chosen revision before it was hashed.
+        if matches!(result, Err(ArchiveError::Local(_))) && compacted() != compacted_before {
+            report = blank;
+            result = self.run_drill(&archive, &mut report, progress).await;
+        }
+        match result {
+            Ok(()) => report.has_passed = report.restores.iter().all(|restore| restore.is_equal),
+            Err(ArchiveError::Canceled) => return Err(ArchiveError::Canceled),
+            Err(error) => report.problems.push(error.to_string()),
+        }
+        if report.has_passed {
+            tracing::info!(
+                event = "archive",
+                took_ms = report.restores.first().map(|it| it.recovery_time_ms),
+                "restore drill passed"
+            );
+        } else {
+            let detail = report.problems.last().map_or("a restored state differs", String::as_str);
+            tracing::error!(event = "archive", detail, doc = "docs/runbooks/drill-failed.md", "restore drill failed");
+        }
+        let drill_passed_unix_ms = if report.has_passed { report.started_unix_ms } else { 0 };
+        self.learn(Summary { drill: Some(report.clone()), drill_passed_unix_ms, ..Summary::default() });
+        if let Err(error) = archive.without_retries().put_drill(&report).await {
+            tracing::warn!(%error, "drill report not archived");
+        }
+        Ok(report)
+    }
+
+    async fn run_drill(
+        &self,
+        archive: &Archive,
+        report: &mut DrillReport,
+        progress: &Progress,
+    ) -> Result<(), ArchiveError> {
+        let position = self.summary().position.unwrap_or_default();
+        let mut inspected = self.inspect(archive, progress).await?;
+        report.gaps = inspected.catalog.inspection(inspected.archived).gaps;
+        let no_base = || ArchiveError::Local("the archive has no base".to_owned());
+        let base = inspected.catalog.bases.last().ok_or_else(no_base)?.info.clone();
+        self.wait_applied(inspected.archived.max(base.index)).await?;
+        let newest = position.revision.max(base.revision);
+        let restored = self.restore_and_compare(archive, &mut inspected, newest, report, progress).await;
+        self.record_damage(&inspected);
+        restored?;
+
+        // The cluster can compare only what it has not compacted, and the archive restore only what follows a gap.
+        let compacted = mvcc::compacted(&*self.member().store().engine().view())?.0;
+        let oldest = inspected.catalog.first_revision_after_gaps().unwrap_or(newest).max(compacted);
+        if let Ok(span) = u64::try_from(newest - oldest) {
+            let random = oldest + (rt::random_u64() % span.max(1)) as i64;
+            self.restore_and_compare(archive, &mut inspected, random, report, progress).await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_and_compare(
+        &self,
+        archive: &Archive,
+        inspected: &mut Inspected,
+        revision: i64,
+        report: &mut DrillReport,
+        progress: &Progress,
+    ) -> Result<(), ArchiveError> {
+        // First, because the cluster may compact the revision during the restore.
+        progress.begin("hashing the cluster's keys", 0);
+        let (store, hashing) = (Arc::clone(self.member().store()), progress.clone());
+        let live =
+            rt::spawn_blocking(move || hash_keys(&*store.engine().view(), Revision(revision), &hashing)).await??;
+        let (started, catalog) = (rt::now(), &inspected.catalog);
+        let workspace = self.new_workspace();
+        let restoring = finish(&workspace, async {
+            let restored =
+                archive.restore_keys(catalog, RestoreTarget::revision(revision), &workspace, progress).await?;
+            let recovery_time_ms = rt::elapsed_since(started).as_millis() as u64;
+            progress.begin("hashing the restored keys", 0);
+            let (hashing, downloaded_bytes) = (progress.clone(), restored.downloaded_bytes);
+            let comparing = rt::spawn_blocking(move || {
+                let own = hash_keys(&*restored.engine.view(), Revision(revision), &hashing)?;
+                let result = DrillRestore {
+                    revision,
+                    recovery_time_ms,
+                    downloaded_bytes,
+                    keys: own.keys,
+                    is_equal: own == live,
+                };
+                Ok((result, restored.base, restored.problems))
+            });
+            comparing.await?
+        });
+        let restored = restoring.await;
+        let newest = catalog.bases.last().filter(|newest| newest.info.revision <= revision);
+        let problem = match &restored {
+            Ok((result, ..)) if !result.is_equal => Some("the restored state differs from the cluster".to_owned()),
+            Ok((_, base, problems)) if newest.is_some_and(|newest| newest.info != *base) => problems.last().cloned(),
+            Err(error @ (ArchiveError::NotCovered { .. } | ArchiveError::ReplayDiffers { .. })) => {
+                Some(error.to_string())
+            }
+            _ => None,
+        };
+        if let Some(problem) = problem.filter(|_| newest.is_some()) {
+            inspected.verified.latest_problem.get_or_insert(problem);
+        }
+        let (result, _, problems) = restored?;
+        report.restores.push(result);
+        report.problems.extend(problems.into_iter().take(PROBLEMS_MAX));
+        Ok(())
+    }
+}
+
+/// Members exchange the last report every second.
+const PROBLEMS_MAX: usize = 5;

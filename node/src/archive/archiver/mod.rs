@@ -1,0 +1,189 @@
+//! Keeps the cluster's archive (`crate::archive`) up to date.
+//!
+//! ```text
+//!   log_upload.rs    the leader, every 0.5 s     applied entries as a segment; another member if the leader cannot
+//!   maintenance.rs   one follower                a base a day; every hour a listing, merges and retention; drills
+//!   exchange.rs      all members, every second   what is archived, and who is able to work
+//! ```
+//!
+//! Nothing goes through the Raft log, and no write waits for anything here. Members choose their roles from what they
+//! have heard (`knowledge.rs`). If two choose the same, some objects are written twice, which is harmless.
+
+mod drill;
+mod exchange;
+mod knowledge;
+mod log_end;
+mod log_upload;
+mod maintenance;
+mod requests;
+mod sharing;
+mod status;
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::metrics::ArchiveMetrics;
+use holdfast_base::rt;
+use holdfast_store::storage::EngineFactory;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use self::knowledge::ArchiveState;
+use crate::archive::{Archive, ArchiveError, ObjectStore, Retention, StoreLocation, Workspace};
+use crate::health::Health;
+use crate::member::Member;
+use crate::raft::PurgeHold;
+use crate::requests::Reads;
+
+/// Space that restores into the scratch directory leave free: more than the log needs to be kept for the archive.
+const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
+/// Concurrent requests of operators.
+const REQUESTS_MAX: usize = 2;
+/// Of directories in the scratch directory, which may have other content.
+const SCRATCH_PREFIX: &str = "restore-";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveSettings {
+    pub location: StoreLocation,
+    pub base_interval: Duration,
+    /// Of listings, merges and retention.
+    pub maintenance_interval: Duration,
+    pub drill_interval: Option<Duration>,
+    pub retention: Retention,
+    /// Size up to which a member's log keeps entries that are not archived.
+    pub log_bytes_max: u64,
+    /// For drills and other restores on a member.
+    pub scratch_dir: PathBuf,
+}
+
+impl ArchiveSettings {
+    pub fn new(location: StoreLocation, scratch_dir: PathBuf) -> Self {
+        Self {
+            location,
+            base_interval: Duration::from_secs(24 * 3600),
+            maintenance_interval: Duration::from_secs(3600),
+            drill_interval: None,
+            retention: Retention::default(),
+            log_bytes_max: 4 * 1024 * 1024 * 1024,
+            scratch_dir,
+        }
+    }
+}
+
+pub struct ArchiverDeps {
+    pub member: Arc<Member>,
+    pub health: Arc<Health>,
+    pub reads: Arc<Reads>,
+    pub settings: ArchiveSettings,
+    /// For listings of the archive.
+    pub cluster_name: String,
+    pub store: Arc<dyn ObjectStore>,
+    pub engines: Arc<dyn EngineFactory>,
+    pub purge_hold: PurgeHold,
+    pub metrics: ArchiveMetrics,
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Archiver {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    deps: ArchiverDeps,
+    knowledge: Mutex<ArchiveState>,
+    /// Held while a base is made, or retention runs.
+    changing: Semaphore,
+    requests: Arc<Semaphore>,
+}
+
+impl Archiver {
+    /// Also starts the background tasks.
+    pub async fn start(deps: ArchiverDeps) -> Self {
+        let (changing, requests) = (Semaphore::new(1), Arc::new(Semaphore::new(REQUESTS_MAX)));
+        let archiver =
+            Self { inner: Arc::new(Inner { deps, knowledge: Mutex::new(ArchiveState::new()), changing, requests }) };
+        if let Err(error) = archiver.remove_old_workspaces().await {
+            tracing::warn!(dir = %archiver.settings().scratch_dir.display(), %error, "scratch removal failed");
+        }
+        let halt = archiver.member().halt();
+        halt.supervise("archive-exchange", exchange::run(archiver.clone()));
+        halt.supervise("archive-log", log_upload::run(archiver.clone()));
+        halt.supervise("archive-log-end", log_end::run(archiver.clone()));
+        halt.supervise("archive-maintenance", maintenance::run(archiver.clone()));
+        archiver
+    }
+
+    fn member(&self) -> &Arc<Member> {
+        &self.inner.deps.member
+    }
+
+    fn health(&self) -> &Health {
+        &self.inner.deps.health
+    }
+
+    fn reads(&self) -> &Reads {
+        &self.inner.deps.reads
+    }
+
+    fn settings(&self) -> &ArchiveSettings {
+        &self.inner.deps.settings
+    }
+
+    fn metrics(&self) -> &ArchiveMetrics {
+        &self.inner.deps.metrics
+    }
+
+    /// Fails until the first member of a new cluster is published, and a restored one has its first revision.
+    fn archive(&self) -> Result<Archive, ArchiveError> {
+        let history_id = self.member().history_id();
+        if history_id == 0 || self.health().awaits_revision_jump() {
+            return Err(ArchiveError::Local("the cluster has not started yet".to_owned()));
+        }
+        let timeline = Archive::timeline_of(self.member().peers().cluster(), history_id);
+        Ok(Archive::new(Arc::clone(&self.inner.deps.store), &timeline))
+    }
+
+    fn member_name(&self) -> String {
+        self.member().peers().name_or_id(self.member().member_id().0)
+    }
+
+    /// A directory that does not exist yet. Pass it to [`finish`] afterwards.
+    fn new_workspace(&self) -> Workspace {
+        Workspace {
+            disk: Arc::clone(self.member().disk()),
+            engines: Arc::clone(&self.inner.deps.engines),
+            dir: self.settings().scratch_dir.join(format!("{}{:016x}", self.scratch_prefix(), rt::random_u64())),
+            reserved_bytes: RESERVED_BYTES,
+        }
+    }
+
+    /// Members on one machine may share the scratch directory.
+    fn scratch_prefix(&self) -> String {
+        format!("{SCRATCH_PREFIX}{}-", self.member().member_id())
+    }
+
+    async fn remove_old_workspaces(&self) -> std::io::Result<()> {
+        let (disk, dir) = (Arc::clone(self.member().disk()), self.settings().scratch_dir.clone());
+        let prefix = self.scratch_prefix();
+        rt::spawn_blocking(move || {
+            let names = if disk.exists(&dir)? { disk.list(&dir)? } else { Vec::new() };
+            names
+                .iter()
+                .filter(|name| name.starts_with(&prefix))
+                .try_for_each(|name| disk.remove_dir_all(&dir.join(name)))
+        })
+        .await?
+    }
+}
+
+/// Awaits the work, and removes its directory.
+async fn finish<T>(workspace: &Workspace, work: impl Future<Output = T>) -> T {
+    let result = work.await;
+    if let Err(error) = workspace.clear(None).await {
+        tracing::warn!(dir = %workspace.dir.display(), %error, "scratch removal failed");
+    }
+    result
+}

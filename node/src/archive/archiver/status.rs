@@ -1,0 +1,157 @@
+//! The state of the archive for operators and metrics, without access to the store.
+
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
+use holdfast_proto::utc_text;
+use holdfast_proto::v1::switch::Feature;
+use holdfast_proto::v1::{BackupStatusResponse, Switch};
+use holdfast_store::policy::describe_switch;
+use holdfast_store::state;
+
+use super::Archiver;
+use crate::health::{Problem, Remedy};
+
+/// As in the alerts.
+const LAG_MS_MAX: u64 = 10_000;
+const DRILL_AGE_MS_MAX: u64 = 8 * 24 * 3600 * 1000;
+/// Of the log's time, ahead of this member's clock.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
+
+impl Archiver {
+    /// The age of the oldest applied write that may not be archived. The position is up to a second old.
+    pub(super) fn lag_ms(&self) -> u64 {
+        let applied = self.member().replica().applied().index;
+        self.inner.knowledge.lock().lag_ms(applied)
+    }
+
+    /// For `holdfastctl status`. The texts are equal on all members, so that each is shown once.
+    pub fn problems(&self) -> Vec<Problem> {
+        let separate = self.separate_stores().map(|text| Problem::new(text, Remedy::ARCHIVE_NOT_SHARED));
+        separate.into_iter().chain(self.lag_problem()).collect()
+    }
+
+    fn lag_problem(&self) -> Option<Problem> {
+        let age = Duration::from_millis(Some(self.lag_ms()).filter(|lag_ms| *lag_ms > LAG_MS_MAX)?);
+        let text = "archive behind: the newest writes could not be restored".to_owned();
+        Some(Problem { age: Some(age), ..Problem::new(text, Remedy::ARCHIVE_LAG) })
+    }
+
+    /// Without a header.
+    pub fn status(&self) -> BackupStatusResponse {
+        let is_shared = self.separate_stores().is_none();
+        let (lag_ms, summary) = (self.lag_ms(), self.summary());
+        let archived = summary.position.map_or(0, |position| position.revision);
+        let mut status = BackupStatusResponse {
+            header: None,
+            url: self.settings().location.url.clone(),
+            timeline: self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default(),
+            is_restorable: is_shared && self.inner.knowledge.lock().is_restorable(),
+            revision: archived.max(summary.base.as_ref().map_or(0, |base| base.revision)),
+            lag_ms,
+            base: summary.base,
+            inspection: summary.inspection,
+            last_drill: summary.drill,
+            drill_passed_unix_ms: summary.drill_passed_unix_ms,
+            warnings: Vec::new(),
+        };
+        status.warnings = self.warnings(&status, summary.damage.map(|damage| damage.detail));
+        status
+    }
+
+    fn warnings(&self, status: &BackupStatusResponse, damage: Option<String>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.member().replica().live_leader().is_none() {
+            let warning =
+                "no leader: the cluster may have lost its quorum, and the lag covers only this member's writes";
+            warnings.push(format!("{warning}; see docs/runbooks/quorum-loss.md"));
+        }
+        if status.lag_ms > LAG_MS_MAX {
+            let lag_s = status.lag_ms / 1000;
+            warnings.push(format!("writes of the last {lag_s} s are not archived; see docs/runbooks/archive-lag.md"));
+        }
+        if let Some(text) = self.separate_stores() {
+            warnings.push(Problem::new(text, Remedy::ARCHIVE_NOT_SHARED).warning());
+        } else if !status.is_restorable {
+            warnings.push(match damage {
+                Some(detail) => {
+                    format!("the newest state cannot be restored until the next base is complete: {detail}")
+                }
+                None if status.base.is_none() => "no base is known; nothing can be restored without one".to_owned(),
+                None => "the newest state cannot be restored until the next base is complete".to_owned(),
+            });
+        }
+        let mut members = self.others();
+        members.insert(0, (self.member().member_id(), self.own_state()));
+        for (id, state) in members {
+            let name = self.member().peers().name_or_id(id.0);
+            let errors = [("uploading the log", state.log_error), ("maintenance", state.maintenance_error)];
+            let errors = errors.into_iter().filter(|(_, error)| !error.is_empty());
+            warnings.extend(errors.map(|(work, error)| format!("{name}: {work} failed: {error}")));
+        }
+        if let Some(drill) = &status.last_drill {
+            if !drill.has_passed {
+                warnings.push("the last restore drill failed; see docs/runbooks/drill-failed.md".to_owned());
+            } else if rt::wall_unix_ms().saturating_sub(drill.started_unix_ms) > DRILL_AGE_MS_MAX {
+                warnings.push("the last restore drill is older than 8 days; set --drill-schedule".to_owned());
+            }
+        }
+        let advise = |switch| format!("switched off: {}; `holdfastctl switch on` resumes", describe_switch(&switch));
+        warnings.extend(self.switched_off().map(advise));
+        warnings.extend(self.setup_warnings());
+        warnings
+    }
+
+    /// The switch, if an operator has turned uploads off. The operator's own commands still upload.
+    pub(super) fn switched_off(&self) -> Option<Switch> {
+        self.member().switched_off(Feature::ArchiveUploads)
+    }
+
+    /// About the settings and clocks of the members.
+    pub(super) fn setup_warnings(&self) -> Vec<String> {
+        let (member, own_url) = (self.member(), &self.settings().location.url);
+        let differing = self.others().into_iter().filter(|(_, state)| state.url != *own_url);
+        let mut warnings: Vec<String> = differing
+            .map(|(id, state)| match (member.peers().name_or_id(id.0), state.url.as_str()) {
+                (name, "") => format!("{name} has no --archive-url; give all members the same"),
+                (name, url) => format!("{name} archives to {url}; give all members the same --archive-url"),
+            })
+            .collect();
+        let own = self.settings().retention;
+        for (id, state) in self.others().into_iter().filter(|(_, state)| state.url == *own_url) {
+            if (state.history_s, state.weeks, state.months) != (own.history.as_secs(), own.weeks, own.months) {
+                let name = member.peers().name_or_id(id.0);
+                let (hours, weeks, months) = (state.history_s / 3600, state.weeks, state.months);
+                warnings.push(format!(
+                    "{name} keeps {hours} h, {weeks} weeks and {months} months, unlike {}; the longest settings apply",
+                    self.member_name()
+                ));
+            }
+        }
+        let stamped = state::leader_unix_ms(&*member.store().engine().view()).unwrap_or(0);
+        if stamped > member.peers().wall_clocks().cluster_unix_ms() + CLOCK_DIFFERENCE_MS_MAX {
+            let time = utc_text(stamped);
+            warnings.push(format!("a leader's clock showed {time}; until then, restore to revisions and not to times"));
+        }
+        if self.summary().base.is_some() && member.feature_level().is_ok_and(|level| level < FeatureLevel::TIME_INDEX) {
+            warnings.push("restores of a prefix to a time need the archive until `upgrade finish` has run".to_owned());
+        }
+        warnings
+    }
+
+    pub(super) fn update_gauges(&self) {
+        let (status, metrics) = (self.status(), self.metrics());
+        let seconds = |unix_ms: u64| (unix_ms / 1000) as i64;
+        let inspection = status.inspection.unwrap_or_default();
+        metrics.lag_s.set(status.lag_ms as f64 / 1000.0);
+        metrics.revision.set(status.revision);
+        metrics.is_restorable.set(status.is_restorable.into());
+        metrics.bytes.set(i64::try_from(inspection.bytes).unwrap_or(i64::MAX));
+        metrics.gaps.set(inspection.gaps.into());
+        metrics.base_at.set(status.base.map_or(0, |base| seconds(base.created_unix_ms)));
+        metrics.gap_at.set(self.summary().damage.map_or(0, |damage| seconds(damage.unix_ms)));
+        metrics.drill_passed_at.set(seconds(status.drill_passed_unix_ms));
+        metrics.has_drill_failed.set(status.last_drill.is_some_and(|drill| !drill.has_passed).into());
+    }
+}

@@ -1,0 +1,67 @@
+//! A member that starts later than its cluster serves no data until it has caught up.
+//!
+//! Before that, its state is empty or of any age: keys are missing, and authentication may not be enabled yet. An added
+//! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
+//! its client URLs. A restored member also waits for the first revision of its cluster.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_store::mvcc;
+use holdfast_store::state::{self, RevisionJump};
+
+use crate::health::Health;
+use crate::raft::MemberList;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// For this long after the start, requests wait: most members join at once, and many clients repeat no write.
+const HOLD_TIME: Duration = Duration::from_secs(5);
+
+impl Health {
+    /// Whether this member has yet to catch up for the first time.
+    pub fn is_joining(&self) -> bool {
+        if self.awaits_revision_jump() {
+            return true;
+        }
+        // Damage may hide that it has joined, and has its own errors.
+        if self.has_joined.load(Ordering::Relaxed) || !self.member.applier().corrupt_entries.is_empty() {
+            return false;
+        }
+        let Ok(applied) = state::membership(self.member.store().engine().view().as_ref()) else { return false };
+        // Apply publishes its index last. Before that, the cached authentication settings may be older than the state.
+        let applied = applied.filter(|(at, _)| at.index <= self.member.replica().applied().index);
+        let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
+        let (id, is_initial) = (self.member.member_id(), self.member.bootstrap_record().incarnation().0 != 0);
+        let has_joined = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
+        self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
+        !has_joined
+    }
+
+    /// Delays a request while this member is joining, in its first seconds only, and by `hold_max` at most.
+    pub async fn hold_while_joining(&self, hold_max: Duration) {
+        if !self.is_joining() {
+            return;
+        }
+        let end = HOLD_TIME.min(self.member.uptime().saturating_add(hold_max));
+        while self.is_joining() && self.member.uptime() < end {
+            // Boxed, because the future of every call contains this one.
+            Box::pin(rt::sleep(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Whether the state was restored, and still has the revision of its backup.
+    pub fn awaits_revision_jump(&self) -> bool {
+        if self.has_first_revision.load(Ordering::Acquire) {
+            return false;
+        }
+        let engine = self.member.store().engine();
+        let view = engine.view();
+        // Damage has its own errors.
+        let (Ok(jump), Ok(compacted)) = (RevisionJump::pending(&*view), mvcc::compacted(&*view)) else { return false };
+        // Apply updates the watchers after the state.
+        let has_first_revision = jump.is_none() && self.member.hub().published() >= compacted;
+        self.has_first_revision.fetch_or(has_first_revision, Ordering::Release);
+        !has_first_revision
+    }
+}

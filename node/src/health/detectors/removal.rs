@@ -1,0 +1,95 @@
+//! Detects that this member was removed from the cluster, or that the cluster was bootstrapped again without it.
+//!
+//! The leader sends a removed member neither entries nor heartbeats, so it may never apply its own removal. Therefore a
+//! member without a leader queries the others. A removed member ends all streams and rejects requests, so that clients
+//! use another one, and serves only its own status until an operator stops it. A member whose data belongs to an
+//! earlier bootstrap halts, instead of serving that data beside the new cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::MemberId;
+use holdfast_proto::peer;
+
+use crate::health::Health;
+use crate::member::Deadline;
+
+/// Interval between queries while there is no leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT_MS: u64 = 1_000;
+
+/// Whether this member was removed. Final, because a machine that is added again gets a new member ID.
+pub struct Removal {
+    sender: rt::watch::Sender<bool>,
+    receiver: rt::watch::Receiver<bool>,
+}
+
+impl Default for Removal {
+    fn default() -> Self {
+        let (sender, receiver) = rt::watch::channel(false);
+        Self { sender, receiver }
+    }
+}
+
+impl Health {
+    /// Whether this member has detected its removal from the cluster.
+    pub fn is_removed(&self) -> bool {
+        *self.removal.receiver.borrow_watched()
+    }
+
+    /// Becomes true when [`Health::is_removed`] does.
+    pub fn watch_removed(&self) -> rt::watch::Receiver<bool> {
+        self.removal.receiver.clone()
+    }
+
+    /// Whether a leader with a quorum confirms the removal of this member.
+    pub async fn query_removal(&self) -> bool {
+        self.is_removal_confirmed(&self.query_members().await)
+    }
+
+    fn is_removal_confirmed(&self, answers: &[peer::HelloResponse]) -> bool {
+        answers.iter().any(|answer| self.member.peers().confirms_removal(answer))
+    }
+
+    /// Queries all members, as a removed one gets no heartbeats.
+    async fn query_members(&self) -> Vec<peer::HelloResponse> {
+        // Without a log position: an outdated one would look like lost data to the receiver.
+        let on_disk = Some(peer::Acknowledged { member: self.member.member_id().0, ..Default::default() });
+        let question = peer::HelloRequest { on_disk, ..Default::default() };
+        let deadline = Deadline::after_ms(ANSWER_TIMEOUT_MS);
+        // Not the members in the log: a member that was removed before its first entry has none.
+        let answers = self
+            .member
+            .peers()
+            .others()
+            .into_iter()
+            .map(|id| self.member.query_member(MemberId(id), question, deadline));
+        join_all(answers).await.into_iter().flatten().collect()
+    }
+}
+
+/// Returns when this member was removed.
+pub async fn run(health: Arc<Health>) {
+    loop {
+        rt::sleep(CHECK_INTERVAL).await;
+        if health.member.replica().live_leader().is_some() {
+            continue;
+        }
+        let answers = health.query_members().await;
+        if health.is_removal_confirmed(&answers) {
+            break;
+        }
+        if let Err(other) = health.member.peers().check_bootstrapped_once(&health.member.members(), &answers) {
+            health.member.peers().acknowledged().halt_on_mismatch(other);
+        }
+    }
+    tracing::error!(
+        event = "membership",
+        doc = "docs/operate/members.md#replacing-a-member",
+        "member removed from cluster"
+    );
+    let _no_receivers = health.removal.sender.send(true);
+}

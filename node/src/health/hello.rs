@@ -1,0 +1,138 @@
+//! What this member reports about itself to the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_base::types::MemberId;
+use holdfast_proto::peer;
+
+use crate::health::Health;
+use crate::member::Deadline;
+use crate::raft::{Incarnation, MemberList, member_to_wire};
+
+/// For the confirmation of a removal. The querying member waits twice as long.
+const REMOVAL_TIMEOUT_MS: u64 = 500;
+/// How long a member has to answer before it may be replaced.
+const RUNNING_TIMEOUT_MS: u64 = 2_000;
+
+impl Health {
+    /// Answers a status request. Also records the incarnation of an initial member.
+    pub async fn answer_hello(&self, request: peer::HelloRequest) -> peer::HelloResponse {
+        // Read before the list, because a joining member trusts the list with the highest index.
+        let applied_index = self.member.replica().applied().index;
+        // A joining member adopts its ID from this list, so it must be final. An initial member is rejected for any
+        // trace in the log.
+        let members = if request.initial_member_id == 0 {
+            self.member.applied_members().unwrap_or_default()
+        } else {
+            self.member.members()
+        };
+        self.pause_permission.record(self.member.peers(), &request);
+        let mut answer = peer::HelloResponse { applied_index, ..self.hello(&members) };
+        if let Some(on_disk) = request.on_disk {
+            answer.acknowledged = self.member.peers().acknowledged().compare(&on_disk);
+            answer.removed = self.has_removed(MemberId(on_disk.member)).await;
+        }
+        if request.initial_member_id != 0 {
+            let bootstrap_record = Arc::clone(self.member.bootstrap_record());
+            let record_peer = move || {
+                bootstrap_record.record_peer(MemberId(request.initial_member_id), Incarnation(request.incarnation))
+            };
+            match rt::spawn_blocking(record_peer).await.and_then(|recorded| recorded) {
+                Ok(heard) => {
+                    answer.is_fresh = heard.is_fresh;
+                    answer.recorded_incarnation = heard.incarnation.0;
+                }
+                Err(error) => tracing::warn!(%error, "bootstrap record write failed"),
+            }
+        }
+        answer
+    }
+
+    /// Whether this member leads and `member` was removed. The log may have uncommitted changes, and the state may lack
+    /// the last ones, so both must lack the member.
+    async fn has_removed(&self, member: MemberId) -> bool {
+        let lacks_member = |members: MemberList| members.get(member).is_none();
+        let is_absent = || lacks_member(self.member.members()) && self.member.applied_members().is_ok_and(lacks_member);
+        if !self.member.replica().is_live_leader() || !is_absent() {
+            return false;
+        }
+        // A quorum confirms the leader, because a replaced one lacks the members that its successor has added.
+        self.member.read_index_as_leader(Deadline::after_ms(REMOVAL_TIMEOUT_MS)).await.is_ok() && is_absent()
+    }
+
+    /// Peers query the state every second, so its age is about that exact.
+    fn state_with_age(&self) -> (&'static str, Duration) {
+        let (state, mut reported) = (self.node_state().name(), self.reported_state.lock());
+        if reported.0 != state {
+            *reported = (state, rt::now());
+        }
+        (state, rt::elapsed_since(reported.1))
+    }
+
+    fn hello(&self, members: &MemberList) -> peer::HelloResponse {
+        let (status, (state, state_age)) = (self.member.status(), self.state_with_age());
+        peer::HelloResponse {
+            clock_ms: self.member.clocks().own_ms(),
+            wall_unix_ms: rt::wall_unix_ms(),
+            cluster_id: self.member.peers().cluster().0,
+            member_id: self.member.member_id().0,
+            leader: status.leader.map_or(0, |leader| leader.0),
+            members: members.members.iter().map(|view| member_to_wire(view.id.0, &view.member)).collect(),
+            voters: members.voters().map(|voter| voter.id.0).collect(),
+            applied_index: status.applied_index,
+            last_index: status.last_log_index,
+            state: state.to_owned(),
+            state_age_ms: state_age.as_millis() as u64,
+            raft_term: status.term,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            disk_wait_ms: u64::try_from(self.member.replica().fsync_monitor().recent_max(rt::now()).as_millis())
+                .unwrap_or(u64::MAX),
+            space: Some(self.space().to_wire()),
+            history_id: self.member.peers().acknowledged().history_id(),
+            unreachable: self.member.peers().unreachable(),
+            feature_level: self.member.feature_level().unwrap_or_default().0,
+            damage: self.member.damage().unwrap_or_default(),
+            file_error: self.file_error(),
+            leader_priority: self.member.leader_priority(),
+            injected_fault: rt::injected_fault().map(|fault| fault.to_string()).unwrap_or_default(),
+            is_apply_stalled: self.apply_lag.is_stalled(),
+            is_replaying: self.is_replaying(),
+            secret_digest: self.member.peers().secrets().own_digest(),
+            missing_entries: self.missing_entries(),
+            transfers: self.member.replica().snapshot_transfers(),
+            snapshot_rejection: self
+                .member
+                .replica()
+                .entry_gate()
+                .snapshot_rejection()
+                .map(|it| it.reason)
+                .unwrap_or_default(),
+            witness_purged_index: if self.member.is_witness() { status.purged_index } else { 0 },
+            overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
+            ..Default::default()
+        }
+    }
+
+    pub async fn query_status(&self, id: MemberId, deadline: Deadline) -> Option<peer::HelloResponse> {
+        if id == self.member.member_id() {
+            return Some(self.hello(&self.member.members()));
+        }
+        self.member.query_member(id, peer::HelloRequest::default(), deadline).await
+    }
+
+    /// Whether the member answers at its address. One that replaces itself does not: it could not start.
+    pub async fn is_running(&self, member: MemberId) -> bool {
+        self.query_status(member, Deadline::after_ms(RUNNING_TIMEOUT_MS)).await.is_some()
+    }
+
+    /// Why the last check of this member's files failed, for `status`.
+    pub fn set_file_error(&self, error: Option<String>) {
+        *self.file_error.lock() = error;
+    }
+
+    pub fn file_error(&self) -> String {
+        self.file_error.lock().clone().unwrap_or_default()
+    }
+}

@@ -1,0 +1,79 @@
+//! What is wrong with this member and with the cluster.
+
+mod detectors;
+mod diagnosis;
+mod hello;
+mod node_state;
+mod upstreams;
+
+pub use detectors::space::{ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota};
+pub use detectors::{apply_lag::run as run_apply_lag, read_stall::run as run_read_stalls, removal::run as run_removal};
+pub use diagnosis::availability::{Assessment, Availability, ZoneStatus};
+pub use diagnosis::problem::{Problem, Remedy};
+pub use diagnosis::zone_layout::zone_warnings;
+pub use diagnosis::{MemberHealth, Topology, TopologyMember};
+pub use node_state::NodeState;
+pub use upstreams::run as run_upstreams;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use holdfast_base::rt;
+use parking_lot::Mutex;
+
+use self::detectors::{apply_lag, overload, read_stall, removal, replaying, space};
+use crate::member::Member;
+
+/// Entries that the target may lack. It must receive them within an election timeout.
+pub const LAG_ENTRIES_MAX: u64 = 1000;
+/// States in which a member can lead.
+pub const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
+
+pub struct Health {
+    member: Arc<Member>,
+    apply_lag: apply_lag::ApplyLag,
+    read_monitor: read_stall::ReadMonitor,
+    log_replay: replaying::LogReplay,
+    removal: removal::Removal,
+    rejections: Mutex<Option<overload::Rejections>>,
+    space: Mutex<SpaceStatus>,
+    pause_permission: space::PausePermission,
+    /// Saves [`Health::is_joining`] a read for each request.
+    has_joined: AtomicBool,
+    /// The same for [`Health::awaits_revision_jump`].
+    has_first_revision: AtomicBool,
+    /// The state last reported to a peer, and since when.
+    reported_state: Mutex<(&'static str, rt::Instant)>,
+    /// See [`Health::set_file_error`].
+    file_error: Mutex<Option<String>>,
+    upstreams: upstreams::Upstreams,
+}
+
+impl Health {
+    /// `has_joined` is false if this member may have to catch up before it serves.
+    pub fn new(member: Arc<Member>, has_joined: bool) -> Self {
+        Self {
+            apply_lag: apply_lag::ApplyLag::default(),
+            read_monitor: read_stall::ReadMonitor::default(),
+            log_replay: replaying::LogReplay::new(member.replica().log().last()),
+            removal: removal::Removal::default(),
+            rejections: Mutex::default(),
+            space: Mutex::default(),
+            pause_permission: space::PausePermission::default(),
+            has_joined: has_joined.into(),
+            has_first_revision: false.into(),
+            reported_state: Mutex::new(("", rt::now())),
+            file_error: Mutex::default(),
+            upstreams: upstreams::Upstreams::new(),
+            member,
+        }
+    }
+
+    pub fn is_apply_stalled(&self) -> bool {
+        self.apply_lag.is_stalled()
+    }
+
+    pub fn is_read_hung(&self) -> bool {
+        self.read_monitor.is_hung()
+    }
+}

@@ -1,0 +1,62 @@
+//! Settings of the components.
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use holdfast_base::types::Limits;
+
+use crate::raft::Timing;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AutoCompaction {
+    Off,
+    /// Keeps history younger than this.
+    Periodic {
+        keep_ms: u64,
+    },
+    /// Keeps this many revisions.
+    Revisions {
+        keep: i64,
+    },
+}
+
+/// What happens to learners in sync.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LearnerPromotion {
+    /// Promotion is manual.
+    #[default]
+    Stay,
+    BecomeVoters,
+}
+
+/// How the leader reacts to zones and to lost voters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Placement {
+    /// Best first. Empty: any zone.
+    pub leader_zones: Vec<String>,
+    /// How long a voter must be down before a standby replaces it.
+    pub standby_delay: Duration,
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self { leader_zones: Vec::new(), standby_delay: Duration::from_secs(600) }
+    }
+}
+
+impl Placement {
+    pub(super) fn priority(&self, zone: &str) -> u32 {
+        let zones = &self.leader_zones;
+        zones.iter().position(|listed| listed == zone).map_or(0, |position| (zones.len() - position) as u32)
+    }
+}
+
+pub struct MemberSettings {
+    pub data_dir: PathBuf,
+    pub wal_dir: PathBuf,
+    pub zone: String,
+    pub placement: Placement,
+    pub limits: Limits,
+    pub timing: Timing,
+}

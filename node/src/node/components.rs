@@ -1,0 +1,103 @@
+//! Builds the components of a member from the bottom up, and starts their tasks. A new background job goes here.
+
+use std::sync::Arc;
+
+use super::data_dir;
+use super::data_dir::identity::NodeIdentity;
+use super::startup::replay;
+use crate::api::Components;
+use crate::control::{Compaction, LeadershipController, Membership, Space, compaction, leadership, membership, space};
+use crate::health::{self, Health};
+use crate::member::{LearnerPromotion, Member};
+use crate::net;
+use crate::node::settings::Settings;
+use crate::repair::{FileCheck, Scrubber, scrub};
+use crate::requests::{Admission, Leases, Reads, Writes};
+
+/// `has_joined` is false if this member may have to catch up before it serves.
+pub fn start(member: &Arc<Member>, settings: &Settings, identity: &NodeIdentity, has_joined: bool) -> Components {
+    let health = Arc::new(Health::new(member.clone(), has_joined));
+    let admission = Arc::new(Admission::new(member.clone()));
+    let (reads, read_rounds) = Reads::new(member.clone(), health.clone(), admission.clone());
+    let (writes, [batcher, urgent_batcher]) =
+        Writes::new(member.clone(), health.clone(), admission.clone(), reads.clone());
+    let leases = Arc::new(Leases::new(member.clone(), health.clone(), writes.clone()));
+    let leadership = Arc::new(LeadershipController::new(member.clone(), health.clone()));
+    let membership = Arc::new(Membership::new(member.clone(), health.clone(), reads.clone(), writes.clone()));
+    let compaction = Arc::new(Compaction::new(member.clone(), writes.clone()));
+    let space = Arc::new(Space::new(member.clone(), health.clone(), writes.clone(), leadership.clone()));
+    let scrubber = Arc::new(Scrubber::new(member.clone(), health.clone(), writes.clone()));
+    let member = member.clone();
+    let components = Components {
+        member,
+        health,
+        admission,
+        reads,
+        writes,
+        leases,
+        leadership,
+        membership,
+        compaction,
+        space,
+        scrubber,
+    };
+
+    let halt = components.member.halt();
+    halt.supervise("proposals", batcher);
+    halt.supervise("urgent-proposals", urgent_batcher);
+    halt.supervise("read-index", read_rounds);
+    start_tasks(&components, settings);
+    start_file_tasks(&components, settings, identity);
+    components
+}
+
+fn start_tasks(components: &Components, settings: &Settings) {
+    let Components { member, health, leases, leadership, membership, compaction, space, scrubber, .. } = components;
+    let (halt, replica) = (member.halt(), member.replica());
+    halt.supervise("mvcc-gc", compaction::run_gc(compaction.clone()));
+    if !member.is_witness() {
+        halt.supervise("lease-expiry", leases.clone().run());
+        halt.supervise_job("auto-compaction", compaction::run_auto(compaction.clone(), settings.auto_compaction));
+        halt.supervise("audit", scrub::run(scrubber.clone()));
+    }
+    let sender = health.clone();
+    halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
+    halt.supervise("quorum-check", replica.clone().run_quorum_check(member.stall_threshold()));
+    halt.supervise("auth-flush", replay::run_auth_flush(member.clone()));
+    halt.supervise("disk-space", space::run(space.clone()));
+    halt.supervise("space-alarm", space::alarm::run(space.clone()));
+    halt.supervise("space-reclaim", space::run_space_recovery(space.clone()));
+    halt.supervise("checkpoint-renewal", space::pinned_files::run(space.clone()));
+    halt.supervise("history-rewrite", space::history_rewrite::run(space.clone()));
+    halt.supervise("membership-monitor", membership::status_log::run_status_log(membership.clone()));
+    if settings.learners == LearnerPromotion::BecomeVoters {
+        halt.supervise("learner-promotion", membership::learner_promotion::run(membership.clone()));
+    }
+    halt.supervise("membership-changes", membership::run_membership_reconciler(membership.clone()));
+    halt.supervise("standbys", membership::standby::run(membership.clone()));
+    halt.supervise_job("leader-preference", leadership::leader_preference::run(leadership.clone()));
+    halt.supervise("disk-stalls", leadership::disk_stall::run(leadership.clone()));
+    halt.supervise("read-stalls", health::run_read_stalls(health.clone()));
+    halt.supervise("apply-lag", health::run_apply_lag(health.clone()));
+    halt.supervise("upstreams", health::run_upstreams(health.clone()));
+    halt.supervise("degraded-leader", leadership::degraded_leader::run(leadership.clone()));
+    halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
+    if net::KEEPS_CONNECTIONS {
+        halt.supervise("leader-reachability", leadership::leader_reachability::run(leadership.clone()));
+    }
+    halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
+    halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
+    halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));
+}
+
+/// Starts the tasks that keep the data directory whole and up to date.
+fn start_file_tasks(components: &Components, settings: &Settings, identity: &NodeIdentity) {
+    let Components { member, health, scrubber, .. } = components;
+    let (halt, saved) = (member.halt(), settings.known_peer_urls.clone());
+    halt.supervise("known-peers", data_dir::known_peers::run_saving(member.clone(), saved));
+    let (disk, dir, identity) = (member.disk().clone(), settings.data_dir.clone(), identity.clone());
+    let verify_node_files = Arc::new(move || data_dir::verify_files(&*disk, &dir, &identity));
+    let check = FileCheck::new(member.clone(), health.clone(), scrubber.clone(), verify_node_files);
+    halt.supervise("quick-file-check", check.clone().run_quick_checks());
+    halt.supervise("file-check", check.run());
+}

@@ -1,0 +1,236 @@
+//! Linearizable reads, with one ReadIndex request for all that wait.
+//!
+//! The leader confirms its leadership with a round of heartbeats and returns its commit index; the reader waits until
+//! its own state has applied it. Reads that arrive during a round share the next one. With three voters, a
+//! follower's request is confirmation enough (`Replica::read_index_for`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::LogId;
+use holdfast_proto::peer;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Code;
+
+use crate::member::{Deadline, RequestError, with_timeout};
+use crate::raft::{GateMode, REMOVED};
+use crate::requests::Reads;
+
+const QUEUED_READS_MAX: usize = 65_536;
+/// Timeout of a ReadIndex request.
+const ROUND_TIMEOUT_MS: u64 = 500;
+
+struct PendingRead {
+    deadline: Deadline,
+    answer: oneshot::Sender<Result<(), RequestError>>,
+}
+
+pub struct ReadIndexQueue {
+    sender: mpsc::Sender<PendingRead>,
+    /// The start of the last round that succeeded.
+    confirmed_at: Mutex<Option<rt::Instant>>,
+}
+
+/// The receiving side of [`ReadIndexQueue`].
+pub struct ReadIndexReceiver {
+    receiver: mpsc::Receiver<PendingRead>,
+}
+
+impl ReadIndexQueue {
+    pub fn new() -> (Self, ReadIndexReceiver) {
+        let (sender, receiver) = mpsc::channel(QUEUED_READS_MAX);
+        (Self { sender, confirmed_at: Mutex::default() }, ReadIndexReceiver { receiver })
+    }
+
+    pub fn confirmed_at(&self) -> Option<rt::Instant> {
+        *self.confirmed_at.lock()
+    }
+
+    pub async fn wait(&self, deadline: Deadline) -> Result<(), RequestError> {
+        let (pass, passed) = oneshot::channel();
+        self.sender.try_send(PendingRead { deadline, answer: pass }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
+            mpsc::error::TrySendError::Closed(_) => RequestError::Stopped("read queue closed".to_owned()),
+        })?;
+        match rt::timeout(deadline.remaining(), passed).await {
+            Ok(Ok(answer)) => answer,
+            // Only at shutdown: `run` answers every reader.
+            Ok(Err(_dropped)) => Err(RequestError::Stopped("read queue closed".to_owned())),
+            Err(_elapsed) => Err(RequestError::DeadlineExceeded),
+        }
+    }
+}
+
+/// Runs the rounds, as long as the node.
+pub async fn run(reads: Arc<Reads>, mut readers: ReadIndexReceiver) {
+    while let Some(first) = readers.receiver.recv().await {
+        let mut waiting = vec![first];
+        // Lets connections read the requests that have arrived, because a round costs as much as many reads.
+        rt::yield_while_growing(|| readers.receiver.len()).await;
+        while let Ok(next) = readers.receiver.try_recv() {
+            waiting.push(next);
+        }
+        let until = waiting.iter().map(|reader| reader.deadline).fold(waiting[0].deadline, Deadline::max);
+        let mut result = run_round(&reads, until).await;
+        // Retry while any reader has time left: the leader may be changing.
+        while let Err(error) = &result {
+            reads.member.metrics().raft.read_indexes_failed.inc();
+            waiting = answer_expired(waiting, error);
+            if waiting.is_empty()
+                || reads.member.is_cut_off_from_leader()
+                || matches!(
+                    error,
+                    RequestError::Removed | RequestError::Stopped(_) | RequestError::LogCorrupt | RequestError::Paused
+                )
+            {
+                break;
+            }
+            sometimes!(ReadRoundRepeated);
+            reads.member.state_metrics().slow_read_indexes.inc();
+            result = match wait_for_change(&reads).await {
+                Ok(()) => run_round(&reads, until).await,
+                Err(stopped) => Err(stopped),
+            };
+        }
+        while mutant_active!(LateReadersShareRound) {
+            let Ok(late) = readers.receiver.try_recv() else { break };
+            waiting.push(late);
+        }
+        answer_all(waiting, result.as_ref().copied());
+    }
+}
+
+/// Answers the readers whose deadline has passed, and returns the others that still wait.
+fn answer_expired(waiting: Vec<PendingRead>, error: &RequestError) -> Vec<PendingRead> {
+    let waiting = waiting.into_iter().filter(|reader| !reader.answer.is_closed());
+    let (expired, live) = waiting.partition(|reader| reader.deadline.is_expired());
+    answer_all(expired, Err(error));
+    live
+}
+
+fn answer_all(readers: Vec<PendingRead>, result: Result<(), &RequestError>) {
+    for reader in readers {
+        let _gone = reader.answer.send(result.map_err(error_of_round));
+    }
+}
+
+/// The error of a round, for one of its readers.
+fn error_of_round(error: &RequestError) -> RequestError {
+    match error {
+        RequestError::LogCorrupt => RequestError::LogCorrupt,
+        RequestError::Paused => RequestError::Paused,
+        RequestError::Removed => RequestError::Removed,
+        RequestError::DeadlineExceeded => RequestError::DeadlineExceeded,
+        RequestError::Stopped(reason) => RequestError::Stopped(reason.clone()),
+        _ => RequestError::NoLeader,
+    }
+}
+
+/// Waits briefly for a status change. Fails if Raft has stopped.
+async fn wait_for_change(reads: &Reads) -> Result<(), RequestError> {
+    let mut status_watcher = reads.member.replica().watch_status();
+    match rt::timeout(std::time::Duration::from_millis(30), reads.member.replica().changed(&mut status_watcher)).await {
+        Ok(changed) => Ok(changed?),
+        Err(_elapsed) => Ok(()),
+    }
+}
+
+/// Gets the read index and waits until it is applied.
+async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
+    if reads.health.is_removed() {
+        return Err(RequestError::Removed);
+    }
+    if !reads.member.applier().corrupt_entries.is_empty() {
+        return Err(RequestError::LogCorrupt);
+    }
+    let (started_at, deadline) = (rt::now(), Deadline::after_ms(ROUND_TIMEOUT_MS));
+    let position = if reads.member.replica().is_leader() {
+        reads.member.read_index_as_leader(deadline).await?
+    } else if mutant_active!(FollowerReadsUnasked) {
+        reads.member.replica().applied()
+    } else {
+        sometimes!(ReadOnFollower);
+        index_from_leader(reads, deadline).await?
+    };
+    if reads.member.replica().entry_gate().mode() == GateMode::Paused
+        && reads.member.replica().applied().index < position.index
+    {
+        return Err(RequestError::Paused);
+    }
+    // Do not request a new index on timeout: it would only be higher.
+    let applied = rt::timeout(until.remaining(), reads.member.replica().wait_applied(position.index)).await;
+    applied.map_err(|_elapsed| RequestError::DeadlineExceeded)??;
+    *reads.read_index_queue.confirmed_at.lock() = Some(started_at);
+    Ok(())
+}
+
+async fn index_from_leader(reads: &Reads, deadline: Deadline) -> Result<LogId, RequestError> {
+    let leader = reads.member.replica().leader().ok_or(RequestError::NoLeader)?;
+    let request = peer::ReadIndexRequest {
+        envelope: Some(reads.member.peers().envelope(leader.0)),
+        raft_term: reads.member.replica().confirming_term(leader),
+    };
+    let mut client = reads.member.client_of(leader)?;
+    let call = rt::timeout(deadline.remaining(), client.read_index(with_timeout(request, deadline)));
+    let answer = match reads.member.unless_replaced(leader, Box::pin(call)).await {
+        Some(Ok(Ok(response))) => response.into_inner(),
+        Some(Ok(Err(status))) if status.code() == Code::FailedPrecondition && status.message() == REMOVED => {
+            return Err(RequestError::Removed);
+        }
+        Some(Ok(Err(status))) => {
+            reads.member.note_failure(leader, &status);
+            return Err(RequestError::NoLeader);
+        }
+        Some(Err(_elapsed)) => return Err(RequestError::NoLeader),
+        None => return Err(RequestError::NotLeader { leader: None }),
+    };
+    let position = answer.read_log.ok_or(RequestError::NoLeader)?;
+    Ok(LogId { term: position.term, index: position.index })
+}
+
+impl Reads {
+    /// Waits until a local read is linearizable.
+    pub async fn read_barrier(&self, deadline: Deadline) -> Result<(), RequestError> {
+        self.read_index_queue.wait(deadline).await.map_err(|error| self.member.explain_timeout(error))
+    }
+
+    /// Whether the local state has all writes that were acknowledged more than `age_max` ago.
+    pub fn is_current_within(&self, age_max: Duration) -> bool {
+        self.read_index_queue.confirmed_at().is_some_and(|at| rt::elapsed_since(at) < age_max)
+    }
+}
+
+impl Reads {
+    /// Fails unless a confirmed leader accepts this member. The local state does not show a removal during downtime.
+    pub async fn confirm_membership(&self, deadline: Deadline) -> Result<(), RequestError> {
+        let read_index = if self.member.replica().is_leader() {
+            self.member.read_index_as_leader(deadline).await
+        } else {
+            index_from_leader(self, deadline).await
+        };
+        read_index.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn expired_reader_gets_the_reason_and_others_wait() {
+        let (queue, mut readers) = ReadIndexQueue::new();
+        let read = |deadline| {
+            let (answer, answered) = oneshot::channel();
+            queue.sender.try_send(PendingRead { deadline, answer }).expect("there is space");
+            answered
+        };
+        let (expired, mut live) = (read(Deadline::after_ms(0)), read(Deadline::after_ms(60_000)));
+        let waiting = std::iter::from_fn(|| readers.receiver.try_recv().ok()).collect();
+        let left = answer_expired(waiting, &RequestError::NotLeader { leader: None });
+        assert!(matches!(expired.await, Ok(Err(RequestError::NoLeader))), "not dropped, which would mean a shutdown");
+        assert!(left.len() == 1 && live.try_recv().is_err());
+    }
+}
