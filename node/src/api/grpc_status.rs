@@ -22,8 +22,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 use crate::member::RequestError;
 use crate::net;
-use crate::raft::MemberChangeError;
-use crate::requests::NO_SPACE;
+use crate::raft::{MemberChangeError, PeerError};
 
 /// About the time for which a full queue has work.
 const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -114,9 +113,6 @@ texts! {
     timed_out = Unavailable, "etcdserver: request timed out";
     outcome_unknown = Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     unhealthy_cluster = Unavailable, "etcdserver: unhealthy cluster";
-    log_corrupt = Unavailable, "holdfast: raft log corrupt on this member; use another";
-    state_corrupt = Unavailable, "holdfast: state corrupt on this member; use another";
-    paused = Unavailable, "holdfast: disk almost full on this member; use another";
     lagging = Unavailable, "holdfast: this member is lagging; retry";
     // Not `server stopped`, after which the Go client gives up a single renewal.
     removed = Unavailable, "holdfast: member removed from cluster; use another";
@@ -268,17 +264,30 @@ pub fn starting(step: &str) -> Status {
     with_detail(&no_leader(), step)
 }
 
+pub fn state_corrupt() -> Status {
+    local_failure("holdfast: state corrupt on this member; use another")
+}
+
+fn log_corrupt() -> Status {
+    local_failure("holdfast: raft log corrupt on this member; use another")
+}
+
+fn paused() -> Status {
+    local_failure("holdfast: disk almost full on this member; use another")
+}
+
 pub fn replaying() -> Status {
-    Status::unavailable("holdfast: this member is replaying its log; use the endpoint of another")
+    local_failure("holdfast: this member is replaying its log; use the endpoint of another")
 }
 
 /// Whether this member's own state or log caused the error, so that another member can answer. Proposals never fail
 /// like this.
 pub fn is_local_failure(status: &Status) -> bool {
-    status.code() == Code::Unavailable
-        && [state_corrupt, log_corrupt, paused, replaying]
-            .iter()
-            .any(|text| status.message().starts_with(text().message()))
+    PeerError::of(status) == Some(PeerError::LocalFailure)
+}
+
+fn local_failure(text: &str) -> Status {
+    PeerError::LocalFailure.attach_to(Status::unavailable(text))
 }
 
 impl IntoStatus for ReadTxnError {
@@ -404,12 +413,11 @@ pub fn from_proposal_error(error: RequestError) -> Status {
         | RequestError::Removed
         | RequestError::Stopped(_) => false,
     };
-    let reason = if matches!(error, RequestError::NoSpace { .. }) { NO_SPACE } else { "1" };
-    let mut status = Status::from(error);
-    if is_certain {
-        status.metadata_mut().insert(NOT_PROPOSED, tonic::metadata::MetadataValue::from_static(reason));
-    }
-    status
+    let status = match error {
+        RequestError::NoSpace { .. } => PeerError::NoSpace.attach_to(error.into()),
+        _ => error.into(),
+    };
+    if is_certain { as_not_proposed(status) } else { status }
 }
 
 /// Marks the request as not proposed, so that a client may send a write to another member.
@@ -453,7 +461,11 @@ fn with_detail(status: &Status, detail: &str) -> Status {
         return status.clone();
     }
     if status.message().starts_with("holdfast: ") {
-        return Status::new(status.code(), format!("{}: {detail}", status.message()));
+        return Status::with_metadata(
+            status.code(),
+            format!("{}: {detail}", status.message()),
+            status.metadata().clone(),
+        );
     }
     let printable = |letter: char| match letter {
         ' '..='~' => letter.to_string(),

@@ -183,14 +183,13 @@ pub async fn run_auto(compaction: Arc<Compaction>, retention: AutoCompaction) {
         }
     };
     let mut keep = keep;
-    loop {
-        rt::sleep(tick).await;
-        let Ok(newest) = compaction.member.revision() else { continue };
+    rt::every(tick, async move || {
+        let Ok(newest) = compaction.member.revision() else { return };
         // Followers sample too, in case they become leader.
-        let Some(upto) = keep.next_compaction(newest) else { continue };
+        let Some(upto) = keep.next_compaction(newest) else { return };
         if !compaction.member.replica().is_leader() || compaction.member.switched_off(Feature::AutoCompaction).is_some()
         {
-            continue;
+            return;
         }
         match compact(&compaction, upto).await {
             Ok(()) => match keep {
@@ -199,7 +198,8 @@ pub async fn run_auto(compaction: Arc<Compaction>, retention: AutoCompaction) {
             },
             Err(error) => tracing::warn!(revision = %upto, %error, "auto compaction failed, retrying"),
         }
-    }
+    })
+    .await;
 }
 
 enum Retention {

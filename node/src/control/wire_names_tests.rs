@@ -3,7 +3,6 @@
 use super::membership::STALE_INCARNATION;
 use crate::health::LEADER_CAPABLE_STATES;
 use crate::health::NodeState;
-use crate::raft::REMOVED;
 
 #[test]
 fn state_names_never_change() {
@@ -31,5 +30,5 @@ fn state_names_never_change() {
 
 #[test]
 fn rejections_never_change() {
-    assert_eq!((REMOVED, STALE_INCARNATION), ("holdfast: member removed from cluster", "ran-before"));
+    assert_eq!(STALE_INCARNATION, "ran-before");
 }

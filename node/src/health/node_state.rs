@@ -113,6 +113,6 @@ impl Health {
 
 impl Health {
     pub fn is_disk_stalled(&self) -> bool {
-        self.member.replica().fsync_monitor().current_wait(rt::now()) >= self.member.stall_threshold()
+        self.member.replica().fsync_monitor().current_wait(rt::now()) >= self.member.timing().disk_stall()
     }
 }

@@ -165,9 +165,4 @@ impl Member {
     pub fn uptime(&self) -> Duration {
         rt::elapsed_since(self.applier.lease_epoch)
     }
-
-    /// One election timeout, as for a lost leader.
-    pub fn stall_threshold(&self) -> Duration {
-        Duration::from_millis(self.timing().election_ms)
-    }
 }

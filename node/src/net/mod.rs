@@ -167,3 +167,9 @@ impl fmt::Display for NotConnected {
 }
 
 impl Error for NotConnected {}
+
+/// Whether a call failed before any of it was sent: without a connection, or in the queue of one that closed.
+pub fn was_never_sent(status: &Status) -> bool {
+    let mut causes = std::iter::successors(status.source(), |&error| error.source());
+    causes.any(|error| error.is::<NotConnected>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled))
+}

@@ -62,7 +62,7 @@ fn start_tasks(components: &Components, settings: &Settings) {
     }
     let sender = health.clone();
     halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
-    halt.supervise("quorum-check", replica.clone().run_quorum_check(member.stall_threshold()));
+    halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
     halt.supervise("auth-flush", replay::run_auth_flush(member.clone()));
     halt.supervise("disk-space", space::run(space.clone()));
     halt.supervise("space-alarm", space::alarm::run(space.clone()));

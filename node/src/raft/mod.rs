@@ -23,6 +23,7 @@ mod runtime;
 mod snapshot;
 mod start;
 mod state_machine;
+mod timing;
 mod transport;
 mod types;
 
@@ -51,8 +52,9 @@ pub use repair::entry_copies::{EntryCopy, is_uncommitted};
 pub use repair::entry_repair::salvage_wanted;
 pub use snapshot::checkpoints::LogSizeLimits;
 pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
-pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, REMOVED, peer_client};
-pub use transport::reachability::{STARTING, STARTING_STATE};
+pub use timing::Timing;
+pub use transport::peer_error::PeerError;
+pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, peer_client};
 pub use transport::service::RaftService;
 pub use types::{EncodedBatch, MemberAttributes};
 
@@ -75,47 +77,6 @@ type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
 
 /// Time to respond to messages received before the shutdown. openraft logs an error for each that gets no response.
 const ANSWER_TIME: Duration = Duration::from_millis(100);
-
-/// Heartbeat, election and snapshot settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timing {
-    pub heartbeat_ms: u64,
-    /// The shortest election timeout; the longest is one and a half times this.
-    pub election_ms: u64,
-    /// Entries between two snapshots.
-    pub snapshot_entries: u64,
-    /// Entries kept behind a snapshot for slightly slower followers.
-    pub catch_up_entries: u64,
-    pub log_size: LogSizeLimits,
-    /// For each snapshot that this member sends as the leader. 0: no limit.
-    pub snapshot_bytes_per_s_max: u64,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat_ms: 100,
-            election_ms: 400,
-            snapshot_entries: 10_000,
-            catch_up_entries: 5_000,
-            log_size: LogSizeLimits::default(),
-            snapshot_bytes_per_s_max: 0,
-        }
-    }
-}
-
-impl Timing {
-    /// The longest election timeout.
-    pub fn election_max(&self) -> Duration {
-        Duration::from_millis(self.election_ms * 3 / 2)
-    }
-
-    /// openraft's minimum and maximum timeout. A follower waits for the leader's lease (`election_timeout_max`) plus a
-    /// random time between the two, which adds up to [`Timing::election_ms`].
-    fn openraft_election_ms(&self) -> (u64, u64) {
-        (self.election_ms * 3 / 8, self.election_ms * 3 / 4)
-    }
-}
 
 /// Everything that [`Replica::start`] needs.
 pub struct ReplicaDeps {

@@ -176,7 +176,7 @@ impl Replica {
         if net::KEEPS_CONNECTIONS {
             halt.supervise_job("peer-connections", probe_peers(&raft, &deps.peers, reachability));
         }
-        let leader_timeout = deps.timing.election_max() * 2;
+        let leader_timeout = deps.timing.leader_timeout();
         let (changes, fallback, peers) = (status_changes.clone(), snapshot_fallback.clone(), deps.peers.clone());
         let purging = run_snapshot_fallback(raft.clone(), changes, fallback, witness, peers, leader_timeout);
         halt.supervise("unreadable-entries", purging);

@@ -109,10 +109,9 @@ impl FileCheck {
     /// next start would fail, so this cannot wait for the next pass.
     pub async fn run_quick_checks(self) {
         let error_lines = rt::LogLimit::new(RETRY_INTERVAL);
-        loop {
-            rt::sleep(QUICK_INTERVAL).await;
+        rt::every(QUICK_INTERVAL, async move || {
             if self.member.halt().is_stopping() {
-                continue;
+                return;
             }
             let check = self.clone();
             let checked = rt::spawn_blocking(move || check.check_quickly()).await;
@@ -124,7 +123,8 @@ impl FileCheck {
                 tracing::error!(event = "damage", %error, doc, "file check failed");
             }
             self.health.set_file_error(error.as_ref().and_then(unreported).or_else(|| self.pass_error.lock().clone()));
-        }
+        })
+        .await;
     }
 
     /// Restores missing files of the log. The engine records damage of the state, which starts the repair.

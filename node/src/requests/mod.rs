@@ -22,6 +22,5 @@ pub use locks::{LockOutcome, LockWaiter};
 pub use reads::internal_watch::InternalWatch;
 pub use reads::{ReadKind, Reads, range_kind, read_kind};
 pub use writes::Writes;
-pub use writes::forwarded::NO_SPACE;
 pub use writes::gc_holds::GcHold;
 pub use writes::queue::CommandBatch;

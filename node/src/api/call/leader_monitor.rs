@@ -12,9 +12,6 @@ use tonic::Status;
 use crate::api::grpc_status;
 use crate::member::Member;
 
-/// Election timeouts without a leader after which watches that require one end. As in etcd.
-const LEADER_LOST_ELECTION_TIMEOUTS: u32 = 3;
-
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct LeaderMonitor {
@@ -30,7 +27,7 @@ impl LeaderMonitor {
     pub fn start(member: Arc<Member>) -> Self {
         let is_learner = Arc::new(AtomicBool::new(is_learner(&member)));
         let (leader_sender, has_leader) = rt::watch::channel(true);
-        let leader_timeout = member.timing().election_max() * LEADER_LOST_ELECTION_TIMEOUTS;
+        let leader_timeout = member.timing().leader_lost();
         let halt = member.halt().clone();
         let monitor = Self { is_learner, has_had_leader: Arc::default(), has_leader };
         halt.supervise("leader-monitor", run(member, monitor.clone(), leader_sender, leader_timeout));

@@ -21,7 +21,7 @@ use crate::control::{Membership, STILL_RUNNING, change_error_name, change_from_w
 use crate::health::Health;
 use crate::member::{Deadline, Member, RequestError};
 use crate::net;
-use crate::raft::{MemberChangeError, REMOVED};
+use crate::raft::{MemberChangeError, PeerError};
 use crate::requests::{CommandBatch, Leases, Writes};
 
 /// Maximum deadline of a forwarded request.
@@ -79,7 +79,7 @@ impl Peer for PeerService {
         self.member.peers().serving_followers().record_request(member);
         // A removed member would wait in vain for the entry. It notices its removal only seconds later.
         if self.member.replica().is_leader() && !self.member.replica().has_member(member) {
-            return Err(grpc_status::as_not_proposed(Status::failed_precondition(REMOVED)));
+            return Err(grpc_status::as_not_proposed(PeerError::removed()));
         }
         let commands = CommandBatch::from_wire(&request)
             .ok_or_else(|| Status::data_loss("holdfast: command batch checksum mismatch"))?;
@@ -112,7 +112,7 @@ impl Peer for PeerService {
         // The member list is current, because leadership was just confirmed. A removed member gets no more entries and
         // would wait in vain.
         if !self.member.replica().has_member(member) {
-            return Err(Status::failed_precondition(REMOVED));
+            return Err(PeerError::removed());
         }
         Ok(Response::new(peer::ReadIndexResponse {
             read_log: Some(peer::LogId { term: position.term, index: position.index }),
@@ -178,7 +178,7 @@ impl Peer for PeerService {
             && replica.has_member(self.member.member_id())
             && !replica.has_member(MemberId(envelope.from_member))
         {
-            return Err(Status::failed_precondition(REMOVED));
+            return Err(PeerError::removed());
         }
         Ok(Response::new(self.health.answer_hello(hello_request).await))
     }

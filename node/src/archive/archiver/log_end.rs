@@ -15,17 +15,17 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs as long as the node.
 pub(super) async fn run(archiver: Archiver) {
-    loop {
-        rt::sleep(LOG_END_INTERVAL).await;
+    rt::every(LOG_END_INTERVAL, async move || {
         // Each of separate stores gets the record, so that a restore from it shows what it lacks.
         if !archiver.roles().uploads_log() && archiver.separate_stores().is_none() {
-            continue;
+            return;
         }
         // The uploads of segments report errors of the store.
         if let Err(error) = archiver.record_log_end_at(archiver.confirm_idle().await).await {
             tracing::debug!(%error, "log end not archived");
         }
-    }
+    })
+    .await;
 }
 
 impl Archiver {

@@ -35,20 +35,13 @@ enum Task {
     Drill,
 }
 
-/// Delays a task that is still due after it has run, so that it neither spins nor keeps the others from running.
-#[derive(Default)]
-struct Backoff {
-    until: Option<rt::Instant>,
-    delay: Duration,
-}
-
 /// Runs as long as the node.
 pub(super) async fn run(archiver: Archiver) {
-    let (mut backoffs, mut checked_at) = (<[Backoff; 3]>::default(), rt::now());
-    let mut checked_base = None;
+    // A task that is still due after it has run must neither spin nor keep the others from running.
+    let mut backoffs = [const { rt::Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL_MAX) }; 3];
+    let (mut checked_base, mut checked_at) = (None, rt::now());
     rt::sleep(FIRST_DELAY).await;
-    loop {
-        rt::sleep(POLL_INTERVAL).await;
+    rt::every(POLL_INTERVAL, async move || {
         let has_resumed = std::mem::take(&mut archiver.inner.knowledge.lock().has_resumed);
         let base = archiver.summary().base.map(|base| base.key);
         if has_resumed || base != checked_base || rt::elapsed_since(checked_at) > BASE_CHECK_INTERVAL {
@@ -62,16 +55,13 @@ pub(super) async fn run(archiver: Archiver) {
             (checked_base, checked_at) = (base, rt::now());
         }
         let due = archiver.due_tasks();
-        let is_ready = |task: &Task| backoffs[*task as usize].until.is_none_or(|until| rt::now() >= until);
-        let Some(task) = due.into_iter().find(is_ready).filter(|_| archiver.roles().maintains()) else { continue };
+        let is_ready = |task: &Task| backoffs[*task as usize].is_due();
+        let Some(task) = due.into_iter().find(is_ready).filter(|_| archiver.roles().maintains()) else { return };
         archiver.run_task(task).await;
         let backoff = &mut backoffs[task as usize];
-        backoff.delay = match archiver.due_tasks().contains(&task) {
-            true => (backoff.delay * 2).clamp(RETRY_INTERVAL, RETRY_INTERVAL_MAX),
-            false => Duration::ZERO,
-        };
-        backoff.until = Some(rt::now() + backoff.delay);
-    }
+        if archiver.due_tasks().contains(&task) { backoff.postpone() } else { backoff.reset() }
+    })
+    .await;
 }
 
 fn has_passed(interval: Duration, since_unix_ms: u64) -> bool {

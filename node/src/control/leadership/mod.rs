@@ -168,7 +168,7 @@ impl LeadershipController {
 
     /// Well below the stall threshold, or leadership would soon come back.
     fn has_fast_disk(&self, candidate: &TransferCandidate) -> bool {
-        candidate.disk_wait < self.member.stall_threshold() / 2
+        candidate.disk_wait < self.member.timing().slow_disk()
     }
 
     /// Returns the term that the transfer ends. `raft/election/failed_transfer.rs` logs whether the target took over.

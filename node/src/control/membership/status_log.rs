@@ -15,7 +15,7 @@ pub async fn run_status_log(membership: Arc<Membership>) {
     let mut logged = Vec::new();
     let mut leader_log = LeaderLog::new(membership.member.replica().elected_leader(), rt::now());
     let mut logged_members = membership.member.members();
-    let leader_timeout = membership.member.timing().election_max() * 2;
+    let leader_timeout = membership.member.timing().leader_timeout();
     loop {
         let members = membership.member.members();
         // Unknown while the membership entry is corrupt. Its repair needs the addresses from the settings.

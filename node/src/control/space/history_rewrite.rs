@@ -30,14 +30,14 @@ struct Waiting {
 
 pub async fn run(space: Arc<Space>) {
     let mut waiting = Waiting::default();
-    loop {
-        rt::sleep(RECLAIM_INTERVAL).await;
+    rt::every(RECLAIM_INTERVAL, async move || {
         if let Err(error) = run_step(&space, &mut waiting).await {
             let retry_s = RECLAIM_RETRY_INTERVAL.as_secs();
             tracing::warn!(%error, retry_s, doc = RECLAIM_DOC, "history rewrite failed");
             rt::sleep(RECLAIM_RETRY_INTERVAL).await;
         }
-    }
+    })
+    .await;
 }
 
 async fn run_step(

@@ -250,8 +250,7 @@ fn log_change(before: SpaceLevel, now: &SpaceStatus) {
 /// Frees space while it is low.
 pub async fn run_space_recovery(space: Arc<Space>) {
     let mut reclaimed = Reclaimed::default();
-    loop {
-        rt::sleep(RECLAIM_INTERVAL).await;
+    rt::every(RECLAIM_INTERVAL, async move || {
         let is_short = space.health.space().level != SpaceLevel::Enough;
         if is_short && space.member.replica().has_old_segments() {
             space.member.replica().trim_log().await;
@@ -259,7 +258,8 @@ pub async fn run_space_recovery(space: Arc<Space>) {
         if is_short || space.member.has_space_alarm() {
             defragment_after_compaction(&space, &mut reclaimed).await;
         }
-    }
+    })
+    .await;
 }
 
 /// The last compaction whose space was released, and the last failure.

@@ -45,7 +45,7 @@ impl Health {
             return false;
         }
         // The stored commit index may be too low. A leader corrects it, but the survivor of a lost quorum gets none.
-        let awaits_leader = rt::elapsed_since(replay.started_at) < self.member.timing().election_max() * 2;
+        let awaits_leader = rt::elapsed_since(replay.started_at) < self.member.timing().leader_timeout();
         let status = self.member.status();
         // Operators need a member whose apply has stopped, to free space or to save its data.
         (awaits_leader || status.applied_index < status.committed_index) && !self.member.is_apply_blocked()

@@ -72,10 +72,9 @@ impl Monitor {
     }
 
     async fn run_rotation(self) {
-        loop {
-            rt::sleep(EXCHANGE_INTERVAL).await;
+        rt::every(EXCHANGE_INTERVAL, async move || {
             if !self.journal().needs_rotation() {
-                continue;
+                return;
             }
             let (journal, member) = (self.journal().clone(), self.member().clone());
             let rotate = move || journal.rotate(member.disk().as_ref(), member.data_dir());
@@ -83,7 +82,8 @@ impl Monitor {
                 tracing::warn!(%error, "journal rotation failed, retrying");
                 rt::sleep(ROTATION_RETRY_INTERVAL).await;
             }
-        }
+        })
+        .await;
     }
 
     /// Returns the names of the members that did not answer.

@@ -87,8 +87,7 @@ pub(super) async fn run(monitor: Monitor) {
     // The time up to which the samples cover the leader. `None` before the first one: a start is no outage.
     let mut counted_until: Option<rt::Instant> = None;
     let mut had_leader = false;
-    loop {
-        rt::sleep(LEADER_POLL_INTERVAL).await;
+    rt::every(LEADER_POLL_INTERVAL, async move || {
         if let Some(fault) = rt::take_ended_fault() {
             tracing::info!(event = "gameday", %fault, "fault ended");
         }
@@ -102,7 +101,8 @@ pub(super) async fn run(monitor: Monitor) {
         }
         (counted_until, had_leader) = ((has_leader || counted_until.is_some()).then_some(now), has_leader);
         samples.advance_to(rt::wall_unix_ms() / 1000);
-    }
+    })
+    .await;
 }
 
 #[cfg(test)]

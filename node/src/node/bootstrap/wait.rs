@@ -254,7 +254,7 @@ pub async fn wait_for_bootstrap_quorum(
                 match initial_member.register(settings, dialer, leader, &urls).await {
                     Ok(true) => {
                         // An old candidate may still count a vote that this member gave before it lost its disk.
-                        rt::sleep(2 * settings.timing.election_max()).await;
+                        rt::sleep(settings.timing.leader_timeout()).await;
                         return Ok(false);
                     }
                     Ok(false) => Ok(StartDecision::Register { leader: Some((leader, urls)) }),

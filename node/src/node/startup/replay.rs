@@ -21,11 +21,10 @@ const AUTH_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Flushes the state after changes of users, roles or the auth status. Runs as long as the node.
 pub async fn run_auth_flush(member: Arc<Member>) {
     let (mut flushed_changes, mut is_reported) = (0, false);
-    loop {
-        rt::sleep(AUTH_FLUSH_INTERVAL).await;
+    rt::every(AUTH_FLUSH_INTERVAL, async move || {
         let (changes, store) = (member.auth_cache().changes(), Arc::clone(member.store()));
         if changes == flushed_changes {
-            continue;
+            return;
         }
         match rt::spawn_blocking(move || flush_auth(&store)).await.and_then(|flushed| flushed) {
             Ok(AuthState { is_enabled, revision: auth_revision, .. }) => {
@@ -40,7 +39,8 @@ pub async fn run_auth_flush(member: Arc<Member>) {
                 tracing::warn!(%error, doc, "users and roles not flushed, retrying");
             }
         }
-    }
+    })
+    .await;
 }
 
 /// Returns a state that is durable now.

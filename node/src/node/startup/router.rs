@@ -7,8 +7,8 @@ use axum::extract::Request as HttpRequest;
 use axum::response::{IntoResponse, Response as HttpResponse};
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
-use holdfast_proto::peer;
 use holdfast_proto::peer::peer_server::{Peer, PeerServer};
+use holdfast_proto::{peer, status_text};
 use parking_lot::RwLock;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::status::StartupStatus;
 use crate::api::ClientKind;
 use crate::node::data_dir::identity::NodeIdentity;
-use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, STARTING_STATE};
+use crate::raft::{Acknowledged, BootstrapRecord, Incarnation, PeerError};
 use crate::{gateway, net};
 
 /// A router whose routes can be replaced while it is served. Cheap to clone.
@@ -77,7 +77,7 @@ pub fn reject(request: &HttpRequest, status: &StartupStatus, rejection: Status) 
 }
 
 pub fn starting_status() -> Status {
-    Status::unavailable(StartupStatus::default().message())
+    PeerError::NotRunning.attach_to(Status::unavailable(StartupStatus::default().message()))
 }
 
 /// Implements Hello, the only peer request that is answered before startup is complete.
@@ -101,7 +101,7 @@ impl Peer for BootstrapPeer {
         Ok(Response::new(peer::HelloResponse {
             cluster_id: self.identity.cluster.0,
             member_id: self.identity.member.0,
-            state: STARTING_STATE.to_owned(),
+            state: status_text::STARTING.to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_fresh: recorded.is_fresh,
             recorded_incarnation: recorded.incarnation.0,

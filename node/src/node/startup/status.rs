@@ -7,7 +7,6 @@ use parking_lot::RwLock;
 use tonic::Status;
 
 use crate::api;
-use crate::raft::STARTING;
 
 /// Cheap to clone; clones share it.
 #[derive(Clone, Debug)]
@@ -35,7 +34,7 @@ impl StartupStatus {
 
     /// The member no longer waits.
     pub fn clear(&self) {
-        self.set(STARTING.to_owned());
+        self.set("member is starting; see its log".to_owned());
     }
 
     /// etcd's error, so that clients repeat the request on another member.

@@ -24,20 +24,20 @@ impl Replica {
     /// Runs as long as the node.
     pub async fn run_quorum_check(self, election_timeout: Duration) {
         let (mut timeouts, mut term) = (0, 0);
-        loop {
-            rt::sleep(election_timeout).await;
+        rt::every(election_timeout, async move || {
             let now = self.leadership();
             let has_no_quorum = now.is_leader && now.term == term && !self.is_live_leader();
             (timeouts, term) = (if has_no_quorum { timeouts } else { 0 }, now.term);
             if !has_no_quorum || self.must_keep_leading() {
-                continue;
+                return;
             }
             timeouts += 1;
             if timeouts >= ELECTION_TIMEOUTS_MAX && vote_for(&self.raft, NO_MEMBER, term).await {
                 let (reason, doc) = ("no quorum", "docs/runbooks/quorum-loss.md");
                 tracing::warn!(event = "leader", term, reason, doc, "leader stepping down");
             }
-        }
+        })
+        .await;
     }
 
     /// The receiver of a snapshot may restore the quorum. A damaged member may not be elected again, and its longer

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
+use crate::raft::PeerError;
 use crate::raft::snapshot::SpaceShortage;
 
 /// Delay before rejecting an append, so that the leader does not resend at once. Less than its stream timeout of 2 s,
@@ -137,7 +138,7 @@ impl EntryGate {
     /// Fails once the member is shutting down.
     pub fn check_open(&self) -> Result<(), Status> {
         match self.end.is_reached.load(Ordering::SeqCst) {
-            true => Err(Status::unavailable(crate::raft::transport::reachability::STOPPING)),
+            true => Err(PeerError::NotRunning.attach_to(Status::unavailable("member stopping"))),
             false => Ok(()),
         }
     }
@@ -202,16 +203,14 @@ pub async fn delay_rejection() {
     rt::sleep(REJECTION_DELAY).await;
 }
 
-/// Status text by which the leader recognizes the reason.
-const DISK_ALMOST_FULL: &str = "disk almost full: no entries accepted until there is space";
-
 fn rejection() -> Status {
-    Status::resource_exhausted(DISK_ALMOST_FULL)
+    PeerError::NoSpace
+        .attach_to(Status::resource_exhausted("disk almost full: no entries accepted until there is space"))
 }
 
 /// Whether a member rejected entries because its disk is almost full.
 pub fn is_rejection(status: &Status) -> bool {
-    status.message() == DISK_ALMOST_FULL
+    PeerError::of(status) == Some(PeerError::NoSpace)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::raft::election::leadership::find_live_leader;
 use crate::raft::repair::witness_log::WitnessLog;
 use crate::raft::transport::peers::PeerPool;
 
-/// Delay before the next request to openraft. Doubles up to `RETRY_INTERVAL_MAX`.
+/// Delay before the next request to openraft.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
@@ -153,10 +153,10 @@ pub async fn run_snapshot_fallback(
     peers: PeerPool,
     leader_timeout: Duration,
 ) {
-    let mut pause = RETRY_INTERVAL;
+    let mut retry = rt::Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
     loop {
         let Some(newest) = unreadable.newest() else {
-            pause = RETRY_INTERVAL;
+            retry.reset();
             drop(status_changes.borrow_and_update());
             tokio::select! {
                 biased;
@@ -198,8 +198,7 @@ pub async fn run_snapshot_fallback(
         if result.is_err() {
             return;
         }
-        rt::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_INTERVAL_MAX);
+        retry.wait().await;
     }
 }
 

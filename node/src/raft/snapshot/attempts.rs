@@ -9,19 +9,18 @@ use holdfast_base::rt;
 use super::FetchError;
 use crate::raft::transport::peers::PeerPool;
 
-/// Delay before the peers are tried again. Doubles up to `RETRY_INTERVAL_MAX`, because they read all their data.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Before the peers are tried again. It grows, because they read all their data.
+const RETRY: rt::Backoff = rt::Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The attempts to repair one state.
 pub struct Attempts {
-    retry_interval: Duration,
+    retry: rt::Backoff,
     reported: String,
 }
 
 impl Default for Attempts {
     fn default() -> Self {
-        Self { retry_interval: RETRY_INTERVAL, reported: String::new() }
+        Self { retry: RETRY, reported: String::new() }
     }
 }
 
@@ -32,8 +31,7 @@ impl Attempts {
             tracing::warn!(error, doc = "docs/runbooks/state-corrupt.md", "state repair failed, retrying");
             self.reported = error;
         }
-        rt::sleep(self.retry_interval).await;
-        self.retry_interval = (self.retry_interval * 2).min(RETRY_INTERVAL_MAX);
+        self.retry.wait().await;
     }
 }
 

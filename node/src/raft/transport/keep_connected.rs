@@ -13,10 +13,11 @@ use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_proto::peer::HelloRequest;
+use holdfast_proto::status_text;
 
-use super::peers::{PeerPool, Purpose, REMOVED, WeakPeers, peer_client};
-use super::reachability::STARTING_STATE;
+use super::peers::{PeerPool, Purpose, WeakPeers, peer_client};
 use crate::net;
+use crate::raft::PeerError;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(1000);
 /// How long a peer may take to answer a probe.
@@ -101,7 +102,7 @@ async fn run(shared: WeakPeers, probe: Probe, on_answer: &impl Fn(&PeerPool, u64
             if probe.purpose == Purpose::Vote {
                 peers.wall_clocks().record(probe.member, answer.get_ref().wall_unix_ms);
             }
-            if probe.is_in_use && answer.get_ref().state != STARTING_STATE {
+            if probe.is_in_use && answer.get_ref().state != status_text::STARTING {
                 on_answer(&peers, probe.member);
             }
             ProbeResult::Answer
@@ -110,7 +111,7 @@ async fn run(shared: WeakPeers, probe: Probe, on_answer: &impl Fn(&PeerPool, u64
             peers.record_other_member(probe.member, &probe.url);
             ProbeResult::Failure
         }
-        Some(Ok(Err(status))) if status.message() == REMOVED => ProbeResult::Removed,
+        Some(Ok(Err(status))) if PeerError::of(&status) == Some(PeerError::Removed) => ProbeResult::Removed,
         // Any status from the peer itself proves the connection.
         Some(Ok(Err(status))) if std::error::Error::source(&status).is_none() => ProbeResult::Answer,
         Some(Err(_elapsed)) if probe.purpose.traffic() == net::Traffic::Bulk => ProbeResult::Busy,

@@ -11,6 +11,7 @@ mod heartbeat;
 pub(super) mod keep_connected;
 mod member_secrets;
 pub(super) mod network;
+pub(super) mod peer_error;
 mod peer_urls;
 pub(super) mod peers;
 pub(super) mod reachability;

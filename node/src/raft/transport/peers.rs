@@ -27,9 +27,6 @@ use crate::raft::membership::acknowledged::Acknowledged;
 /// A full read of the log, plus one request of maximum size.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The status message for a removed member.
-pub const REMOVED: &str = "holdfast: member removed from cluster";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     Append,

@@ -15,15 +15,10 @@ use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use parking_lot::Mutex;
 
+use crate::raft::PeerError;
+
 /// After this time without a rejection, the next one is logged again.
 const REJECTION_GAP: Duration = Duration::from_secs(60);
-
-/// The end of the message with which a member rejects calls until its data is open.
-pub const STARTING: &str = "member is starting; see its log";
-/// Its state in answers to Hello meanwhile.
-pub const STARTING_STATE: &str = holdfast_proto::status_text::STARTING;
-/// The start of the message with which a member rejects calls while it shuts down or halts.
-pub(crate) const STOPPING: &str = "member stopping";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Silence {
@@ -170,8 +165,7 @@ impl PeerReachability {
     /// Not for a member that starts or stops: its heartbeats fail too, so it is logged as unreachable.
     fn is_first_snapshot_failure(&self, member: u64, status: &tonic::Status) -> bool {
         // By code, because the messages contain sizes that change.
-        !status.message().ends_with(STARTING)
-            && !status.message().starts_with(STOPPING)
+        PeerError::of(status) != Some(PeerError::NotRunning)
             && self.failed_snapshots.admit(member, status.code().description(), rt::now()).is_some()
     }
 
@@ -223,8 +217,7 @@ mod tests {
     fn restarting_member_does_not_hide_a_failed_snapshot() {
         let reach = PeerReachability::default();
         let is_logged = |message: &str| reach.is_first_snapshot_failure(2, &tonic::Status::unavailable(message));
-        assert!(!is_logged(&format!("etcdserver: no leader: {STARTING}")));
-        assert!(!is_logged(STOPPING) && !is_logged(crate::raft::transport::service::stopped("halted").message()));
+        assert!(!reach.is_first_snapshot_failure(2, &crate::raft::transport::service::stopped("halted")));
         assert!(is_logged("connection reset") && !is_logged("connection reset"));
     }
 

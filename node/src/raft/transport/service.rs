@@ -32,7 +32,7 @@ use crate::raft::repair::{entry_inquiry, entry_repair, state_merge};
 use crate::raft::snapshot::checkpoints::{Checkpoints, Snapshot};
 use crate::raft::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use crate::raft::types::{OpenraftVote, TypeConfig};
-use crate::raft::{Raft, Replica, convert};
+use crate::raft::{PeerError, Raft, Replica, convert};
 
 /// A search holds a whole segment in memory.
 const ENTRY_READS_MAX: usize = 2;
@@ -128,7 +128,7 @@ fn invalid_message(error: io::Error) -> Status {
 
 /// This node's Raft has stopped.
 pub(crate) fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("{}: {error}", super::reachability::STOPPING))
+    PeerError::NotRunning.attach_to(Status::unavailable(format!("member stopping: {error}")))
 }
 
 fn disk_failed(error: io::Error) -> Status {

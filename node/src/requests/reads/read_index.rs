@@ -13,10 +13,9 @@ use holdfast_base::types::LogId;
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tonic::Code;
 
 use crate::member::{Deadline, RequestError, with_timeout};
-use crate::raft::{GateMode, REMOVED};
+use crate::raft::{GateMode, PeerError};
 use crate::requests::Reads;
 
 const QUEUED_READS_MAX: usize = 65_536;
@@ -177,7 +176,7 @@ async fn index_from_leader(reads: &Reads, deadline: Deadline) -> Result<LogId, R
     let call = rt::timeout(deadline.remaining(), client.read_index(with_timeout(request, deadline)));
     let answer = match reads.member.unless_replaced(leader, Box::pin(call)).await {
         Some(Ok(Ok(response))) => response.into_inner(),
-        Some(Ok(Err(status))) if status.code() == Code::FailedPrecondition && status.message() == REMOVED => {
+        Some(Ok(Err(status))) if PeerError::of(&status) == Some(PeerError::Removed) => {
             return Err(RequestError::Removed);
         }
         Some(Ok(Err(status))) => {

@@ -18,7 +18,7 @@ use super::queue::{Answer, CommandBatch, Lane, PendingProposal, ProposalOrigin, 
 use crate::apply::{PartOutcome, PendingPart};
 use crate::member::{Deadline, RequestError, WriteDeadlines, with_timeout};
 use crate::net;
-use crate::raft::REMOVED;
+use crate::raft::PeerError;
 use crate::requests::Writes;
 
 /// Maximum wait of a committed write for the local state. A leader may take more than a second to send entries again
@@ -158,7 +158,7 @@ pub(super) async fn forward(
                 return Err(error);
             }
             let still_leads = || member.replica().leadership().term == term && member.replica().live_leader().is_some();
-            let leader_timeout = member.timing().election_max() * 2;
+            let leader_timeout = member.timing().leader_timeout();
             return answer_of(part.outcome_after_failure(leader_timeout, still_leads, deadline.remaining()).await);
         }
         Some(Err(_elapsed)) => return Err(RequestError::OutcomeUnknown),
@@ -180,32 +180,20 @@ fn known_answer(outcome: Option<PartOutcome>, leaders: Answer) -> Answer {
     }
 }
 
-/// The value of [`NOT_PROPOSED`] for a full disk.
-pub const NO_SPACE: &str = "no-space";
-
 /// The outcome is unknown, unless the leader reports otherwise or was not reached.
 fn forward_error(status: &Status) -> RequestError {
-    if let Some(reason) = status.metadata().get(NOT_PROPOSED) {
-        return match status.code() {
-            _ if reason == NO_SPACE => {
-                let disks = status.metadata().get(DETAIL).and_then(|disks| disks.to_str().ok());
-                RequestError::NoSpace { disks: disks.unwrap_or_default().to_owned() }
-            }
-            _ if status.message() == REMOVED => RequestError::Removed,
-            Code::ResourceExhausted => RequestError::Overloaded,
-            _ => RequestError::NotLeader { leader: None },
-        };
+    if !status.metadata().contains_key(NOT_PROPOSED) {
+        return if net::was_never_sent(status) { RequestError::NoLeader } else { RequestError::OutcomeUnknown };
     }
-    if net::NotConnected::is_cause_of(status) || never_sent(status) {
-        RequestError::NoLeader
-    } else {
-        RequestError::OutcomeUnknown
+    match PeerError::of(status) {
+        Some(PeerError::NoSpace) => {
+            let disks = status.metadata().get(DETAIL).and_then(|disks| disks.to_str().ok());
+            RequestError::NoSpace { disks: disks.unwrap_or_default().to_owned() }
+        }
+        Some(PeerError::Removed) => RequestError::Removed,
+        _ if status.code() == Code::ResourceExhausted => RequestError::Overloaded,
+        _ => RequestError::NotLeader { leader: None },
     }
-}
-
-/// The HTTP/2 library's error for a request that was never sent.
-fn never_sent(status: &Status) -> bool {
-    status.message() == "operation was canceled" && std::error::Error::source(status).is_some()
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use crate::member::{Deadline, Member, RequestError, WriteDeadlines};
 use crate::requests::{Admission, CommandBatch, Reads};
 
 pub(super) mod batcher;
-pub(super) mod forwarded;
+mod forwarded;
 pub(super) mod gc_holds;
 pub(super) mod lease_writes;
 mod outcome_lookup;

@@ -242,7 +242,7 @@ impl SimTestbed {
             duplicate_per_mille: links.duplicate_per_mille,
             reorder: links.reorder,
         };
-        rt::nemesis::set_link_faults(link_faults, ids.into_iter().collect());
+        net::set_link_faults(link_faults, ids.into_iter().collect());
     }
 
     fn status_sample(&self, node: NodeIndex, run: u32) -> Option<StatusSample> {
