@@ -4,10 +4,11 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_proto::etcdserverpb::AlarmType;
 
 use crate::api::Components;
-use crate::health::{NodeState, SpaceStatus};
+use crate::health::SpaceStatus;
 use crate::member::{Deadline, RequestError};
 
 /// Timeout of a check, in milliseconds. Probes usually give up earlier.
@@ -61,59 +62,45 @@ impl Check {
 
     /// Runs the check. `Err` contains the reason for the failure.
     pub async fn run(self, components: &Components) -> Result<(), String> {
+        let Components { member, health, .. } = components;
+        let fails = |condition: &Condition| condition.failed_check() == Some(self.name()) && health.has(*condition);
+        if let Some(condition) = Condition::all().find(fails) {
+            return Err(describe(condition, &health.space(), member.damage()));
+        }
         match self {
-            Check::SerializableRead => {
-                components.member.revision().map(|_revision| ()).map_err(|error| error.to_string())
-            }
-            Check::LinearizableRead if components.health.is_replaying() => Err(REPLAYING.to_owned()),
-            Check::LinearizableRead if components.health.awaits_revision_jump() => {
-                Err("restored, and waiting for the first revision".to_owned())
-            }
+            Check::SerializableRead => member.revision().map(|_revision| ()).map_err(|error| error.to_string()),
             Check::LinearizableRead => confirm_linearizable_read(components).await.map_err(|error| match error {
-                RequestError::DeadlineExceeded if components.member.replica().awaits_first_commit() => {
-                    NO_FIRST_COMMIT.to_owned()
-                }
+                RequestError::DeadlineExceeded if member.replica().awaits_first_commit() => NO_FIRST_COMMIT.to_owned(),
                 RequestError::DeadlineExceeded => NOT_CONFIRMED.to_owned(),
                 error => error.to_string(),
             }),
-            Check::DataCorruption => match components.member.damage() {
-                Some(damage) => Err(format!("{damage}; the member repairs itself")),
-                None if is_alarm_active(components, AlarmType::Corrupt)? => Err("alarm activated: CORRUPT".to_owned()),
-                None => Ok(()),
-            },
-            Check::NonLearner => {
-                let is_learner = components
-                    .member
-                    .members()
-                    .get(components.member.member_id())
-                    .is_some_and(crate::raft::MemberEntry::is_plain_learner);
-                if is_learner { Err("member is a learner".to_owned()) } else { Ok(()) }
+            Check::DataCorruption if is_alarm_active(components, AlarmType::Corrupt)? => {
+                Err("alarm activated: CORRUPT".to_owned())
             }
             Check::Published => {
-                let agreed = components.member.applied_members().map_err(|error| error.to_string())?;
-                let is_known = agreed.has_published(components.member.member_id());
+                let agreed = member.applied_members().map_err(|error| error.to_string())?;
+                let is_known = agreed.has_published(member.member_id());
                 if is_known { Ok(()) } else { Err("client URLs not published yet".to_owned()) }
             }
-            Check::Disk => check_disk(&components.health.node_state(), &components.health.space()),
+            Check::DataCorruption | Check::NonLearner | Check::Disk => Ok(()),
         }
     }
 }
 
-/// Fails while the member falls behind because of its disk: its clients would wait for their own writes.
-fn check_disk(state: &NodeState, space: &SpaceStatus) -> Result<(), String> {
-    match state {
-        NodeState::SpacePaused => Err(format!("disk almost full, replication paused: {space}")),
-        NodeState::DiskFull => Err(format!("disk full, no entries accepted: {space}")),
-        NodeState::DiskStalled => Err("disk stalled: writes to the raft log hang".to_owned()),
-        NodeState::Ok
-        | NodeState::Witness
-        | NodeState::Removed
-        | NodeState::LogCorrupt { .. }
-        | NodeState::StateCorrupt
-        | NodeState::Lagging
-        | NodeState::ReadStalled
-        | NodeState::NoSpace
-        | NodeState::LowSpace => Ok(()),
+/// Why a member in this condition is not ready.
+fn describe(condition: Condition, space: &SpaceStatus, damage: Option<String>) -> String {
+    match condition {
+        Condition::Removed => RequestError::Removed.to_string(),
+        Condition::LogCorrupt | Condition::StateCorrupt => {
+            format!("{}; the member repairs itself", damage.as_deref().unwrap_or(condition.state_name()))
+        }
+        Condition::SpacePaused => format!("disk almost full, replication paused: {space}"),
+        Condition::DiskFull => format!("disk full, no entries accepted: {space}"),
+        Condition::DiskStalled => "disk stalled: writes to the raft log hang".to_owned(),
+        Condition::Replaying => REPLAYING.to_owned(),
+        Condition::Restoring => "restored, and waiting for the first revision".to_owned(),
+        Condition::Learner => "member is a learner".to_owned(),
+        other => format!("{other:?}"),
     }
 }
 
@@ -156,14 +143,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_that_falls_behind_because_of_its_disk_is_not_ready() {
+    fn each_condition_that_fails_a_probe_names_a_check_and_a_reason() {
         let space = SpaceStatus { dir: "/data".into(), free_bytes: 5_000_000, ..SpaceStatus::default() };
-        let reason = check_disk(&NodeState::SpacePaused, &space).unwrap_err();
-        assert!(reason.starts_with("disk almost full") && reason.contains("5.0 MB free in /data"), "{reason}");
-        assert!(check_disk(&NodeState::DiskStalled, &space).is_err());
-        assert!(check_disk(&NodeState::DiskFull, &space).is_err());
-        for state in [NodeState::Ok, NodeState::LowSpace, NodeState::NoSpace] {
-            assert_eq!(check_disk(&state, &space), Ok(()), "{state:?}: it keeps up");
+        for condition in Condition::all() {
+            let Some(check) = condition.failed_check() else { continue };
+            assert!(Check::READY.iter().any(|known| known.name() == check), "{condition:?}");
+            assert_ne!(describe(condition, &space, None), format!("{condition:?}"));
         }
+        let reason = describe(Condition::SpacePaused, &space, None);
+        assert!(reason.starts_with("disk almost full") && reason.contains("5.0 MB free in /data"), "{reason}");
     }
 }

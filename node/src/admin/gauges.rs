@@ -8,7 +8,6 @@ use holdfast_store::state::{self, RECORDS_BYTES_MAX, RecordUsage};
 use holdfast_store::{mvcc, policy};
 
 use crate::api::Components;
-use crate::health::NodeState;
 use crate::member::RequestError;
 
 pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
@@ -16,7 +15,7 @@ pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
     let members = components.member.members();
     let usage = components.member.usage()?;
     let watch = components.member.hub().counts();
-    let (state, space) = (components.health.node_state(), components.health.space());
+    let (state, space) = (components.health.conditions(), components.health.space());
     let engine = components.member.store().engine();
     let (revision, compact_revision, gc_backlog) = {
         let view = engine.view();
@@ -27,7 +26,7 @@ pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
         has_leader: status.leader.is_some(),
         is_leader: status.is_leader && status.leader.is_some(),
         is_learner: members.get(components.member.member_id()).is_some_and(crate::raft::MemberEntry::is_learner),
-        state: state.name(),
+        state: state.state_name(),
         term: status.term,
         last_log_index: status.last_log_index,
         committed_index: status.committed_index,
@@ -43,10 +42,7 @@ pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
             .replica()
             .live_leader()
             .map_or(0, |_| components.member.replica().unreadable_entries() as u64)
-            + match &state {
-                NodeState::LogCorrupt { corrupt_entries: corrupt } => corrupt.len() as u64,
-                _ => 0,
-            },
+            + components.member.applier().corrupt_entries.list().len() as u64,
         members: members.members.len() as u64,
         voters: members.voters().count() as u64,
         quorum_critical_zones: members.quorum_critical_zones().len() as u64,

@@ -6,6 +6,7 @@ use axum::extract::{Path, RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 
 use super::Admin;
 use super::checks::{Check, active_alarms};
@@ -56,7 +57,7 @@ fn health_response(code: StatusCode, health: &str, reason: &str) -> Response {
 }
 
 async fn unhealthy_reason(components: &Components, query: &Query) -> Option<String> {
-    if components.health.is_removed() {
+    if components.health.has(Condition::Removed) {
         return Some(RequestError::Removed.to_string());
     }
     match active_alarms(components) {

@@ -14,8 +14,6 @@ pub mod compaction;
 pub mod leadership;
 pub mod membership;
 pub mod space;
-#[cfg(test)]
-mod wire_names_tests;
 
 pub use compaction::Compaction;
 pub use leadership::{LeadershipController, TransferReason};

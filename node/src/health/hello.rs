@@ -64,7 +64,7 @@ impl Health {
 
     /// Peers query the state every second, so its age is about that exact.
     fn state_with_age(&self) -> (&'static str, Duration) {
-        let (state, mut reported) = (self.node_state().name(), self.reported_state.lock());
+        let (state, mut reported) = (self.conditions().state_name(), self.reported_state.lock());
         if reported.0 != state {
             *reported = (state, rt::now());
         }

@@ -1,40 +1,41 @@
 //! What is wrong with this member and with the cluster.
 
+mod conditions;
 mod detectors;
 mod diagnosis;
 mod hello;
-mod node_state;
 mod upstreams;
 
 pub use detectors::space::{ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota};
-pub use detectors::{apply_lag::run as run_apply_lag, read_stall::run as run_read_stalls, removal::run as run_removal};
+pub use detectors::{apply_lag::query_new_leaders, removal::run as run_removal, run as run_detectors};
 pub use diagnosis::availability::{Assessment, Availability, ZoneStatus};
 pub use diagnosis::problem::{Problem, Remedy};
 pub use diagnosis::zone_layout::zone_warnings;
 pub use diagnosis::{MemberHealth, Topology, TopologyMember};
-pub use node_state::NodeState;
 pub use upstreams::run as run_upstreams;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use holdfast_base::rt;
+use holdfast_base::types::Conditions;
 use parking_lot::Mutex;
 
-use self::detectors::{apply_lag, overload, read_stall, removal, replaying, space};
+use self::detectors::{apply_lag, leader_loss, overload, read_stall, replaying, space};
 use crate::member::Member;
 
 /// Entries that the target may lack. It must receive them within an election timeout.
 pub const LAG_ENTRIES_MAX: u64 = 1000;
-/// States in which a member can lead.
-pub const LEADER_CAPABLE_STATES: [&str; 3] = ["ok", "no-space", "low-space"];
 
 pub struct Health {
     member: Arc<Member>,
+    /// As of the last [`Health::conditions`].
+    conditions: rt::watch::Sender<Conditions>,
     apply_lag: apply_lag::ApplyLag,
     read_monitor: read_stall::ReadMonitor,
     log_replay: replaying::LogReplay,
-    removal: removal::Removal,
+    leader_loss: leader_loss::LeaderLoss,
+    is_removed: AtomicBool,
     rejections: Mutex<Option<overload::Rejections>>,
     space: Mutex<SpaceStatus>,
     pause_permission: space::PausePermission,
@@ -56,7 +57,9 @@ impl Health {
             apply_lag: apply_lag::ApplyLag::default(),
             read_monitor: read_stall::ReadMonitor::default(),
             log_replay: replaying::LogReplay::new(member.replica().log().last()),
-            removal: removal::Removal::default(),
+            leader_loss: leader_loss::LeaderLoss::default(),
+            is_removed: false.into(),
+            conditions: rt::watch::channel(Conditions::default()).0,
             rejections: Mutex::default(),
             space: Mutex::default(),
             pause_permission: space::PausePermission::default(),
@@ -67,13 +70,5 @@ impl Health {
             upstreams: upstreams::Upstreams::new(),
             member,
         }
-    }
-
-    pub fn is_apply_stalled(&self) -> bool {
-        self.apply_lag.is_stalled()
-    }
-
-    pub fn is_read_hung(&self) -> bool {
-        self.read_monitor.is_hung()
     }
 }

@@ -11,12 +11,11 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, Conditions, MemberId};
 use tokio::sync::Notify;
 
-use crate::health::{Health, LEADER_CAPABLE_STATES};
+use crate::health::Health;
 use crate::member::Deadline;
-use crate::raft::{GateMode, MemberEntry};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Then a member is no upstream.
@@ -60,15 +59,6 @@ impl Upstreams {
 }
 
 impl Health {
-    /// Whether answers from this member's state may fail, be wrong or be late.
-    pub fn is_degraded(&self) -> bool {
-        self.apply_lag.is_lagging()
-            || self.read_monitor.is_stalled()
-            || self.member.replica().entry_gate().mode() == GateMode::Paused
-            || !self.member.applier().corrupt_entries.is_empty()
-            || self.member.store().damage().is_some()
-    }
-
     /// The members to pass calls to, best first. Empty if this member must serve them.
     pub async fn upstreams(&self) -> Vec<MemberId> {
         if !self.is_degraded() {
@@ -111,8 +101,8 @@ impl Health {
     async fn poll_upstreams(&self) {
         let upstreams = &self.upstreams;
         // An upstream would answer what these members must reject.
-        let is_learner = self.member.members().get(self.member.member_id()).is_none_or(MemberEntry::is_plain_learner);
-        let voters = if is_learner || self.is_removed() { Vec::new() } else { self.member.other_voters() };
+        let is_learner = !self.member.replica().has_member(self.member.member_id()) || self.has(Condition::Learner);
+        let voters = if is_learner || self.has(Condition::Removed) { Vec::new() } else { self.member.other_voters() };
         let deadline = Deadline::after(STATUS_TIMEOUT);
         let query = |id| async move { (id, self.query_status(id, deadline).await) };
         let mut answers: FuturesUnordered<_> = voters.iter().copied().map(query).collect();
@@ -123,7 +113,7 @@ impl Health {
             let healthy = answer.filter(|answer| {
                 answer.leader != 0
                     && !answer.unreachable.contains(&answer.leader)
-                    && LEADER_CAPABLE_STATES.contains(&answer.state.as_str())
+                    && Conditions::from_state_name(&answer.state).can_lead()
                     && self.member.peers().acknowledged().check_history(answer.history_id).is_ok()
             });
             let shares_lag = healthy.as_ref().is_some_and(|answer| self.shares_lag(answer.applied_index));
@@ -151,7 +141,7 @@ pub async fn run(health: Arc<Health>) {
         if std::mem::replace(&mut logged, first) == first {
             continue;
         }
-        let state = health.node_state().name();
+        let state = health.conditions().state_name();
         match first {
             Some(peer_id) => {
                 let (peer_name, doc) = (health.member.peers().name_of(peer_id), "docs/runbooks/member-lagging.md");

@@ -77,8 +77,8 @@ fn start_tasks(components: &Components, settings: &Settings) {
     halt.supervise("standbys", membership::standby::run(membership.clone()));
     halt.supervise_job("leader-preference", leadership::leader_preference::run(leadership.clone()));
     halt.supervise("disk-stalls", leadership::disk_stall::run(leadership.clone()));
-    halt.supervise("read-stalls", health::run_read_stalls(health.clone()));
-    halt.supervise("apply-lag", health::run_apply_lag(health.clone()));
+    halt.supervise("detectors", health::run_detectors(health.clone()));
+    halt.supervise("apply-lag", health::query_new_leaders(health.clone()));
     halt.supervise("upstreams", health::run_upstreams(health.clone()));
     halt.supervise("degraded-leader", leadership::degraded_leader::run(leadership.clone()));
     halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{Disk, OpenMode, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::{MemberId, derive_member_id};
+use holdfast_base::types::{Conditions, MemberId, derive_member_id};
 use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo, Replacement};
 use holdfast_store::wal::{self, WalOpenError};
@@ -33,7 +33,6 @@ use super::startup::router::{SwappableRouter, reject_early_request};
 use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
 use crate::control::STILL_RUNNING;
-use crate::health::LEADER_CAPABLE_STATES;
 use crate::net::{self, Dialer};
 use crate::node::io::Io;
 use crate::node::settings::{ClusterState, Settings};
@@ -168,7 +167,7 @@ async fn replace(settings: &Settings, dialer: &Dialer, known: Option<&NodeIdenti
     let leads = |answer: &HelloResponse| answer.leader != 0 && answer.leader == answer.member_id && is_ours(answer);
     let (url, leader) =
         answers.into_iter().find(|(_, answer)| leads(answer)).ok_or("no leader among the other members")?;
-    if !LEADER_CAPABLE_STATES.contains(&leader.state.as_str()) {
+    if !Conditions::from_state_name(&leader.state).can_lead() {
         return Err(format!("the leader is {}: this member may have the last copy of some keys", leader.state));
     }
     let peer_urls = settings.advertise_peer_urls.clone();

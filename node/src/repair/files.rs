@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{Disk, sometimes};
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::storage::{EngineError, Store, is_no_space};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -34,7 +35,6 @@ const IDLE_FACTOR: u32 = 10;
 /// Delay after a pass that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 const QUICK_INTERVAL: Duration = Duration::from_secs(2);
-const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Between steps through the log, which take about a tenth of this.
 const LOG_STEP_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -94,7 +94,8 @@ impl FileCheck {
                 // Recorded by the engine, which starts the repair. The next pass verifies the result.
                 Err(EngineError::Corrupt { .. }) => {
                     sometimes!(DamageFoundByCheck);
-                    let _still_damaged = rt::timeout(INTERVAL, Box::pin(self.wait_repaired())).await;
+                    let _still_damaged =
+                        rt::timeout(INTERVAL, Box::pin(self.health.wait_for_end(Condition::StateCorrupt))).await;
                 }
                 Err(error) => {
                     let doc = "docs/runbooks/file-check-failed.md";
@@ -142,15 +143,6 @@ impl FileCheck {
         }
         restored?;
         state
-    }
-
-    async fn wait_repaired(&self) {
-        loop {
-            rt::sleep(REPAIR_POLL_INTERVAL).await;
-            if self.member.store().damage().is_none() {
-                return;
-            }
-        }
     }
 
     /// The state is verified even if another file could not be repaired.

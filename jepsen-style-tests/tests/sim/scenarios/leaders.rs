@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_base::rt::nemesis;
-use holdfast_base::types::LeaseId;
+use holdfast_base::types::{Condition, LeaseId};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
 use holdfast_node::control::TransferReason;
@@ -155,8 +155,9 @@ pub async fn lease_across_repair(trace: Trace) {
     let leader = cluster.wait_leader(None).await;
     assert!(members::add(&cluster, vec![leader], 1, true).await, "a learner");
     let learner = cluster.join("b");
-    let has_joined =
-        |cluster: &SimCluster| cluster.server(learner).is_some_and(|node| !node.components().health.is_joining());
+    let has_joined = |cluster: &SimCluster| {
+        cluster.server(learner).is_some_and(|node| !node.components().health.has(Condition::Joining))
+    };
     wait_for(&cluster, "the learner's start", has_joined).await;
     let [server, source] = [leader, learner].map(|node| cluster.server(node).expect("it runs").components().clone());
     cluster.client().spawn(grant_lease(leader)).await.expect("the client runs").expect("a lease");

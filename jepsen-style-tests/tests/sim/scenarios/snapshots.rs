@@ -343,7 +343,11 @@ pub async fn replay_before_ready(trace: Trace) {
         cluster.kill(follower);
         cluster.restart(follower);
         wait_for(&cluster, "a start", |cluster| cluster.server(follower).is_some()).await;
-        assert_eq!(server(follower).health.node_state().name(), "lagging", "an upgrade would restart the next member");
+        assert_eq!(
+            server(follower).health.conditions().state_name(),
+            "lagging",
+            "an upgrade would restart the next member"
+        );
         sleep(Duration::from_secs(stall_s)).await;
         assert_eq!(total(follower).is_some(), is_counted, "after {stall_s} s");
         assert!(!is_ready(), "ready during the replay");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_base::rt::{self, InjectedFault};
+use holdfast_base::types::Condition;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -64,14 +65,14 @@ impl RpcMethod {
     }
 
     pub(super) async fn check_stream_policy(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        let (client, monitor) = (ClientKind::of(metadata.as_ref()), self.context.leader_monitor());
-        shutdown::delay_if_removed(self.context.health()).await;
+        let (client, health) = (ClientKind::of(metadata.as_ref()), self.context.health());
+        shutdown::delay_if_removed(health).await;
         match self.check_member_policy(self.learner_policy, client).await {
             // After etcd's error for learners, the Go client repeats other calls, but ends all watches of a stream.
             Err(status) if client == ClientKind::Go && status.code() != tonic::Code::Unavailable => {
                 Err(grpc_status::learner())
             }
-            Ok(()) if requires_leader(metadata) => monitor.require_leader(),
+            Ok(()) if requires_leader(metadata) && health.has(Condition::LeaderLost) => Err(grpc_status::no_leader()),
             checked => checked,
         }
     }
@@ -81,33 +82,31 @@ impl RpcMethod {
         learner_policy: LearnerPolicy,
         client: ClientKind,
     ) -> Result<(), Status> {
-        let context = &self.context;
+        let health = self.context.health();
         // Status, Topology and Health.
         let is_monitoring = self.required_role == RequiredRole::Nothing && self.learner_policy == LearnerPolicy::Served;
         let is_for_operators = || is_monitoring || self.service == operations::SERVICE || self.method == "Authenticate";
         let needs_state = !is_monitoring || self.method == "Topology";
         if needs_state {
-            context.health().hold_while_joining(client.hold_max()).await;
+            health.hold_while_joining(client.hold_max()).await;
         }
         if !is_monitoring {
             // Another member may have passed a read or write on, and can try its next upstream.
-            context.health().hold_while_replaying(self.class != MethodClass::Essential, client.hold_max()).await;
+            health.hold_while_replaying(self.class != MethodClass::Essential, client.hold_max()).await;
         }
-        let rejection = if context.health().is_removed() && !is_monitoring {
+        let rejection = if health.has(Condition::Removed) && !is_monitoring {
             grpc_status::removed()
-        } else if context.member().is_witness() && !is_for_operators() {
+        } else if health.has(Condition::Witness) && !is_for_operators() {
             Status::unavailable(WITNESS)
-        } else if needs_state && context.health().is_joining() && !context.health().is_removed() {
+        } else if needs_state && health.has(Condition::Joining) && !health.has(Condition::Removed) {
             Status::unavailable(JOINING)
-        } else if !is_monitoring && context.health().is_replaying() {
+        } else if !is_monitoring && health.has(Condition::Replaying) {
             grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
             Status::unavailable(CUT_OFF)
-        } else if learner_policy == LearnerPolicy::Rejected && self.context.inner.leader_monitor.is_learner() {
+        } else if learner_policy == LearnerPolicy::Rejected && health.has(Condition::Learner) {
             return Err(grpc_status::rejected_by_learner());
-        } else if learner_policy == LearnerPolicy::Rejected
-            && !self.context.leader_monitor().has_had_leader()
-            && !is_for_operators()
+        } else if learner_policy == LearnerPolicy::Rejected && health.has(Condition::NoLeaderYet) && !is_for_operators()
         {
             // As etcd, which serves nothing before its first leader. A watch would stay silent.
             return self.context.reject_if_leaderless(client).await;

@@ -10,7 +10,6 @@ mod compressed;
 mod context;
 pub(super) mod guards;
 mod idempotency;
-pub(super) mod leader_monitor;
 mod login_queues;
 mod member_policy;
 mod options;
@@ -48,7 +47,6 @@ use crate::net;
 use crate::requests::{Admission, Reads, Writes};
 use audit_log::AuditLog;
 use authenticator::{Authenticator, Credentials};
-use leader_monitor::LeaderMonitor;
 
 pub use context::CallContext;
 use idempotency::KeyedCall;
@@ -119,7 +117,6 @@ struct Inner {
     admission: Arc<Admission>,
     reads: Arc<Reads>,
     writes: Arc<Writes>,
-    leader_monitor: LeaderMonitor,
     authenticator: Authenticator,
     audit_log: AuditLog,
     grpc_metrics: GrpcMetrics,
@@ -139,7 +136,6 @@ impl ApiContext {
         let (grpc, raft) = (options.metrics.grpc.clone(), options.metrics.raft.clone());
         let (requests, failure_lines) = (AtomicU64::new(0), rt::LogLimit::new(FAILURE_LOG_INTERVAL));
         let Components { member, health, admission, reads, writes, .. } = options.components.clone();
-        let leader_monitor = LeaderMonitor::start(Arc::clone(&member));
         let authenticator = Authenticator::new(&options.components, options.tokens.clone(), options.hash_cost);
         let member_id = member.member_id().to_string();
         let audit = AuditLog::start(&options.audit, member_id, &options.disk, member.halt(), grpc.clone());
@@ -149,7 +145,6 @@ impl ApiContext {
             admission,
             reads,
             writes,
-            leader_monitor,
             authenticator,
             audit_log: audit,
             grpc_metrics: grpc,
@@ -183,10 +178,6 @@ impl ApiContext {
 
     pub fn writes(&self) -> &Arc<Writes> {
         &self.inner.writes
-    }
-
-    pub fn leader_monitor(&self) -> &LeaderMonitor {
-        &self.inner.leader_monitor
     }
 
     pub fn raft_metrics(&self) -> &ReplicationMetrics {

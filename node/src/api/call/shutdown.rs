@@ -1,10 +1,12 @@
 //! Ends long calls at shutdown, because the server waits for them, and on a removed member, because it gets no more
 //! events.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
+use holdfast_base::types::Condition;
 use tonic::Status;
 
 use super::ApiContext;
@@ -18,12 +20,12 @@ const REMOVED_REJECTION_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct TerminationSignal {
     stopping: rt::watch::Receiver<bool>,
-    removed: rt::watch::Receiver<bool>,
+    health: Arc<Health>,
 }
 
 impl TerminationSignal {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
-        Self { stopping: options.stopping.clone(), removed: context.health().watch_removed() }
+        Self { stopping: options.stopping.clone(), health: Arc::clone(context.health()) }
     }
 
     /// Runs `work`, unless calls must end first.
@@ -40,14 +42,14 @@ impl TerminationSignal {
         tokio::select! {
             biased;
             () = wait_until_true(&mut self.stopping) => grpc_status::stopped(),
-            () = wait_until_true(&mut self.removed) => grpc_status::removed(),
+            () = self.health.wait_for(Condition::Removed) => grpc_status::removed(),
         }
     }
 }
 
 /// Delays the rejection of a stream by a removed member, because clients without another endpoint retry at once.
 pub async fn delay_if_removed(health: &Health) {
-    if health.is_removed() {
+    if health.has(Condition::Removed) {
         rt::sleep(REMOVED_REJECTION_DELAY).await;
     }
 }

@@ -1,8 +1,7 @@
 //! gRPC health protocol: whether a load balancer should send clients to this member.
 //!
-//! Serving while a leader is known and the Raft log is intact, for all services alike. Defragmentation and the NOSPACE
-//! alarm do not matter, because reads continue. A member paused for lack of disk space lags behind, so it is not
-//! serving.
+//! For all services alike, by the column `can serve` of `types/conditions.rs`. A member that lags or cannot read
+//! serves, because it passes calls on.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -21,7 +20,6 @@ use super::reflection;
 use crate::api::call::{ApiContext, RequiredRole, RpcMethod, shutdown};
 use crate::api::wire::response_stream::streamed;
 use crate::api::{ApiOptions, grpc_status};
-use crate::health::NodeState;
 
 const SERVICE: &str = "grpc.health.v1.Health";
 /// Polling interval of `Watch`.
@@ -52,23 +50,8 @@ impl HealthService {
     }
 }
 
-fn serving_status(context: &ApiContext) -> ServingStatus {
-    let is_whole = match context.health().node_state() {
-        // A member that lags or cannot read passes calls on, unless no other is healthy.
-        NodeState::Ok | NodeState::Lagging | NodeState::ReadStalled | NodeState::NoSpace | NodeState::LowSpace => true,
-        NodeState::Removed
-        | NodeState::Witness
-        | NodeState::LogCorrupt { .. }
-        | NodeState::StateCorrupt
-        | NodeState::DiskStalled
-        | NodeState::SpacePaused
-        | NodeState::DiskFull => false,
-    };
-    let is_serving = is_whole
-        && !context.health().is_joining()
-        && !context.health().is_replaying()
-        && context.member().replica().live_leader().is_some();
-    if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing }
+fn serving_status(health: &crate::health::Health) -> ServingStatus {
+    if health.conditions().can_serve() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }
 
 fn health_response(status: ServingStatus) -> HealthCheckResponse {
@@ -81,7 +64,7 @@ impl Health for HealthService {
             if !self.has_service(&requested.service) {
                 return Err(grpc_status::unknown_service());
             }
-            Ok(health_response(serving_status(&self.context)))
+            Ok(health_response(serving_status(self.context.health())))
         };
         self.check.unary(request, answer).await
     }
@@ -98,7 +81,7 @@ impl Health for HealthService {
             let mut reported = None;
             let failed = loop {
                 // As the protocol requires, an unknown service does not end the stream.
-                let now = if is_known { serving_status(&context) } else { ServingStatus::ServiceUnknown };
+                let now = if is_known { serving_status(context.health()) } else { ServingStatus::ServiceUnknown };
                 if reported.replace(now) != Some(now) {
                     yield Ok(health_response(now));
                 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::Stream;
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_base::rt;
-use holdfast_base::types::{MemberId, Revision};
+use holdfast_base::types::{Condition, MemberId, Revision};
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use holdfast_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -30,7 +30,7 @@ use crate::api::wire::response_stream::streamed;
 use crate::api::{ApiOptions, ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use crate::control::{Compaction, LeadershipController, Space};
 use crate::etcd_snapshot::STORAGE_VERSION;
-use crate::health::{NodeState, SpaceLevel};
+use crate::health::SpaceLevel;
 use crate::member::RequestError;
 use crate::raft::MemberChangeError;
 
@@ -127,22 +127,26 @@ impl MaintenanceService {
             errors.push(grpc_status::no_leader().message().to_owned());
         }
         errors.extend(context.member().alarms()?.iter().map(format_alarm));
-        if context.health().is_removed() {
+        if context.health().has(Condition::Removed) {
             errors.push(format!("holdfast: {}", RequestError::Removed));
         }
-        let state = context.health().node_state();
-        if let NodeState::LogCorrupt { corrupt_entries: corrupt } = &state {
-            errors.push(format!("holdfast: log-corrupt: {} entries", corrupt.len()));
+        let state = context.health().conditions().state_name();
+        if state == Condition::LogCorrupt.state_name() {
+            let entries = context.member().applier().corrupt_entries.list().len();
+            errors.push(format!("holdfast: {state}: {entries} entries"));
         }
-        if state == NodeState::StateCorrupt {
+        if state == Condition::StateCorrupt.state_name() {
             errors.push("holdfast: state-corrupt: this member repairs itself from another one".to_owned());
         }
         errors.extend(
-            context.health().quota_excess().map(|excess| format!("holdfast: {}: {excess}", NodeState::NoSpace.name())),
+            context
+                .health()
+                .quota_excess()
+                .map(|excess| format!("holdfast: {}: {excess}", Condition::SpaceAlarm.state_name())),
         );
         let space = context.health().space();
         if space.level != SpaceLevel::Enough {
-            errors.push(format!("holdfast: {}: {space}", state.name()));
+            errors.push(format!("holdfast: {state}: {space}"));
         }
         Ok(StatusResponse {
             header: Some(context.member().header()?),

@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::etcdserverpb::TxnRequest;
 use holdfast_proto::metadata::NOT_PROPOSED;
 use holdfast_store::state::validate;
@@ -168,7 +168,7 @@ impl Proxy {
     async fn open_stream(self: Arc<Self>, request: Request<Body>, local: net::Handler) -> Response<Body> {
         let context = &self.context;
         context.health().hold_while_replaying(true, ClientKind::of(request.headers()).hold_max()).await;
-        let is_replaying = context.health().is_replaying();
+        let is_replaying = context.health().has(Condition::Replaying);
         if (is_replaying || request.uri().path() == KEEP_ALIVE)
             && let Some(&upstream) = context.health().upstreams().await.first()
             && let Some(client) = self.client(request.headers(), request.extensions())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, MemberId, Revision};
+use holdfast_base::types::{Condition, FeatureLevel, MemberId, Revision};
 use holdfast_proto::peer::ProxiedCall;
 use http::{HeaderValue, request};
 use prost::Message as _;
@@ -80,7 +80,10 @@ async fn admit(context: &ApiContext, head: &mut request::Parts, log_limit: &rt::
         }
         return Err(Status::failed_precondition("holdfast: proxied call is not from a current member"));
     }
-    if context.health().is_degraded() || context.health().is_removed() || context.member().halt().is_stopping() {
+    if context.health().is_degraded()
+        || context.health().has(Condition::Removed)
+        || context.member().halt().is_stopping()
+    {
         return Err(Status::unavailable("holdfast: member takes no proxied calls"));
     }
     extensions.insert(Proxied {

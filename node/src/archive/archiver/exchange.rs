@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::archive::archiver_client::ArchiverClient;
 use holdfast_proto::archive::{ExchangeRequest, MemberState, Summary};
 use tonic::Code;
@@ -81,7 +81,7 @@ impl Archiver {
         let member = self.member();
         let purged = member.replica().log().purged().map(|purged| purged.index);
         let is_degraded = self.health().is_degraded()
-            || self.health().is_removed()
+            || self.health().has(Condition::Removed)
             || self.health().space().level != SpaceLevel::Enough;
         let timeline = self.archive().map(|archive| archive.timeline().to_owned()).unwrap_or_default();
         let knowledge = self.inner.knowledge.lock();

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use holdfast_base::metrics::ArchiveMetrics;
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::storage::EngineFactory;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -139,7 +140,7 @@ impl Archiver {
     /// Fails until the first member of a new cluster is published, and a restored one has its first revision.
     fn archive(&self) -> Result<Archive, ArchiveError> {
         let history_id = self.member().history_id();
-        if history_id == 0 || self.health().awaits_revision_jump() {
+        if history_id == 0 || self.health().has(Condition::Restoring) {
             return Err(ArchiveError::Local("the cluster has not started yet".to_owned()));
         }
         let timeline = Archive::timeline_of(self.member().peers().cluster(), history_id);

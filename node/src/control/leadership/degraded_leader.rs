@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 
 use crate::control::{LeadershipController, TransferReason};
 
@@ -15,16 +16,16 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
 /// Why this member should give up leadership. `disk_stall.rs` handles the log.
 fn reason_to_transfer(leadership: &LeadershipController) -> Option<TransferReason> {
-    if !leadership.member.replica().is_live_leader() || leadership.health.is_disk_stalled() {
+    if !leadership.member.replica().is_live_leader() || leadership.health.has(Condition::DiskStalled) {
         None
     } else if leadership.member.is_witness() {
         Some(TransferReason::Witness)
     } else if leadership.member.store().damage().is_some() {
         Some(TransferReason::StateCorrupt)
-    } else if leadership.health.is_apply_stalled() {
+    } else if leadership.health.has(Condition::ApplyStalled) {
         Some(TransferReason::ApplyStalled)
     } else {
-        leadership.health.is_read_hung().then_some(TransferReason::ReadStall)
+        leadership.health.has(Condition::ReadHung).then_some(TransferReason::ReadStall)
     }
 }
 

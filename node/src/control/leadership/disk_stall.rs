@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 
 use crate::control::LeadershipController;
 
@@ -36,22 +37,9 @@ pub async fn run(leadership: Arc<LeadershipController>) {
     let mut stall: Option<Stall> = None;
     loop {
         rt::sleep(TICK).await;
-        if !leadership.health.is_disk_stalled() {
-            if stall.take().is_some() {
-                tracing::info!(event = "disk", "disk stall ended");
-            }
+        if !leadership.health.has(Condition::DiskStalled) {
+            stall = None;
             continue;
-        }
-        if stall.is_none() {
-            leadership.member.metrics().raft.fsync_stalls.inc();
-            let waiting_ms = leadership.member.replica().fsync_monitor().current_wait(rt::now()).as_millis();
-            tracing::warn!(
-                event = "disk",
-                waiting_ms,
-                is_leader = leadership.member.replica().is_leader(),
-                doc = "docs/runbooks/disk-stall.md",
-                "disk stall detected"
-            );
         }
         let stall = stall.get_or_insert_default();
         if leadership.member.replica().is_live_leader() && stall.can_retry() {

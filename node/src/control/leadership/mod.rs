@@ -16,9 +16,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Conditions, MemberId};
 
-use crate::health::{Health, LAG_ENTRIES_MAX, LEADER_CAPABLE_STATES, SpaceLevel, SpaceStatus};
+use crate::health::{Health, LAG_ENTRIES_MAX, SpaceLevel, SpaceStatus};
 use crate::member::{Deadline, Member, RequestError};
 use crate::raft::{Leadership, MemberChangeError};
 
@@ -81,7 +81,7 @@ struct TransferCandidate {
 impl TransferCandidate {
     fn can_lead(&self, required: RequiredProgress) -> bool {
         let has_progress = self.last_index >= required.last_index && self.applied_index >= required.applied_index;
-        LEADER_CAPABLE_STATES.contains(&self.state.as_str()) && has_progress
+        Conditions::from_state_name(&self.state).can_lead() && has_progress
     }
 }
 

@@ -33,7 +33,7 @@ const REMOVED_ADVICE: &str =
 const FEATURE_LEVEL_ADVICE: &str =
     "feature level of the cluster not supported by this version; run the version of the other members";
 
-/// Rejection of an initial member that lost its disk.
+/// Rejection of an initial member that lost its disk. Like all such names, it is part of the protocol between members.
 pub const STALE_INCARNATION: &str = "ran-before";
 
 /// Rejection of a member that wants to replace itself, but runs elsewhere.

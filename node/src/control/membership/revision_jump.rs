@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::state::{RevisionJump, command};
 
 use crate::control::Membership;
@@ -20,7 +21,7 @@ impl Membership {
     /// Proposes the jump until this member has applied one. Returns at once unless the cluster was just restored.
     pub async fn jump_revision(&self) {
         let (started, error_lines) = (rt::now(), rt::LogLimit::new(ERROR_LOG_INTERVAL));
-        while self.health.awaits_revision_jump() {
+        while self.health.has(Condition::Restoring) {
             let pending = RevisionJump::pending(&*self.member.store().engine().view());
             if let Ok(Some(jump)) = pending
                 && let Some(unix_ms) = self.median_unix_ms(started).await
@@ -37,7 +38,7 @@ impl Membership {
                     Err(_logged) => {}
                 }
             }
-            if !self.health.awaits_revision_jump() {
+            if !self.health.has(Condition::Restoring) {
                 return tracing::info!(
                     event = "restore",
                     revision = self.member.hub().published().0,

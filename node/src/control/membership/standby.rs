@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Conditions, MemberId};
 
 use crate::control::Membership;
-use crate::health::LEADER_CAPABLE_STATES;
 use crate::raft::{MemberEntry, MemberList, choose_standby, standbys};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +45,7 @@ pub async fn run(membership: Arc<Membership>) {
 async fn ready_standbys(membership: &Membership, members: &MemberList) -> Vec<MemberId> {
     let if_healthy = |id: MemberId| async move {
         let status = membership.health.query_status(id, crate::member::Deadline::after(POLL_INTERVAL)).await?;
-        LEADER_CAPABLE_STATES.contains(&status.state.as_str()).then_some(id)
+        Conditions::from_state_name(&status.state).can_lead().then_some(id)
     };
     let in_sync: Vec<_> =
         standbys(members).map(|it| it.id).filter(|id| membership.member.replica().is_ready(*id)).collect();

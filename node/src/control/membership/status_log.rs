@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 
 use super::leader_log::{LeaderEvent, LeaderLog};
 use crate::control::Membership;
@@ -99,7 +100,7 @@ fn log_leader_event(membership: &Membership, event: LeaderEvent) {
         LeaderEvent::Election => tracing::info!(term, "leader election started"),
         // This member has stopped its own Raft.
         LeaderEvent::Lost if membership.member.halt().is_stopping() => {}
-        LeaderEvent::Lost if membership.health.is_disk_stalled() => {
+        LeaderEvent::Lost if membership.health.has(Condition::DiskStalled) => {
             tracing::warn!(
                 event = "leader",
                 term,

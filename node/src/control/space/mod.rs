@@ -177,7 +177,6 @@ pub async fn run(space: Arc<Space>) {
                 .lacking("no space or quota for the state");
         }
         let (level, mode) = (now.level, space.gate_mode(now.level));
-        space.writes.set_space_alarm(space.member.has_space_alarm());
         if level != before {
             log_change(before, &now);
         }

@@ -11,11 +11,10 @@ use std::time::Duration;
 use holdfast_base::rt;
 use parking_lot::Mutex;
 
+use super::TICK;
 use crate::health::Health;
 use crate::member::Deadline;
 
-/// The lag is counted in ticks, so that a process that was paused does not wake up as lagging.
-const TICK: Duration = Duration::from_millis(100);
 /// From this lag on, the member is lagging.
 const LAGGING_TICKS: u64 = 10;
 /// From this lag on, a leader transfers leadership. No longer lag is measured.
@@ -28,6 +27,7 @@ pub struct ApplyLag {
     ticks: AtomicU64,
     /// The entry that a lagging log must reach, otherwise 0.
     needed_index: AtomicU64,
+    new_leader: Mutex<NewLeader>,
 }
 
 impl ApplyLag {
@@ -81,48 +81,47 @@ impl Backlog {
 }
 
 /// The position of a leader that has not committed in its term.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct NewLeader {
     term: u64,
     last_index: u64,
     applied_index: u64,
 }
 
-pub async fn run(health: Arc<Health>) {
-    let new_leader = Mutex::default();
-    futures::join!(measure(&health, &new_leader), query_new_leaders(&health, &new_leader));
-}
-
 /// A leader sends no commit index before its first commit, and that commit may be waiting for this member.
-async fn query_new_leaders(health: &Health, found: &Mutex<NewLeader>) {
-    loop {
-        rt::sleep(NEW_LEADER_INTERVAL).await;
-        if let Some(leader) =
-            health.member.replica().live_leader().filter(|_| health.member.replica().awaits_first_commit())
+pub async fn query_new_leaders(health: Arc<Health>) {
+    rt::every(NEW_LEADER_INTERVAL, async move || {
+        let replica = health.member.replica();
+        if let Some(leader) = replica.live_leader().filter(|_| replica.awaits_first_commit())
             && let Some(hello) = health.query_status(leader, Deadline::after(NEW_LEADER_INTERVAL)).await
             && hello.leader == leader.0
         {
-            *found.lock() =
+            *health.apply_lag.new_leader.lock() =
                 NewLeader { term: hello.raft_term, last_index: hello.last_index, applied_index: hello.applied_index };
         }
-    }
+    })
+    .await;
 }
 
-async fn measure(health: &Health, new_leader: &Mutex<NewLeader>) {
-    let (lag, mut backlog) = (&health.apply_lag, Backlog::default());
-    let (mut log_backlog, mut disk_ticks) = (Backlog::default(), 0);
-    loop {
-        rt::sleep(TICK).await;
-        let status = health.member.status();
-        let leader = Some(*new_leader.lock()).filter(|leader| leader.term == status.term).unwrap_or_default();
+#[derive(Default)]
+pub(super) struct ApplyLagDetector {
+    backlog: Backlog,
+    log_backlog: Backlog,
+    disk_ticks: u64,
+}
+
+impl ApplyLagDetector {
+    pub fn tick(&mut self, health: &Health) {
+        let (lag, replica, status) = (&health.apply_lag, health.member.replica(), health.member.status());
+        let leader = Some(*lag.new_leader.lock()).filter(|leader| leader.term == status.term).unwrap_or_default();
         let committed = status.committed_index.max(status.leader_committed_index).max(leader.applied_index);
         let needed = committed.max(leader.last_index);
-        let is_log_lagging = log_backlog.tick(needed, status.last_log_index) >= LAGGING_TICKS;
+        let is_log_lagging = self.log_backlog.tick(needed, status.last_log_index) >= LAGGING_TICKS;
         lag.needed_index.store(if is_log_lagging { needed } else { 0 }, Ordering::Relaxed);
         // Raft learns of no commit while it waits for a vote to reach the disk.
-        let is_disk_waiting = health.member.replica().fsync_monitor().current_wait(rt::now()) >= TICK;
-        disk_ticks = if is_disk_waiting { disk_ticks + 1 } else { 0 };
-        lag.ticks.store(backlog.tick(committed, status.applied_index).max(disk_ticks), Ordering::Relaxed);
+        let is_disk_waiting = replica.fsync_monitor().current_wait(rt::now()) >= TICK;
+        self.disk_ticks = if is_disk_waiting { self.disk_ticks + 1 } else { 0 };
+        lag.ticks.store(self.backlog.tick(committed, status.applied_index).max(self.disk_ticks), Ordering::Relaxed);
     }
 }
 

@@ -8,19 +8,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::mvcc;
 use holdfast_store::state::{self, RevisionJump};
 
+use super::HOLD_TIME;
 use crate::health::Health;
 use crate::raft::MemberList;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// For this long after the start, requests wait: most members join at once, and many clients repeat no write.
-const HOLD_TIME: Duration = Duration::from_secs(5);
-
 impl Health {
     /// Whether this member has yet to catch up for the first time.
-    pub fn is_joining(&self) -> bool {
+    pub(in crate::health) fn is_joining(&self) -> bool {
         if self.awaits_revision_jump() {
             return true;
         }
@@ -40,18 +38,15 @@ impl Health {
 
     /// Delays a request while this member is joining, in its first seconds only, and by `hold_max` at most.
     pub async fn hold_while_joining(&self, hold_max: Duration) {
-        if !self.is_joining() {
-            return;
-        }
-        let end = HOLD_TIME.min(self.member.uptime().saturating_add(hold_max));
-        while self.is_joining() && self.member.uptime() < end {
+        if self.is_joining() {
+            let hold = HOLD_TIME.saturating_sub(self.member.uptime()).min(hold_max);
             // Boxed, because the future of every call contains this one.
-            Box::pin(rt::sleep(POLL_INTERVAL)).await;
+            let _still_joining = Box::pin(rt::timeout(hold, self.wait_for_end(Condition::Joining))).await;
         }
     }
 
     /// Whether the state was restored, and still has the revision of its backup.
-    pub fn awaits_revision_jump(&self) -> bool {
+    pub(in crate::health) fn awaits_revision_jump(&self) -> bool {
         if self.has_first_revision.load(Ordering::Acquire) {
             return false;
         }

@@ -1,14 +1,13 @@
 //! Detects that the state's disk does not answer the reads of clients and audits.
 //!
 //! Apply may need no disk for a long time, so the member would seem healthy. While its reads are stalled, it passes
-//! calls on (`upstreams.rs`). If a read hangs, it also gives up leadership (`degraded_leader.rs`) and its waiters.
+//! calls on (`upstreams.rs`). If a read hangs, it also gives up leadership (`control/leadership/`) and its waiters.
 //!
 //! A client can make a read long on a healthy disk, so its duration does not count. A read is *blocked* while its
 //! thread uses no processor time at all: then a single access to the disk has not returned.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -16,15 +15,13 @@ use holdfast_base::rt;
 
 use crate::health::Health;
 
-/// Time is counted in ticks, so that a process that was paused does not wake up as stalled.
-const TICK: Duration = Duration::from_millis(200);
 /// A read that is blocked this long starts a stall. Clients usually wait for 5 s, so a peer can still answer.
-const STALL_TICKS: u64 = 10;
+const STALL_TICKS: u64 = 20;
 /// A read that is blocked this long hangs. If all disks are only slow, leadership must not move in a circle.
-const HUNG_TICKS: u64 = 50;
+const HUNG_TICKS: u64 = 100;
 /// A stall lasts this much longer than its reads, because a member that passes calls on learns nothing about its
 /// disk. The time doubles with each stall that begins within the maximum after the last.
-const RECOVERY_TICKS_MIN: u64 = 25;
+const RECOVERY_TICKS_MIN: u64 = 50;
 const RECOVERY_TICKS_MAX: u64 = 8 * RECOVERY_TICKS_MIN;
 
 #[derive(Debug, Default)]
@@ -78,22 +75,24 @@ impl StallTimer {
     }
 }
 
-pub async fn run(health: Arc<Health>) {
-    let (monitor, pools) = (&health.read_monitor, [rt::lookups(), rt::reads(), rt::essential_reads()]);
-    let (mut blocked, mut timer) = (BlockedThreads(BTreeMap::new()), StallTimer::default());
-    loop {
-        rt::sleep(TICK).await;
+pub(super) struct ReadStallDetector {
+    blocked: BlockedThreads<rt::ThreadClock>,
+    timer: StallTimer,
+}
+
+impl Default for ReadStallDetector {
+    fn default() -> Self {
+        Self { blocked: BlockedThreads(BTreeMap::new()), timer: StallTimer::default() }
+    }
+}
+
+impl ReadStallDetector {
+    pub fn tick(&mut self, health: &Health) {
+        let pools = [rt::lookups(), rt::reads(), rt::essential_reads()];
         let busy = pools.iter().flat_map(|pool| pool.busy_threads());
-        let longest_block = blocked.tick(busy.filter_map(|thread| Some((thread, thread.cpu_time()?))));
-        let is_stalled = timer.tick(longest_block);
-        monitor.is_hung.store(longest_block >= HUNG_TICKS, Ordering::Relaxed);
-        match (monitor.is_stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
-            (false, true) => {
-                tracing::warn!(event = "disk", doc = "docs/runbooks/read-stall.md", "read stall detected");
-            }
-            (true, false) => tracing::info!(event = "disk", "read stall ended"),
-            (false, false) | (true, true) => {}
-        }
+        let longest_block = self.blocked.tick(busy.filter_map(|thread| Some((thread, thread.cpu_time()?))));
+        health.read_monitor.is_stalled.store(self.timer.tick(longest_block), Ordering::Relaxed);
+        health.read_monitor.is_hung.store(longest_block >= HUNG_TICKS, Ordering::Relaxed);
     }
 }
 

@@ -6,11 +6,11 @@
 //! earlier bootstrap halts, instead of serving that data beside the new cluster.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 
@@ -21,30 +21,7 @@ use crate::member::Deadline;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT_MS: u64 = 1_000;
 
-/// Whether this member was removed. Final, because a machine that is added again gets a new member ID.
-pub struct Removal {
-    sender: rt::watch::Sender<bool>,
-    receiver: rt::watch::Receiver<bool>,
-}
-
-impl Default for Removal {
-    fn default() -> Self {
-        let (sender, receiver) = rt::watch::channel(false);
-        Self { sender, receiver }
-    }
-}
-
 impl Health {
-    /// Whether this member has detected its removal from the cluster.
-    pub fn is_removed(&self) -> bool {
-        *self.removal.receiver.borrow_watched()
-    }
-
-    /// Becomes true when [`Health::is_removed`] does.
-    pub fn watch_removed(&self) -> rt::watch::Receiver<bool> {
-        self.removal.receiver.clone()
-    }
-
     /// Whether a leader with a quorum confirms the removal of this member.
     pub async fn query_removal(&self) -> bool {
         self.is_removal_confirmed(&self.query_members().await)
@@ -91,5 +68,6 @@ pub async fn run(health: Arc<Health>) {
         doc = "docs/operate/members.md#replacing-a-member",
         "member removed from cluster"
     );
-    let _no_receivers = health.removal.sender.send(true);
+    // Final, because a machine that is added again gets a new member ID.
+    health.is_removed.store(true, Ordering::Relaxed);
 }

@@ -7,15 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_base::rt;
-use holdfast_base::types::LogId;
+use holdfast_base::types::{Condition, LogId};
 
+use super::HOLD_TIME;
 use crate::health::Health;
-use crate::member::Deadline;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// For this long after the start, requests wait: most replays are shorter, and many clients repeat no write.
-const HOLD_TIME: Duration = Duration::from_secs(5);
-/// The wait of later requests. A late leader may commit the last entries at any time.
+/// The wait of requests after [`HOLD_TIME`]. A late leader may commit the last entries at any time.
 const HOLD_TIME_MIN: Duration = Duration::from_millis(500);
 /// For this long after the start, background work waits for the replay.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(60);
@@ -35,7 +32,7 @@ impl LogReplay {
 
 impl Health {
     /// Whether the state may lack entries that it had before this member's start, and will soon have them.
-    pub fn is_replaying(&self) -> bool {
+    pub(in crate::health) fn is_replaying(&self) -> bool {
         let replay = &self.log_replay;
         if replay.has_ended.load(Ordering::Acquire) {
             return false;
@@ -58,11 +55,15 @@ impl Health {
             return;
         }
         let left = HOLD_TIME.saturating_sub(rt::elapsed_since(self.log_replay.started_at));
-        let end = Deadline::after(left.max(HOLD_TIME_MIN).min(hold_max));
-        while self.is_replaying() && !end.is_expired() && !(may_be_proxied && self.has_upstream()) {
-            // Boxed, because the future of every call contains this one.
-            Box::pin(rt::sleep(POLL_INTERVAL)).await;
-        }
+        let hold = async {
+            tokio::select! {
+                biased;
+                () = self.wait_for_end(Condition::Replaying) => {}
+                () = self.wait_for_upstream(), if may_be_proxied => {}
+            }
+        };
+        // Boxed, because the future of every call contains this one.
+        let _still_replaying = Box::pin(rt::timeout(left.max(HOLD_TIME_MIN).min(hold_max), hold)).await;
     }
 
     /// Resolves when the replay has ended, or when damage or a full disk has stopped it.
@@ -71,18 +72,12 @@ impl Health {
             let (applied_index, last_index) = (self.member.replica().applied().index, self.log_replay.last.index);
             tracing::info!(applied_index, last_index, "waiting for log replay");
         }
-        self.replay_ended().await;
+        self.wait_for_end(Condition::Replaying).await;
     }
 
     /// Delays background work that would slow the replay, until a minute after the start at most.
     pub async fn yield_to_replay(&self) {
         let left = YIELD_TIME_MAX.saturating_sub(rt::elapsed_since(self.log_replay.started_at));
-        let _still_replaying = rt::timeout(left, self.replay_ended()).await;
-    }
-
-    async fn replay_ended(&self) {
-        while self.is_replaying() {
-            rt::sleep(POLL_INTERVAL).await;
-        }
+        let _still_replaying = rt::timeout(left, self.wait_for_end(Condition::Replaying)).await;
     }
 }

@@ -16,13 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, Conditions, MemberId};
 use holdfast_proto::etcdserverpb::AlarmType;
 
 use super::catch_up::CatchUp;
 use super::{MemberHealth, TopologyMember};
-use crate::health::LEADER_CAPABLE_STATES;
-use crate::health::{NodeState, Problem, Remedy, SpaceLevel};
+use crate::health::{Problem, Remedy, SpaceLevel};
 use crate::raft;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +93,7 @@ struct Voter<'a> {
 
 /// A member in such a state is no target of a transfer, but can be elected.
 fn is_slow(state: &str) -> bool {
-    [NodeState::Lagging, NodeState::ReadStalled].iter().any(|slow| state == slow.name())
+    [Condition::Lagging, Condition::ReadStalled].iter().any(|slow| state == slow.state_name())
 }
 
 impl Voter<'_> {
@@ -103,13 +102,13 @@ impl Voter<'_> {
             MemberHealth::Reported(state) => state.as_str(),
             MemberHealth::Unreachable => "",
         };
-        let can_lead = LEADER_CAPABLE_STATES.contains(&state) || is_slow(state);
-        let repairing = [NodeState::LogCorrupt { corrupt_entries: Vec::new() }, NodeState::StateCorrupt];
-        let is_repairing = repairing.iter().any(|repairing| state == repairing.name());
-        let needs_space = [NodeState::DiskFull, NodeState::SpacePaused].iter().any(|full| state == full.name());
+        let can_lead = Conditions::from_state_name(state).can_lead() || is_slow(state);
+        let repairing = [Condition::LogCorrupt, Condition::StateCorrupt];
+        let is_repairing = repairing.iter().any(|repairing| state == repairing.state_name());
+        let needs_space = [Condition::DiskFull, Condition::SpacePaused].iter().any(|full| state == full.state_name());
         // A damaged leader stays while no other voter is healthy.
         let can_lead = can_lead || (is_repairing && member.is_leader);
-        let acknowledges = can_lead || is_repairing || state == NodeState::Witness.name();
+        let acknowledges = can_lead || is_repairing || state == Condition::Witness.state_name();
         let catch_up = member.catch_up.as_ref().filter(|_| acknowledges);
         let acknowledges = acknowledges && catch_up.is_none();
         // Waiting would not help it.
@@ -246,9 +245,10 @@ fn outage_age(availability: Availability, voters: &[Voter<'_>], sets: &[BTreeSet
             };
             ages_of(|voter| !voter.acknowledges).filter(had_no_quorum).max()
         }
-        Availability::ReadOnly(_) => {
-            ages_of(|it| matches!(&it.member.health, MemberHealth::Reported(s) if s == NodeState::NoSpace.name())).max()
-        }
+        Availability::ReadOnly(_) => ages_of(
+            |it| matches!(&it.member.health, MemberHealth::Reported(s) if s == Condition::SpaceAlarm.state_name()),
+        )
+        .max(),
         Availability::Stalled => ages_of(|voter| voter.can_lead).min(),
         Availability::Available | Availability::NoLeader => None,
     }

@@ -2,10 +2,10 @@
 
 use std::fmt::{self, Debug};
 
-use holdfast_base::types::ByteSize;
+use holdfast_base::types::{ByteSize, Condition};
 use holdfast_proto::peer::HelloResponse;
 
-use crate::health::{NodeState, Remedy};
+use crate::health::Remedy;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUp {
@@ -23,7 +23,7 @@ pub enum CatchUp {
 impl CatchUp {
     /// `None` also if only the member's apply is behind, because its log acknowledges.
     pub(crate) fn of(member: &HelloResponse, leader: &HelloResponse) -> Option<Self> {
-        if member.last_index < leader.witness_purged_index && member.state != NodeState::Witness.name() {
+        if member.last_index < leader.witness_purged_index && member.state != Condition::Witness.state_name() {
             return Some(Self::NoSource);
         }
         if let Some(transfer) = leader.transfers.iter().find(|transfer| transfer.member_id == member.member_id) {

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::types::{ByteSize, MemberId};
+use holdfast_base::types::{ByteSize, Condition, Conditions, MemberId};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
 use holdfast_proto::peer;
 use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
 use holdfast_store::policy;
 
-use super::{LAG_ENTRIES_MAX, NodeState, Problem, Remedy, SpaceLevel, SpaceStatus, is_above_quota};
+use super::{LAG_ENTRIES_MAX, Problem, Remedy, SpaceLevel, SpaceStatus, is_above_quota};
 use crate::health::Health;
 use crate::member::{Deadline, RequestError};
 use crate::raft::{MemberAttributes, MemberEntry, MemberList, choose_standby, standbys};
@@ -111,7 +111,7 @@ impl Health {
             availability::assess(&rows, &self.member.replica().voter_sets(), self.write_rejecting_alarm());
         assessment.quota_excess = self.quota_excess();
         let mut warnings = Vec::new();
-        if self.is_removed() {
+        if self.has(Condition::Removed) {
             let id = self.member.member_id();
             let text = format!(
                 "member removed from cluster: {id}; its topology is outdated: query another member, and stop this one"
@@ -286,7 +286,7 @@ fn member_warnings(rows: &[TopologyMember], damage: &[String]) -> Vec<Problem> {
 }
 
 fn is_ok(health: &MemberHealth) -> bool {
-    let ok = [NodeState::Ok.name(), NodeState::Witness.name()];
+    let ok = [Conditions::default().state_name(), Condition::Witness.state_name()];
     matches!(health, MemberHealth::Reported(state) if ok.contains(&state.as_str()))
 }
 
@@ -294,8 +294,8 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
     let (id, name) = (row.entry.id, row.entry.member.name.as_str());
     let member = if name.is_empty() { id.to_string() } else { format!("{name} ({id})") };
     let is_behind = |state: &str| {
-        state == NodeState::Lagging.name()
-            || (state == NodeState::DiskFull.name() && matches!(row.catch_up, Some(CatchUp::NoSpace(_))))
+        state == Condition::Lagging.state_name()
+            || (state == Condition::DiskFull.state_name() && matches!(row.catch_up, Some(CatchUp::NoSpace(_))))
     };
     // A member that has lost entries is stale too. With any other state, it runs under its old ID.
     let is_gone = !matches!(&row.health, MemberHealth::Reported(state) if state != STALE_DISK && state != STARTING);
@@ -325,9 +325,9 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
         }
         MemberHealth::Unreachable => (format!("member unreachable: {member}"), Remedy::MEMBER_DOWN),
         // Listed only in its own topology, which has a separate warning.
-        MemberHealth::Reported(state) if state == NodeState::Removed.name() => return None,
+        MemberHealth::Reported(state) if state == Condition::Removed.state_name() => return None,
         // The alarm is the cluster's, and in the summary.
-        MemberHealth::Reported(state) if state == NodeState::NoSpace.name() => return None,
+        MemberHealth::Reported(state) if state == Condition::SpaceAlarm.state_name() => return None,
         MemberHealth::Reported(state) if !is_ok(&row.health) && !is_behind(state) => {
             let entries = (row.lag_entries > LAG_ENTRIES_MAX).then(|| format!("{} entries", row.lag_entries));
             // Other states explain their lag.

@@ -3,9 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use holdfast_base::types::MemberId;
-
-use crate::health::NodeState;
+use holdfast_base::types::{Condition, MemberId};
 
 /// The first command to type, and the section with the procedure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,15 +60,15 @@ impl Remedy {
     /// For a member that reports the state of this name, which a newer version may have added.
     pub(super) fn of_state(name: &str) -> Self {
         let known = [
-            (NodeState::LogCorrupt { corrupt_entries: Vec::new() }, Self::LOG_CORRUPT),
-            (NodeState::StateCorrupt, Self::STATE_CORRUPT),
-            (NodeState::DiskStalled, Self::DISK_STALL),
-            (NodeState::ReadStalled, Self::READ_STALL),
-            (NodeState::SpacePaused, Self::DISK_FULL),
-            (NodeState::DiskFull, Self::DISK_FULL),
-            (NodeState::LowSpace, Self::DISK_FULL),
+            (Condition::LogCorrupt, Self::LOG_CORRUPT),
+            (Condition::StateCorrupt, Self::STATE_CORRUPT),
+            (Condition::DiskStalled, Self::DISK_STALL),
+            (Condition::ReadStalled, Self::READ_STALL),
+            (Condition::SpacePaused, Self::DISK_FULL),
+            (Condition::DiskFull, Self::DISK_FULL),
+            (Condition::LowSpace, Self::DISK_FULL),
         ];
-        known.into_iter().find(|(state, _)| state.name() == name).map_or(Self::MEMBER_DOWN, |(_, remedy)| remedy)
+        known.into_iter().find(|(state, _)| state.state_name() == name).map_or(Self::MEMBER_DOWN, |(_, remedy)| remedy)
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::auth::AuthState;
 use holdfast_store::state::CountScope;
 use holdfast_store::storage::{Column, Store};
@@ -52,7 +53,7 @@ fn flush_auth(store: &Store) -> io::Result<AuthState> {
 
 /// Reads the files in which the replay looks up each key. After a reboot, each lookup would wait for the disk.
 pub async fn read_ahead_for_replay(member: Arc<Member>, health: Arc<Health>) {
-    if health.is_replaying() {
+    if health.has(Condition::Replaying) {
         let store = Arc::clone(member.store());
         let _only_slower = rt::spawn_blocking(move || store.engine().read_ahead(Column::Current)).await;
     }

@@ -11,6 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use holdfast_base::types::{Condition, Conditions};
 use parking_lot::Mutex;
 
 use crate::apply::CorruptEntries;
@@ -62,8 +63,13 @@ impl Candidacy {
     /// Call after each change of `corrupt_entries`, `is_apply_blocked` or `entry_gate`.
     pub fn update(&self) {
         let is_stopping = self.is_stopping.lock();
+        let detected = [
+            (!self.corrupt_entries.is_empty()).then_some(Condition::LogCorrupt),
+            self.is_apply_blocked.load(Ordering::SeqCst).then_some(Condition::ApplyBlocked),
+            (self.entry_gate.mode() == GateMode::Paused).then_some(Condition::SpacePaused),
+        ];
         let may_lead =
-            !self.needs_repair() && self.entry_gate.mode() != GateMode::Paused && !(self.is_membership_outdated)();
+            Conditions::from_iter(detected.into_iter().flatten()).campaigns() && !(self.is_membership_outdated)();
         (self.set_elections_enabled)(!*is_stopping && !self.is_transferring.load(Ordering::SeqCst) && may_lead);
     }
 

@@ -33,7 +33,7 @@ impl MemberEntry {
 
     /// A learner that rejects most requests of clients: any but a read replica or a standby.
     pub fn is_plain_learner(&self) -> bool {
-        self.is_learner() && !matches!(self.member.role, MemberRole::ReadReplica | MemberRole::Standby)
+        !self.is_voter && stays_plain_learner(&self.member)
     }
 
     pub fn is_witness(&self) -> bool {
@@ -167,4 +167,9 @@ pub(crate) fn voter_sets(membership: &OpenraftMembership) -> Vec<BTreeSet<Member
 /// The member's zone, or a unique name if it has none.
 fn zone_of(member: &MemberEntry) -> String {
     if member.member.zone.is_empty() { format!("(none:{})", member.id) } else { member.member.zone.clone() }
+}
+
+/// For a member without a vote.
+pub(super) fn stays_plain_learner(member: &MemberAttributes) -> bool {
+    !member.is_pending_voter && !matches!(member.role, MemberRole::ReadReplica | MemberRole::Standby)
 }

@@ -121,6 +121,15 @@ impl Replica {
         metrics.borrow_watched().membership_config.membership().get_node(&id.0).is_some()
     }
 
+    /// [`MemberEntry::is_plain_learner`] of this member. Each call needs it, so it copies no list.
+    pub fn is_plain_learner(&self) -> bool {
+        let (metrics, id) = (self.raft.server_metrics(), self.peers.member_id().0);
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let is_voter = membership.get_joint_config().iter().any(|voters| voters.contains(&id));
+        !is_voter && membership.get_node(&id).is_some_and(list::stays_plain_learner)
+    }
+
     /// [`Replica::members`] once they are final, because the entry is applied. If that takes long, another change is
     /// still in progress.
     pub(super) async fn members_to_change(&self) -> Result<MemberList, MemberChangeError> {

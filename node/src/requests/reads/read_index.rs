@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::LogId;
+use holdfast_base::types::{Condition, LogId};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
@@ -139,7 +139,7 @@ async fn wait_for_change(reads: &Reads) -> Result<(), RequestError> {
 
 /// Gets the read index and waits until it is applied.
 async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
-    if reads.health.is_removed() {
+    if reads.health.has(Condition::Removed) {
         return Err(RequestError::Removed);
     }
     if !reads.member.applier().corrupt_entries.is_empty() {

@@ -26,6 +26,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_proto::log::Batch;
 use tokio::sync::oneshot;
 
@@ -110,7 +111,7 @@ async fn propose_batch(writes: &Writes, lane: Lane, mut units: Vec<PendingPropos
         let Some(deadline) = latest_deadline(&units) else { return };
         let result = if now.is_leader {
             write_as_leader(writes, lane, &units, now.term, deadline).await
-        } else if writes.health.is_removed() {
+        } else if writes.health.has(Condition::Removed) {
             return answer(writes, units, Err(RequestError::Removed));
         } else if writes.member.is_cut_off_from_leader() {
             return answer(writes, units, Err(RequestError::NoLeader));

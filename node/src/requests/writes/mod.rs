@@ -7,7 +7,6 @@
 //! A write that may have been executed is never proposed again.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use futures::future::OptionFuture;
 use holdfast_base::rt;
@@ -44,8 +43,6 @@ pub struct Writes {
     pacer: Mutex<Pacer>,
     gc_holds: gc_holds::GcHolds,
     pub(super) lease_writes: lease_writes::LeaseWrites,
-    /// NOSPACE, as of the last check.
-    has_space_alarm: AtomicBool,
     /// Why this leader rejects all writes.
     write_stop: Mutex<Option<String>>,
 }
@@ -60,7 +57,7 @@ impl Writes {
     ) -> (Arc<Self>, [impl Future<Output = ()>; 2]) {
         let (proposals, normal) = ProposalQueue::new(member.limits());
         let (urgent_proposals, urgent) = ProposalQueue::new(member.limits());
-        let (pacer, gc_holds, lease_writes, has_space_alarm, write_stop) = Default::default();
+        let (pacer, gc_holds, lease_writes, write_stop) = Default::default();
         let writes = Arc::new(Self {
             member,
             health,
@@ -71,7 +68,6 @@ impl Writes {
             pacer,
             gc_holds,
             lease_writes,
-            has_space_alarm,
             write_stop,
         });
         let run = |(lane, queued)| batcher::run(Arc::clone(&writes), lane, queued);

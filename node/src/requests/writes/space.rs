@@ -3,9 +3,8 @@
 //! While full disks leave no quorum that can store entries, the leader rejects all writes. Otherwise each would wait
 //! for its deadline, and its outcome would be unknown. `control/space/` decides.
 
-use std::sync::atomic::Ordering;
 
-use holdfast_base::types::{Priority, RequestClass};
+use holdfast_base::types::{Condition, Priority, RequestClass};
 use holdfast_proto::log::{Command, Rejection};
 use holdfast_store::state;
 use holdfast_store::storage::View;
@@ -14,10 +13,6 @@ use crate::member::{Deadline, RequestError};
 use crate::requests::Writes;
 
 impl Writes {
-    pub fn set_space_alarm(&self, is_raised: bool) {
-        self.has_space_alarm.store(is_raised, Ordering::Relaxed);
-    }
-
     /// `full_disks` names them, or is `None` if writes are possible.
     pub fn set_write_stop(&self, full_disks: Option<String>) {
         let mut current = self.write_stop.lock();
@@ -56,7 +51,7 @@ impl Writes {
         command: &Command,
         deadline: Deadline,
     ) -> Result<Option<Rejection>, RequestError> {
-        if !self.has_space_alarm.load(Ordering::Relaxed) {
+        if !self.health.recent_conditions().has(Condition::SpaceAlarm) {
             return Ok(None);
         }
         let rejection = || state::rejection_by_alarm(&*self.member.store().engine().view(), command).ok().flatten();

@@ -1,6 +1,6 @@
 //! Membership of the simulated cluster: nodes join, leave, join again with an empty disk, or are replaced.
 
-use holdfast_node::health::NodeState;
+use holdfast_base::types::Condition;
 
 use super::{DiskFaults, Machine, NODES_MAX, SimTestbed};
 use crate::nemesis::{CorruptionTarget, Fault};
@@ -85,8 +85,8 @@ impl SimTestbed {
     pub(super) fn are_members_repaired(&self) -> bool {
         let corrupt_nodes = &mut self.state.lock().corrupt_nodes;
         corrupt_nodes.retain(|node| {
-            let state = self.cluster.server(*node).map(|server| server.components().health.node_state());
-            matches!(state, None | Some(NodeState::LogCorrupt { .. } | NodeState::StateCorrupt))
+            let state = self.cluster.server(*node).map(|server| server.components().health.conditions());
+            state.is_none_or(|state| state.has(Condition::LogCorrupt) || state.has(Condition::StateCorrupt))
         });
         corrupt_nodes.is_empty()
     }

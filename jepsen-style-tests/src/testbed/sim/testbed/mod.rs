@@ -11,7 +11,7 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, ready};
 use holdfast_base::env::safety_events::{self, SafetyEvent};
 use holdfast_base::rt;
-use holdfast_node::health::NodeState;
+use holdfast_base::types::Condition;
 use holdfast_node::member::Deadline;
 use holdfast_node::net::{self, LinkFaults};
 use holdfast_node::node::Node;
@@ -325,9 +325,9 @@ impl SimTestbed {
 
     fn is_short_of_space(&self) -> bool {
         let short = |server: Arc<Node>| {
-            let state = server.components().health.node_state();
-            let short = [NodeState::SpacePaused, NodeState::DiskFull, NodeState::NoSpace, NodeState::LowSpace];
-            short.contains(&state)
+            let state = server.components().health.conditions();
+            let short = [Condition::SpacePaused, Condition::DiskFull, Condition::SpaceAlarm, Condition::LowSpace];
+            short.into_iter().any(|condition| state.has(condition))
         };
         (0..self.cluster.len()).filter_map(|node| self.cluster.server(node)).any(short)
     }

@@ -6,22 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 
 use super::{NodeLabels, register};
-
-/// The declared node states, as shown to operators.
-pub const STATE_NAMES: [&str; 12] = [
-    "ok",
-    "witness",
-    "log-corrupt",
-    "state-corrupt",
-    "disk-stalled",
-    "read-stalled",
-    "space-paused",
-    "disk-full",
-    "lagging",
-    "no-space",
-    "low-space",
-    "removed",
-];
+use crate::types::Condition;
 
 /// The values of all gauges at one moment.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +14,7 @@ pub struct GaugeValues {
     pub has_leader: bool,
     pub is_leader: bool,
     pub is_learner: bool,
-    /// One of [`STATE_NAMES`].
+    /// A [`Condition::state_name`].
     pub state: &'static str,
     pub term: u64,
     pub last_log_index: u64,
@@ -171,7 +156,7 @@ impl NodeGauges {
         }
         let counted = self.log_lines_counted.fetch_max(gauge_values.log_lines_lost, Ordering::Relaxed);
         self.log_lines_lost.inc_by(gauge_values.log_lines_lost.saturating_sub(counted));
-        for state in STATE_NAMES {
+        for state in Condition::all().map(Condition::state_name) {
             self.states.with_label_values(&[state]).set(i64::from(state == gauge_values.state));
         }
     }

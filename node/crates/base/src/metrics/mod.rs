@@ -40,7 +40,7 @@ pub use audit::AuditMetrics;
 pub use connections::{ConnectionMetrics, PortMetrics};
 pub use disk::DiskMetrics;
 pub use gateway::GatewayMetrics;
-pub use gauges::{GaugeValues, STATE_NAMES};
+pub use gauges::GaugeValues;
 pub use grpc::{GrpcMetrics, MethodMetrics, RpcKind, status_name};
 pub use peer::{OnePeerMetrics, PeerMetrics};
 pub use process::{ProcessUsage, memory_limit_bytes, process_read_bytes};

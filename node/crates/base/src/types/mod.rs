@@ -3,6 +3,7 @@
 //! Newtypes prevent confusion: a [`Revision`] is not a log index, a [`LeaseId`] is not a [`MemberId`].
 
 mod checksum;
+mod conditions;
 mod derive_id;
 mod feature_level;
 mod ids;
@@ -15,6 +16,7 @@ mod tls;
 mod url;
 
 pub use checksum::value_checksum;
+pub use conditions::{Condition, Conditions};
 pub use derive_id::{derive_cluster_id, derive_member_id};
 pub use feature_level::{FeatureLevel, UnsupportedLevel};
 pub use holdfast_proto::v1::MemberRole;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use holdfast_base::rt;
-use holdfast_base::types::{KeyRange, Priority, Revision};
+use holdfast_base::types::{Condition, KeyRange, Priority, Revision};
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use holdfast_proto::peer::WatchPosition;
@@ -20,7 +20,6 @@ use tonic::{Code, Status};
 
 use super::WatchService;
 use super::requests::{NextRequest, Requests};
-use crate::api::call::leader_monitor::LeaderMonitor;
 use crate::api::call::{ApiContext, RpcMethod, StreamCaller, requires_leader};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::member::Deadline;
@@ -57,7 +56,7 @@ pub(super) struct Session {
     watchers: Option<WatchStream>,
     woken: Arc<Notify>,
     /// Set if the client requires a leader.
-    leader_monitor: Option<LeaderMonitor>,
+    requires_leader: bool,
 }
 
 #[derive(Clone)]
@@ -95,7 +94,7 @@ impl Session {
             checked_auth_changes: Some(context.member().auth_cache().changes()),
             watchers: Some(context.member().hub().open(options, Arc::new(move || wake.notify_one()))),
             woken,
-            leader_monitor: requires_leader(metadata).then(|| context.leader_monitor().clone()),
+            requires_leader: requires_leader(metadata),
         }
     }
 
@@ -125,7 +124,7 @@ impl Session {
             let alarm = sleep_or_pending(wake_at.map(|at| at.saturating_sub(rt::elapsed_since(self.epoch))));
             let request = tokio::select! {
                 biased;
-                () = wait_leader_lost(self.leader_monitor.as_mut()) => return Err(grpc_status::no_leader()),
+                () = self.context.health().wait_for(Condition::LeaderLost), if self.requires_leader => return Err(grpc_status::no_leader()),
                 request = self.requests.next() => request?,
                 () = self.woken.notified() => continue,
                 _ = &mut interrupt => return Ok(SessionStep::Interrupted),
@@ -183,7 +182,7 @@ impl Session {
         tokio::select! {
             biased;
             step = context.reads().step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
-            () = wait_leader_lost(self.leader_monitor.as_mut()) => Err(grpc_status::no_leader()),
+            () = self.context.health().wait_for(Condition::LeaderLost), if self.requires_leader => Err(grpc_status::no_leader()),
             () = stalled => Err(grpc_status::lagging()),
         }
     }
@@ -302,13 +301,6 @@ fn replace_revoked(responses: Vec<WatchResponse>, revoked: &Revoked) -> Vec<Watc
 /// Formats a status like grpc-go: clients search etcd's responses for this text.
 fn go_status_text(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
-}
-
-async fn wait_leader_lost(leader_monitor: Option<&mut LeaderMonitor>) {
-    match leader_monitor {
-        Some(monitor) => monitor.wait_leader_lost().await,
-        None => futures::future::pending().await,
-    }
 }
 
 async fn sleep_or_pending(after: Option<Duration>) {
