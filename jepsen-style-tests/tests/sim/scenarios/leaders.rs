@@ -164,9 +164,9 @@ pub async fn lease_across_repair(trace: Trace) {
     sleep(Duration::from_millis(5800)).await;
 
     nemesis::set_stalled_thread(cluster.machine_id(leader), Some("apply"));
-    wait_for(&cluster, "an expiry", |_| source.lease_count() == 0).await;
+    wait_for(&cluster, "an expiry", |_| source.member.lease_count() == 0).await;
     let _unknown_outcome = cluster.client().spawn(grant_lease(leader));
-    wait_for(&cluster, "a new lease", |_| source.lease_count() == 1).await;
+    wait_for(&cluster, "a new lease", |_| source.member.lease_count() == 1).await;
     if madsim::rand::random() {
         // Until the leader has given up waiting for the outcome of the expiry.
         sleep(Duration::from_secs(6)).await;

@@ -11,6 +11,7 @@ use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::STATE_DIR;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
 use holdfast_node::member::Deadline;
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_store::storage::{Batch, Column};
 use madsim::net::NetSim;
@@ -276,11 +277,11 @@ pub async fn snapshot_without_quorum(trace: Trace) {
     let behind = leave_behind(&cluster, leader, follower, &mut acked).await;
     let (third, delay) = ((leader + 2) % 3, Duration::from_millis(350));
     cluster.kill(third);
-    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
-    nemesis::set_link_faults(faults, [cluster.machine_id(leader), cluster.machine_id(follower)].into());
+    let faults = net::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    net::set_link_faults(faults, [cluster.machine_id(leader), cluster.machine_id(follower)].into());
     cluster.restart(follower);
     wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
-    nemesis::set_link_faults(Default::default(), [].into());
+    net::set_link_faults(Default::default(), [].into());
     cluster.restart(third);
     check_everything(&cluster, &trace, &acked).await;
 }

@@ -3,7 +3,6 @@
 //! While full disks leave no quorum that can store entries, the leader rejects all writes. Otherwise each would wait
 //! for its deadline, and its outcome would be unknown. `control/space/` decides.
 
-
 use holdfast_base::types::{Condition, Priority, RequestClass};
 use holdfast_proto::log::{Command, Rejection};
 use holdfast_store::state;

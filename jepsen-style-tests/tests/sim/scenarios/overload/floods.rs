@@ -8,6 +8,7 @@ use futures::future::{join_all, select, try_join_all};
 use holdfast_base::rt::{ResponseKind, nemesis};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{SimCluster, Trace};
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use holdfast_proto::metadata::{PRIORITY, RETRY_AFTER_MS};
@@ -226,7 +227,7 @@ pub async fn unread_responses(trace: Trace) {
         let (writes_before, mut calls) = (writes().await, Vec::new());
         for _ in 0..CALLS {
             let mut request = large_request(kind);
-            request.extensions_mut().insert(nemesis::ClosedWindow);
+            request.extensions_mut().insert(net::ClosedWindow);
             calls.push(send(request));
             sleep(Duration::from_millis(50)).await;
         }

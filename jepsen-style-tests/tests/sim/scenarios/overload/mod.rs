@@ -12,6 +12,7 @@ use holdfast_base::rt::{self, nemesis};
 use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant, ClusterOptions, SimCluster, Trace};
+use holdfast_node::net;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse,
@@ -178,8 +179,8 @@ pub async fn late_write(trace: Trace) {
     put_many(&cluster, 0..6, &mut acked).await;
     let follower = (cluster.wait_leader(None).await + 1) % cluster.len();
     let delay = Duration::from_millis(200);
-    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
-    nemesis::set_link_faults(faults, [cluster.machine_id(follower)].into());
+    let faults = net::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    net::set_link_faults(faults, [cluster.machine_id(follower)].into());
     let send = async |key: &str, after_ms: u64, timeout_ms: u64| {
         sleep(Duration::from_millis(after_ms)).await;
         let result = put(&cluster, follower, key, &[], Duration::from_millis(timeout_ms)).await;
@@ -192,7 +193,7 @@ pub async fn late_write(trace: Trace) {
         futures::join!(send("early", 0, 5000), send("late", 50, timeout_ms), send("neighbour", 50, 5000));
     }
     sleep(Duration::from_secs(1)).await;
-    nemesis::set_link_faults(Default::default(), BTreeSet::new());
+    net::set_link_faults(Default::default(), BTreeSet::new());
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
     check_everything(&cluster, &trace, &acked).await;
 }
@@ -206,8 +207,8 @@ pub async fn late_proxied_write(trace: Trace) {
     put(&cluster, leader, "key", &[], Duration::from_secs(5)).await.expect("two members are a quorum");
     sleep(Duration::from_secs(3)).await;
     let delay = Duration::from_millis(200);
-    let faults = nemesis::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
-    nemesis::set_link_faults(faults, [cluster.machine_id(lagging)].into());
+    let faults = net::LinkFaults { delay: Some((delay, delay)), ..Default::default() };
+    net::set_link_faults(faults, [cluster.machine_id(lagging)].into());
     put(&cluster, lagging, "early", &[], Duration::from_secs(1)).await.expect("an upstream answers");
     // This client does not cancel its call, like one whose cancellation is late too.
     let mut request = Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
