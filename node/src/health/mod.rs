@@ -5,14 +5,15 @@ mod detectors;
 mod diagnosis;
 mod hello;
 mod upstreams;
+mod view;
 
 pub use detectors::space::{ENOUGH_BYTES, QUOTA_PERCENT_ENOUGH, SpaceLevel, SpaceStatus, is_above_quota};
-pub use detectors::{apply_lag::query_new_leaders, removal::run as run_removal, run as run_detectors};
+pub use detectors::{removal::run as run_removal, run as run_detectors};
 pub use diagnosis::availability::{Assessment, Availability, ZoneStatus};
 pub use diagnosis::problem::{Problem, Remedy};
 pub use diagnosis::zone_layout::zone_warnings;
 pub use diagnosis::{MemberHealth, Topology, TopologyMember};
-pub use upstreams::run as run_upstreams;
+pub use view::{ClusterView, Report, run as run_probes};
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -47,6 +48,7 @@ pub struct Health {
     reported_state: Mutex<(&'static str, rt::Instant)>,
     /// See [`Health::set_file_error`].
     file_error: Mutex<Option<String>>,
+    view: ClusterView,
     upstreams: upstreams::Upstreams,
 }
 
@@ -67,8 +69,13 @@ impl Health {
             has_first_revision: false.into(),
             reported_state: Mutex::new(("", rt::now())),
             file_error: Mutex::default(),
+            view: ClusterView::new(member.timing().answer_timeout()),
             upstreams: upstreams::Upstreams::new(),
             member,
         }
+    }
+
+    pub fn view(&self) -> &ClusterView {
+        &self.view
     }
 }

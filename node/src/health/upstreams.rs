@@ -1,49 +1,36 @@
 //! Finds the members that serve this member's clients while it cannot. `api/proxy/` passes the calls on.
 //!
 //! A member is *degraded* while its state is damaged, lacks entries that are committed, or does not answer reads. Then
-//! it polls the other voters. Those that are healthy and have a leader are its *upstreams*. Without one it serves what
+//! it probes the other voters more often. Those that are healthy and have a leader are its *upstreams*. Without one it serves what
 //! it can.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{Condition, Conditions, MemberId};
-use tokio::sync::Notify;
+use parking_lot::Mutex;
 
+use super::Report;
 use crate::health::Health;
-use crate::member::Deadline;
+use crate::member::{ClockReading, Deadline};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Then a member is no upstream.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The upstreams, oldest first, so that clients stay with one. `None` until a poll has a result.
+/// The upstreams, oldest first, so that clients stay with one. `None` until the probes have a result.
 type KnownUpstreams = Option<Vec<MemberId>>;
 
 pub(crate) struct Upstreams {
     known: rt::watch::Sender<KnownUpstreams>,
     changes: rt::watch::Receiver<KnownUpstreams>,
-    /// Starts the first poll at once.
-    needed: Notify,
+    /// Older reports do not count, because one cause may degrade several members at once.
+    degraded_since: Mutex<Option<rt::Instant>>,
 }
 
 impl Upstreams {
     pub fn new() -> Self {
         let (known, changes) = rt::watch::channel(None);
-        Self { known, changes, needed: Notify::new() }
-    }
-
-    /// Wakes the waiting calls only if `change` has an effect.
-    fn update(&self, change: impl FnOnce(&mut KnownUpstreams)) {
-        self.known.send_if_modified(|known| {
-            let before = known.clone();
-            change(known);
-            *known != before
-        });
+        Self { known, changes, degraded_since: Mutex::default() }
     }
 
     async fn wait_for<T>(&self, find: impl Fn(&KnownUpstreams) -> Option<T>) -> T {
@@ -66,9 +53,9 @@ impl Health {
         }
         let upstreams = &self.upstreams;
         if upstreams.known.borrow_watched().is_none() {
-            upstreams.needed.notify_one();
+            self.update_upstreams();
         }
-        rt::timeout(STATUS_TIMEOUT, upstreams.wait_for(Clone::clone)).await.unwrap_or_default()
+        rt::timeout(self.member.timing().answer_timeout(), upstreams.wait_for(Clone::clone)).await.unwrap_or_default()
     }
 
     pub fn has_upstream(&self) -> bool {
@@ -88,7 +75,7 @@ impl Health {
             if self.apply_lag.is_stalled() || self.read_monitor.is_hung() {
                 return;
             }
-            rt::sleep(STATUS_TIMEOUT).await;
+            rt::sleep(STALL_CHECK_INTERVAL).await;
         }
     }
 
@@ -97,58 +84,59 @@ impl Health {
         self.upstreams.wait_for(|known| known.iter().flatten().all(|id| *id != member).then_some(())).await;
     }
 
-    /// Publishes each answer as it arrives, so that a silent member delays no call.
-    async fn poll_upstreams(&self) {
-        let upstreams = &self.upstreams;
-        // An upstream would answer what these members must reject.
-        let is_learner = !self.member.replica().has_member(self.member.member_id()) || self.has(Condition::Learner);
-        let voters = if is_learner || self.has(Condition::Removed) { Vec::new() } else { self.member.other_voters() };
-        let deadline = Deadline::after(STATUS_TIMEOUT);
-        let query = |id| async move { (id, self.query_status(id, deadline).await) };
-        let mut answers: FuturesUnordered<_> = voters.iter().copied().map(query).collect();
-        while let Some((id, answer)) = answers.next().await {
-            if let Some(answer) = &answer {
-                self.member.clocks().record_upstream(id, answer.clock_ms, &voters);
-            }
-            let healthy = answer.filter(|answer| {
-                answer.leader != 0
-                    && !answer.unreachable.contains(&answer.leader)
-                    && Conditions::from_state_name(&answer.state).can_lead()
-                    && self.member.peers().acknowledged().check_history(answer.history_id).is_ok()
-            });
-            let shares_lag = healthy.as_ref().is_some_and(|answer| self.shares_lag(answer.applied_index));
-            upstreams.update(|known| match healthy {
-                Some(_) if shares_lag || known.iter().flatten().any(|other| *other == id) => {}
-                Some(_) => known.get_or_insert_default().push(id),
-                None => known.iter_mut().for_each(|ids| ids.retain(|other| *other != id)),
-            });
-        }
-        upstreams.update(|known| known.get_or_insert_default().retain(|id| voters.contains(id)));
+    /// Converts a deadline to the clock of an upstream. `None` without a reading of it.
+    pub fn to_upstream_ms(&self, upstream: MemberId, deadline: Deadline) -> Option<u64> {
+        let Report { status, received_at } = self.view.report(upstream)?;
+        Some(ClockReading::new(status.clock_ms, received_at)?.convert(deadline))
     }
-}
 
-pub async fn run(health: Arc<Health>) {
-    let upstreams = &health.upstreams;
-    let mut logged = None;
-    loop {
-        let _elapsed = rt::timeout(POLL_INTERVAL, upstreams.needed.notified()).await;
-        if health.is_degraded() {
-            health.poll_upstreams().await;
-        } else {
-            upstreams.update(|known| *known = None);
+    /// Called after each probe, so that a silent member delays no call, and after each tick of the detectors.
+    pub(super) fn update_upstreams(&self) {
+        let mut degraded_since = self.upstreams.degraded_since.lock();
+        *degraded_since = self.is_degraded().then(|| degraded_since.unwrap_or_else(rt::now));
+        self.view.set_urgent(degraded_since.is_some());
+        let before = self.upstreams.known.borrow_watched().clone();
+        let now = degraded_since.and_then(|since| self.choose_upstreams(before.clone(), since));
+        if now == before {
+            return;
         }
-        let first = upstreams.known.borrow_watched().iter().flatten().next().copied();
-        if std::mem::replace(&mut logged, first) == first {
-            continue;
-        }
-        let state = health.conditions().state_name();
+        let [first_before, first] = [&before, &now].map(|known| known.iter().flatten().next().copied());
+        // Cannot fail, because `self` has a receiver.
+        let _sent = self.upstreams.known.send(now);
+        let state = self.conditions().state_name();
         match first {
+            _ if first == first_before => {}
             Some(peer_id) => {
-                let (peer_name, doc) = (health.member.peers().name_of(peer_id), "docs/runbooks/member-lagging.md");
+                let (peer_name, doc) = (self.member.peers().name_of(peer_id), "docs/runbooks/member-lagging.md");
                 tracing::warn!(%peer_id, peer_name, state, doc, "proxying client requests");
             }
             None => tracing::info!(state, "serving client requests locally"),
         }
+    }
+
+    fn choose_upstreams(&self, before: KnownUpstreams, degraded_since: rt::Instant) -> KnownUpstreams {
+        // An upstream would answer what these members must reject.
+        let is_outsider = !self.member.replica().has_member(self.member.member_id())
+            || self.has(Condition::Learner)
+            || self.has(Condition::Removed);
+        let voters = if is_outsider { Vec::new() } else { self.member.other_voters() };
+        let is_probed = |id: &MemberId| self.view.has_probed_since(*id, degraded_since);
+        let healthy_status = |id: &MemberId| {
+            let status = self.view.report(*id).filter(|_| voters.contains(id) && is_probed(id))?.status;
+            let is_healthy = status.leader != 0
+                && !status.unreachable.contains(&status.leader)
+                && Conditions::from_state_name(&status.state).can_lead()
+                && self.member.peers().acknowledged().check_history(status.history_id).is_ok();
+            is_healthy.then_some(status)
+        };
+        let mut upstreams: Vec<_> =
+            before.iter().flatten().copied().filter(|id| healthy_status(id).is_some()).collect();
+        for id in &voters {
+            let is_ahead = healthy_status(id).is_some_and(|status| !self.shares_lag(status.applied_index));
+            upstreams.extend((is_ahead && !upstreams.contains(id)).then_some(id));
+        }
+        let has_waited = rt::elapsed_since(degraded_since) >= self.member.timing().answer_timeout();
+        (before.is_some() || !upstreams.is_empty() || voters.iter().all(is_probed) || has_waited).then_some(upstreams)
     }
 }
 

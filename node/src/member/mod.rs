@@ -39,7 +39,7 @@ use crate::raft::{BootstrapRecord, MemberList, PeerPool, RaftStatus, Replica, Ti
 pub use deadline::{Deadline, WriteDeadlines};
 pub use error::RequestError;
 pub use leader_call::{LEADER_WAIT, WhenReplaced, with_timeout};
-pub use peer_clocks::PeerClocks;
+pub use peer_clocks::{ClockReading, PeerClocks};
 pub use peer_query::PeerAnswers;
 pub use settings::{AutoCompaction, LearnerPromotion, MemberSettings, Placement};
 

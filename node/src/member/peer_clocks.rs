@@ -3,10 +3,8 @@
 //! A timeout in a message would start anew on arrival, however long the message was under way. So the sender keeps the
 //! receiver's last reading of its clock. That was taken before it arrived, so the converted deadline is never too late.
 
-use std::collections::BTreeMap;
 
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
 use parking_lot::Mutex;
 
 use super::Deadline;
@@ -19,24 +17,23 @@ const PASSED_MS: u64 = 1;
 pub struct PeerClocks {
     epoch: rt::Instant,
     /// With the term, because a leader that restarts has another clock.
-    leader: Mutex<Option<(u64, Reading)>>,
-    /// From each poll of `upstreams.rs`.
-    upstreams: Mutex<BTreeMap<MemberId, Reading>>,
+    leader: Mutex<Option<(u64, ClockReading)>>,
 }
 
+/// Another member's monotonic clock, as it has sent it.
 #[derive(Clone, Copy)]
-struct Reading {
+pub struct ClockReading {
     peer_ms: u64,
     received_at: rt::Instant,
 }
 
-impl Reading {
+impl ClockReading {
     /// `peer_ms` is 0 if the member's version does not send it.
-    fn new(peer_ms: u64) -> Option<Self> {
-        (peer_ms > 0).then(|| Self { peer_ms, received_at: rt::now() })
+    pub fn new(peer_ms: u64, received_at: rt::Instant) -> Option<Self> {
+        (peer_ms > 0).then_some(Self { peer_ms, received_at })
     }
 
-    fn convert(self, deadline: Deadline) -> u64 {
+    pub fn convert(self, deadline: Deadline) -> u64 {
         if deadline.instant() <= self.received_at {
             return PASSED_MS;
         }
@@ -47,7 +44,7 @@ impl Reading {
 
 impl PeerClocks {
     pub(crate) fn new() -> Self {
-        Self { epoch: rt::now(), leader: Mutex::default(), upstreams: Mutex::default() }
+        Self { epoch: rt::now(), leader: Mutex::default() }
     }
 
     /// This member's clock, in milliseconds. Never 0.
@@ -61,24 +58,12 @@ impl PeerClocks {
     }
 
     pub fn record_leader(&self, term: u64, leader_ms: u64) {
-        *self.leader.lock() = Reading::new(leader_ms).map(|reading| (term, reading));
+        *self.leader.lock() = ClockReading::new(leader_ms, rt::now()).map(|reading| (term, reading));
     }
 
     pub fn to_leader_ms(&self, term: u64, deadline: Deadline) -> u64 {
         let last = self.leader.lock().filter(|(of_term, _)| *of_term == term);
         last.map_or(PASSED_MS, |(_, reading)| reading.convert(deadline))
-    }
-
-    /// Forgets members other than `voters`.
-    pub fn record_upstream(&self, upstream: MemberId, upstream_ms: u64, voters: &[MemberId]) {
-        let mut upstreams = self.upstreams.lock();
-        upstreams.retain(|id, _| *id != upstream && voters.contains(id));
-        upstreams.extend(Reading::new(upstream_ms).map(|reading| (upstream, reading)));
-    }
-
-    /// `None` without a reading.
-    pub fn to_upstream_ms(&self, upstream: MemberId, deadline: Deadline) -> Option<u64> {
-        self.upstreams.lock().get(&upstream).map(|reading| reading.convert(deadline))
     }
 }
 

@@ -9,7 +9,6 @@ use crate::api::Components;
 use crate::control::{Compaction, LeadershipController, Membership, Space, compaction, leadership, membership, space};
 use crate::health::{self, Health};
 use crate::member::{LearnerPromotion, Member};
-use crate::net;
 use crate::node::settings::Settings;
 use crate::repair::{FileCheck, Scrubber, scrub};
 use crate::requests::{Admission, Leases, Reads, Writes};
@@ -78,13 +77,10 @@ fn start_tasks(components: &Components, settings: &Settings) {
     halt.supervise_job("leader-preference", leadership::leader_preference::run(leadership.clone()));
     halt.supervise("disk-stalls", leadership::disk_stall::run(leadership.clone()));
     halt.supervise("detectors", health::run_detectors(health.clone()));
-    halt.supervise("apply-lag", health::query_new_leaders(health.clone()));
-    halt.supervise("upstreams", health::run_upstreams(health.clone()));
+    halt.supervise("probes", health::run_probes(health.clone()));
     halt.supervise("degraded-leader", leadership::degraded_leader::run(leadership.clone()));
     halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
-    if net::KEEPS_CONNECTIONS {
-        halt.supervise("leader-reachability", leadership::leader_reachability::run(leadership.clone()));
-    }
+    halt.supervise("leader-reachability", leadership::leader_reachability::run(leadership.clone()));
     halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
     halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
     halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));

@@ -37,6 +37,8 @@ use openraft::ServerState;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 
+use self::transport::reachability::PeerReachability;
+
 pub use convert::{member_from_wire, member_to_wire};
 pub use election::leadership::{Leadership, is_quorum};
 pub use log::entry_gate::{EntryGate, GateMode};
@@ -164,6 +166,7 @@ pub struct Replica {
     fsync_monitor: FsyncMonitor,
     /// Members that leave heartbeats unanswered for this long count as not started.
     leader_timeout: Duration,
+    reachability: PeerReachability,
     peer_metrics: PeerMetrics,
 }
 
@@ -301,6 +304,13 @@ impl Replica {
         self.entry_gate.set_mode(mode);
         if (before == GateMode::Paused) != (mode == GateMode::Paused) {
             self.candidacy.update();
+        }
+    }
+
+    /// Only a leader sends entries. So a former leader ends the outages that it has logged when a probe is answered.
+    pub fn record_probe_answer(&self, member: MemberId) {
+        if !self.is_leader() {
+            self.reachability.answered(member.0, || self.peers.name_of(member));
         }
     }
 

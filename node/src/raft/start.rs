@@ -6,9 +6,9 @@ use std::sync::Arc;
 use holdfast_base::env::Disk;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
-use holdfast_base::types::{MemberId, MemberRole};
+use holdfast_base::types::MemberRole;
 use holdfast_store::wal::Wal;
-use openraft::{Config, ServerState, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 
 use super::election::candidacy::Candidacy;
 use super::election::failed_transfer;
@@ -21,14 +21,10 @@ use super::repair::witness_log::WitnessLog;
 use super::snapshot::checkpoints::{self, Checkpoints};
 use super::snapshot::{SnapshotReceiver, remove_abandoned};
 use super::state_machine::StateMachineAdapter;
-use super::transport::keep_connected;
 use super::transport::network::PeerNetwork;
-use super::transport::peers::PeerPool;
-use super::transport::reachability::PeerReachability;
 use super::{Raft, RaftStopped, Replica, ReplicaDeps, Timing, convert, core_monitor, runtime};
 use crate::apply::entry::KIND_MEMBERSHIP;
 use crate::apply::{Applier, ApplyWorker, CommitIndex, CorruptEntries};
-use crate::net;
 
 /// openraft's settings, and why they differ from the defaults.
 fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRole) -> Config {
@@ -140,16 +136,6 @@ async fn open_receiver(disk: Arc<dyn Disk>, incoming_dir: PathBuf) -> Result<Sna
         .map_err(|error| RaftStopped(format!("removal of received snapshots failed: {error}")))
 }
 
-/// Only a leader sends entries. So a former leader ends the outages that it has logged when a probe is answered.
-fn probe_peers(raft: &Raft, peers: &PeerPool, reachability: PeerReachability) -> impl Future<Output = ()> + use<> {
-    let metrics = raft.server_metrics();
-    keep_connected::keep_connected(peers, move |peers, member| {
-        if metrics.borrow_watched().state != ServerState::Leader {
-            reachability.answered(member, || peers.name_of(MemberId(member)));
-        }
-    })
-}
-
 impl Replica {
     pub async fn start(deps: ReplicaDeps) -> Result<Self, RaftStopped> {
         let corrupt_entries = deps.applier.corrupt_entries.clone();
@@ -173,9 +159,6 @@ impl Replica {
             .map_err(|error| RaftStopped(error.to_string()))?;
         checkpoints.set_started();
         let status_changes = core_monitor::start(&raft, &halt);
-        if net::KEEPS_CONNECTIONS {
-            halt.supervise_job("peer-connections", probe_peers(&raft, &deps.peers, reachability));
-        }
         let leader_timeout = deps.timing.leader_timeout();
         let (changes, fallback, peers) = (status_changes.clone(), snapshot_fallback.clone(), deps.peers.clone());
         let purging = run_snapshot_fallback(raft.clone(), changes, fallback, witness, peers, leader_timeout);
@@ -217,6 +200,7 @@ impl Replica {
             publishing: reconciler::ActiveChanges::default(),
             fsync_monitor: log_disk,
             leader_timeout,
+            reachability,
             peer_metrics: deps.metrics.peers,
         })
     }

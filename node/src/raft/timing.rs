@@ -5,6 +5,7 @@
 //!   slow_disk                0.5             0.2 s      a voter whose log waits this long is no good leader
 //!   disk_stall               1               0.4 s      a leader whose log waits this long gives up leadership
 //!   election_max             1.5             0.6 s      a follower campaigns at the latest
+//!   answer_timeout           1               1 s        a member has this long to answer a query, and at least 1 s
 //!   leader_timeout           3               1.2 s      a leader that was not heard this long may be gone
 //!   leader_lost              4.5             1.8 s      streams that require a leader end
 //! ```
@@ -53,6 +54,10 @@ impl Timing {
 
     pub fn disk_stall(&self) -> Duration {
         self.election()
+    }
+
+    pub fn answer_timeout(&self) -> Duration {
+        self.election().max(Duration::from_secs(1))
     }
 
     pub fn leader_timeout(&self) -> Duration {

@@ -188,7 +188,7 @@ impl ProxyClient {
         let mut call = ProxiedCall {
             envelope: Some(context.member().peers().envelope(upstream.0)),
             client_address: self.address.map(|address| address.to_string()).unwrap_or_default(),
-            deadline_ms: deadline.and_then(|deadline| context.member().clocks().to_upstream_ms(upstream, deadline)),
+            deadline_ms: deadline.and_then(|deadline| context.health().to_upstream_ms(upstream, deadline)),
             served_revision: context.reads().served_revision().0,
             sender_secret: context.member().peers().secrets().own(),
             ..ProxiedCall::default()

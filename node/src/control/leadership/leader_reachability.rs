@@ -15,10 +15,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
-use holdfast_proto::peer::HelloRequest;
 
 use crate::control::LeadershipController;
-use crate::member::{Deadline, with_timeout};
+use crate::member::Deadline;
 use crate::raft::is_quorum;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +26,6 @@ const ANSWER_TIMEOUT_MS: u64 = 1000;
 const POLLS_BEFORE_TRANSFER: u32 = 3;
 /// Delay before retrying a leadership transfer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-const DOC: &str = "docs/runbooks/peer-unreachable.md";
 
 /// A voter that follows this leader, but cannot connect to it.
 struct CutOffFollower {
@@ -63,51 +61,10 @@ impl LeadershipController {
     }
 }
 
-/// Logs once that this member cannot connect to its leader, with the reason. `known` is the leader last logged.
-async fn log_unreachable_leader(leadership: &LeadershipController, known: &mut Option<MemberId>) {
-    let leader = leadership.member.replica().live_leader().filter(|_| leadership.member.is_cut_off_from_leader());
-    if leader == *known {
-        return;
-    }
-    let before = std::mem::replace(known, leader);
-    let Some(leader) = leader else {
-        if let Some(peer_id) = before.filter(|before| leadership.member.replica().live_leader() == Some(*before)) {
-            tracing::info!(event = "network", %peer_id, "leader reachable, requests accepted");
-        }
-        return;
-    };
-    let Ok(mut client) = leadership.member.client_of(leader) else { return };
-    let question = with_timeout(HelloRequest::default(), Deadline::after_ms(ANSWER_TIMEOUT_MS));
-    let error = match rt::timeout(Duration::from_millis(ANSWER_TIMEOUT_MS), client.hello(question)).await {
-        Ok(Err(status)) => status.message().to_owned(),
-        // The leader has just come back, and the next probe will notice.
-        Ok(Ok(answer)) if answer.get_ref().member_id == leader.0 => {
-            *known = None;
-            return;
-        }
-        Ok(Ok(_)) => "another member answers there".to_owned(),
-        Err(_elapsed) => "no answer".to_owned(),
-    };
-    let (peer_name, urls) =
-        (leadership.member.peers().name_of(leader), leadership.member.peers().addresses_of(leader.0));
-    let urls = urls.join(",");
-    tracing::warn!(
-        event = "network",
-        peer_id = %leader,
-        peer_name,
-        urls,
-        error,
-        doc = DOC,
-        "leader unreachable, requests rejected"
-    );
-}
-
 pub async fn run(leadership: Arc<LeadershipController>) {
     let mut polls = 0;
-    let mut unreachable_leader = None;
     loop {
         rt::sleep(POLL_INTERVAL).await;
-        log_unreachable_leader(&leadership, &mut unreachable_leader).await;
         let cut_off =
             if leadership.member.replica().is_leader() { leadership.cut_off_followers().await } else { Vec::new() };
         let successors = successors(&cut_off, &leadership.member.replica().voter_sets());

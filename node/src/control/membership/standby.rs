@@ -10,7 +10,8 @@ use holdfast_base::rt;
 use holdfast_base::types::{Conditions, MemberId};
 
 use crate::control::Membership;
-use crate::raft::{MemberEntry, MemberList, choose_standby, standbys};
+use crate::health::Report;
+use crate::raft::{MemberEntry, choose_standby};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DOC: &str = "docs/operate/zones.md#standbys";
@@ -33,8 +34,7 @@ pub async fn run(membership: Arc<Membership>) {
         down_for = members.voters().filter(is_down).map(|voter| (voter.id, longer(voter))).collect();
         let is_overdue = |id: &MemberId| down_for[id] >= membership.member.placement().standby_delay;
         let overdue: Vec<MemberId> = down_for.keys().copied().filter(is_overdue).collect();
-        let ready = if overdue.is_empty() { Vec::new() } else { ready_standbys(&membership, &members).await };
-        let with_standby = |lost| Some((lost, choose_standby(&members, lost, |id| ready.contains(&id))?));
+        let with_standby = |lost| Some((lost, choose_standby(&members, lost, |id| is_ready(&membership, id))?));
         if let Some((lost, standby)) = overdue.into_iter().find_map(with_standby) {
             replace(&membership, lost, standby, down_for[&lost]).await;
         }
@@ -42,14 +42,9 @@ pub async fn run(membership: Arc<Membership>) {
 }
 
 /// A standby that is damaged, or short of space, has the log all the same.
-async fn ready_standbys(membership: &Membership, members: &MemberList) -> Vec<MemberId> {
-    let if_healthy = |id: MemberId| async move {
-        let status = membership.health.query_status(id, crate::member::Deadline::after(POLL_INTERVAL)).await?;
-        Conditions::from_state_name(&status.state).can_lead().then_some(id)
-    };
-    let in_sync: Vec<_> =
-        standbys(members).map(|it| it.id).filter(|id| membership.member.replica().is_ready(*id)).collect();
-    futures::future::join_all(in_sync.into_iter().map(if_healthy)).await.into_iter().flatten().collect()
+fn is_ready(membership: &Membership, standby: MemberId) -> bool {
+    let is_healthy = |report: Report| Conditions::from_state_name(&report.status.state).can_lead();
+    membership.member.replica().is_ready(standby) && membership.health.view().report(standby).is_some_and(is_healthy)
 }
 
 async fn replace(membership: &Membership, lost: MemberId, standby: &MemberEntry, down_for: Duration) {

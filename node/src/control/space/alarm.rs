@@ -15,13 +15,11 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use holdfast_base::env::sometimes;
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType};
-use holdfast_proto::peer;
 use holdfast_store::state::{self, RaisedBy, command};
 use holdfast_store::storage::{EngineError, Usage};
 
@@ -33,7 +31,6 @@ use crate::raft::MemberList;
 /// The alarm's name in log lines.
 const ALARM: &str = "NOSPACE";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const STATUS_TIMEOUT_MS: u64 = 1000;
 /// Timeout of a change of the alarm. Short, because the polls wait for it.
 const CHANGE_TIMEOUT_MS: u64 = 2000;
 /// How long a voter that is down keeps its last level.
@@ -220,18 +217,24 @@ pub async fn run(space: Arc<Space>) {
         space.log_confirmed_alarms(&mut unconfirmed);
         if !space.member.replica().is_leader() {
             (reports, polls_with_space, may_pause) = (None, 0, None);
+            space.health.view().set_may_pause(BTreeMap::new());
             space.writes.set_write_stop(None);
             continue;
         }
         let heard = reports.get_or_insert_with(SpaceReports::new);
         let members = space.member.members();
-        let statuses = join_all(members.voters().map(|voter| space.query_space(voter.id, may_pause))).await;
-        let answers = members.voters().zip(statuses).filter_map(|(voter, answer)| Some((voter.id, answer?)));
-        heard.statuses.extend(answers.map(|(id, status)| (id, (rt::now(), status))));
+        for voter in members.voters() {
+            let report = space.health.view().report(voter.id);
+            let status = report.and_then(|it| Some((it.received_at, SpaceStatus::from_wire(it.status.space.clone()?))));
+            heard.statuses.extend(status.map(|status| (voter.id, status)));
+        }
+        heard.statuses.insert(space.member.member_id(), (rt::now(), space.health.space()));
         let (now, up) = (rt::now(), space.member.replica().started());
         let voters: Vec<SpaceVoter> =
             members.voters().map(|voter| heard.voter(voter.id, up.contains(&voter.id), now)).collect();
-        let reported = may_pause.replace(can_pause(&voters));
+        let is_permitted = can_pause(&voters);
+        let reported = may_pause.replace(is_permitted);
+        space.health.view().set_may_pause(members.voters().map(|voter| (voter.id, is_permitted)).collect());
         let write_stop = are_writes_stopped(&voters).then(|| heard.full_disks(&members));
         space.writes.set_write_stop(write_stop.clone());
         if write_stop.is_some() {
@@ -240,7 +243,7 @@ pub async fn run(space: Arc<Space>) {
             continue;
         }
         if reported != may_pause {
-            // The next poll informs the voters. Before that, those that pause would not store the alarm.
+            // The probes inform the voters by the next poll. Before that, those that pause would not store the alarm.
             continue;
         }
 
@@ -278,17 +281,6 @@ pub async fn run(space: Arc<Space>) {
 }
 
 impl Space {
-    /// Also informs the voter whether it may pause.
-    async fn query_space(&self, id: MemberId, may_pause: Option<bool>) -> Option<SpaceStatus> {
-        if id == self.member.member_id() {
-            return Some(self.health.space());
-        }
-        let deadline = Deadline::after_ms(STATUS_TIMEOUT_MS);
-        let envelope = Some(self.member.peers().envelope(id.0));
-        let question = peer::HelloRequest { may_pause, envelope, ..Default::default() };
-        Some(SpaceStatus::from_wire(self.member.query_member(id, question, deadline).await?.space?))
-    }
-
     fn space_alarms(&self) -> Result<Vec<(MemberId, RaisedBy)>, EngineError> {
         state::alarms_raised(self.member.store().engine().view().as_ref(), AlarmType::Nospace)
     }

@@ -25,7 +25,7 @@
 //!
 //! # The cluster
 //!
-//! Every second the leader queries each voter's level and permits it to pause if the others have a quorum. Only the
+//! Every second the leader checks each voter's level, and permits it to pause if the others have a quorum. Only the
 //! leader raises and clears the NOSPACE alarm (`disk_space/alarm.rs`). It is replicated, so all members reject the same
 //! writes. Deletes, compaction, lease revocation and reads continue.
 //!

@@ -4,30 +4,23 @@
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use holdfast_base::rt;
-use parking_lot::Mutex;
 
 use super::TICK;
 use crate::health::Health;
-use crate::member::Deadline;
 
 /// From this lag on, the member is lagging.
 const LAGGING_TICKS: u64 = 10;
 /// From this lag on, a leader transfers leadership. No longer lag is measured.
 const STALLED_TICKS: u64 = 30;
-/// Between queries to a leader that has not committed yet, and the timeout of one.
-const NEW_LEADER_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub struct ApplyLag {
     ticks: AtomicU64,
     /// The entry that a lagging log must reach, otherwise 0.
     needed_index: AtomicU64,
-    new_leader: Mutex<NewLeader>,
 }
 
 impl ApplyLag {
@@ -80,29 +73,6 @@ impl Backlog {
     }
 }
 
-/// The position of a leader that has not committed in its term.
-#[derive(Clone, Copy, Debug, Default)]
-struct NewLeader {
-    term: u64,
-    last_index: u64,
-    applied_index: u64,
-}
-
-/// A leader sends no commit index before its first commit, and that commit may be waiting for this member.
-pub async fn query_new_leaders(health: Arc<Health>) {
-    rt::every(NEW_LEADER_INTERVAL, async move || {
-        let replica = health.member.replica();
-        if let Some(leader) = replica.live_leader().filter(|_| replica.awaits_first_commit())
-            && let Some(hello) = health.query_status(leader, Deadline::after(NEW_LEADER_INTERVAL)).await
-            && hello.leader == leader.0
-        {
-            *health.apply_lag.new_leader.lock() =
-                NewLeader { term: hello.raft_term, last_index: hello.last_index, applied_index: hello.applied_index };
-        }
-    })
-    .await;
-}
-
 #[derive(Default)]
 pub(super) struct ApplyLagDetector {
     backlog: Backlog,
@@ -113,9 +83,14 @@ pub(super) struct ApplyLagDetector {
 impl ApplyLagDetector {
     pub fn tick(&mut self, health: &Health) {
         let (lag, replica, status) = (&health.apply_lag, health.member.replica(), health.member.status());
-        let leader = Some(*lag.new_leader.lock()).filter(|leader| leader.term == status.term).unwrap_or_default();
-        let committed = status.committed_index.max(status.leader_committed_index).max(leader.applied_index);
-        let needed = committed.max(leader.last_index);
+        // A leader sends no commit index before its first commit, and that commit may be waiting for this member.
+        let new_leader = status.leader.filter(|_| replica.awaits_first_commit()).and_then(|id| health.view.report(id));
+        let (leader_last, leader_applied) = new_leader
+            .map(|report| report.status)
+            .filter(|leader| leader.raft_term == status.term && leader.leader == leader.member_id)
+            .map_or((0, 0), |leader| (leader.last_index, leader.applied_index));
+        let committed = status.committed_index.max(status.leader_committed_index).max(leader_applied);
+        let needed = committed.max(leader_last);
         let is_log_lagging = self.log_backlog.tick(needed, status.last_log_index) >= LAGGING_TICKS;
         lag.needed_index.store(if is_log_lagging { needed } else { 0 }, Ordering::Relaxed);
         // Raft learns of no commit while it waits for a vote to reach the disk.

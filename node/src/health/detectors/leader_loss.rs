@@ -1,9 +1,9 @@
-//! Measures for how long this member has been without a leader.
+//! Measures for how long this member has been without a leader, and logs when it cannot connect to the one it has.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_base::rt;
-use holdfast_base::types::Condition;
+use holdfast_base::types::{Condition, MemberId};
 
 use crate::health::Health;
 
@@ -26,6 +26,8 @@ impl LeaderLoss {
 #[derive(Default)]
 pub(super) struct LeaderLossDetector {
     leaderless_since: Option<rt::Instant>,
+    /// The leader that was last logged as unreachable.
+    unreachable: Option<MemberId>,
 }
 
 impl LeaderLossDetector {
@@ -36,5 +38,26 @@ impl LeaderLossDetector {
         let is_lost = self.leaderless_since.is_some_and(|since| rt::elapsed_since(since) >= timeout);
         health.leader_loss.is_lost.store(is_lost, Ordering::Relaxed);
         health.leader_loss.has_had_leader.fetch_or(has_leader, Ordering::Relaxed);
+        self.log_reachability(health);
+    }
+
+    fn log_reachability(&mut self, health: &Health) {
+        let (peers, leader) = (health.member.peers(), health.member.replica().live_leader());
+        let now = leader.filter(|_| health.member.is_cut_off_from_leader());
+        match (std::mem::replace(&mut self.unreachable, now), now) {
+            (before, Some(peer_id)) if before != now => tracing::warn!(
+                event = "network",
+                %peer_id,
+                peer_name = peers.name_of(peer_id),
+                urls = peers.addresses_of(peer_id.0).join(","),
+                error = health.view.failure(peer_id),
+                doc = "docs/runbooks/peer-unreachable.md",
+                "leader unreachable, requests rejected"
+            ),
+            (Some(peer_id), None) if leader == Some(peer_id) => {
+                tracing::info!(event = "network", %peer_id, "leader reachable, requests accepted");
+            }
+            _ => {}
+        }
     }
 }

@@ -45,6 +45,7 @@ pub async fn run(health: Arc<Health>) {
         leader_loss.check(&health);
         let now = health.conditions();
         log_changes(&health, std::mem::replace(&mut before, now), now);
+        health.update_upstreams();
         let holds_requests =
             (now.has(Condition::Joining) || now.has(Condition::Replaying)) && health.member.uptime() < HOLD_TIME;
         let pause = next_tick.remaining().min(if holds_requests { HOLD_INTERVAL } else { TICK });

@@ -8,7 +8,6 @@ mod commit_piggyback;
 mod flow;
 mod follower_backlog;
 mod heartbeat;
-pub(super) mod keep_connected;
 mod member_secrets;
 pub(super) mod network;
 pub(super) mod peer_error;

@@ -1,11 +1,11 @@
 //! Connections to the other members, one per address and purpose.
 //!
-//! Separate connections keep heartbeats from waiting behind snapshots or large entries. `keep_connected.rs` keeps them
+//! Separate connections keep heartbeats from waiting behind snapshots or large entries. `health/view/probes.rs` keeps them
 //! open, so that elections do not depend on name servers or free file descriptors.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -308,13 +308,8 @@ impl PeerPool {
     }
 }
 
-/// Methods for `keep_connected.rs`.
+/// Methods for `health/view/probes.rs`.
 impl PeerPool {
-    /// For tasks that must not keep the connections open.
-    pub fn downgrade(&self) -> WeakPeers {
-        WeakPeers(Arc::downgrade(&self.inner))
-    }
-
     /// All members except this one.
     pub fn others(&self) -> Vec<u64> {
         self.inner.urls.lock().members().filter(|id| *id != self.inner.member_id.0).collect()
@@ -349,16 +344,6 @@ impl PeerPool {
     pub fn close(&self, member: u64) {
         let urls = self.inner.urls.lock();
         self.inner.channels.lock().retain(|(url, _), _| !urls.is_of(url, member));
-    }
-}
-
-/// A weak reference to [`PeerPool`].
-#[derive(Clone)]
-pub struct WeakPeers(Weak<Inner>);
-
-impl WeakPeers {
-    pub fn upgrade(&self) -> Option<PeerPool> {
-        self.0.upgrade().map(|inner| PeerPool { inner })
     }
 }
 
