@@ -3,7 +3,6 @@
 //! A timeout in a message would start anew on arrival, however long the message was under way. So the sender keeps the
 //! receiver's last reading of its clock. That was taken before it arrived, so the converted deadline is never too late.
 
-
 use holdfast_base::rt;
 use parking_lot::Mutex;
 

@@ -6,7 +6,7 @@ use super::data_dir;
 use super::data_dir::identity::NodeIdentity;
 use super::startup::replay;
 use crate::api::Components;
-use crate::control::{Compaction, LeadershipController, Membership, Space, compaction, leadership, membership, space};
+use crate::control::{Compaction, LeadershipController, Membership, Space, compaction, membership, space};
 use crate::health::{self, Health};
 use crate::member::{LearnerPromotion, Member};
 use crate::node::settings::Settings;
@@ -24,7 +24,7 @@ pub fn start(member: &Arc<Member>, settings: &Settings, identity: &NodeIdentity,
     let leadership = Arc::new(LeadershipController::new(member.clone(), health.clone()));
     let membership = Arc::new(Membership::new(member.clone(), health.clone(), reads.clone(), writes.clone()));
     let compaction = Arc::new(Compaction::new(member.clone(), writes.clone()));
-    let space = Arc::new(Space::new(member.clone(), health.clone(), writes.clone(), leadership.clone()));
+    let space = Arc::new(Space::new(member.clone(), health.clone(), writes.clone()));
     let scrubber = Arc::new(Scrubber::new(member.clone(), health.clone(), writes.clone()));
     let member = member.clone();
     let components = Components {
@@ -74,13 +74,10 @@ fn start_tasks(components: &Components, settings: &Settings) {
     }
     halt.supervise("membership-changes", membership::run_membership_reconciler(membership.clone()));
     halt.supervise("standbys", membership::standby::run(membership.clone()));
-    halt.supervise_job("leader-preference", leadership::leader_preference::run(leadership.clone()));
-    halt.supervise("disk-stalls", leadership::disk_stall::run(leadership.clone()));
+    halt.supervise("leadership", leadership.clone().run());
     halt.supervise("detectors", health::run_detectors(health.clone()));
     halt.supervise("probes", health::run_probes(health.clone()));
-    halt.supervise("degraded-leader", leadership::degraded_leader::run(leadership.clone()));
     halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
-    halt.supervise("leader-reachability", leadership::leader_reachability::run(leadership.clone()));
     halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
     halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
     halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));

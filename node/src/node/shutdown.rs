@@ -30,7 +30,7 @@ impl Node {
     pub async fn stop(&self) {
         self.member().halt().announce_shutdown();
         self.member().replica().disable_elections();
-        let transfer = self.components.leadership.transfer_leadership(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
+        let transfer = self.components.leadership.transfer_before_stop(Deadline::after_ms(TRANSFER_TIMEOUT_MS));
         if let Some(Err(error)) = in_time("leadership transfer", RAFT_STOP_TIMEOUT, transfer).await {
             tracing::warn!(%error, "leadership transfer failed");
         }

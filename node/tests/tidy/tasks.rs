@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 19] = [
+const PLAIN: [(&str, usize, &str); 17] = [
     ("api/holdfast/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/etcd/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -27,8 +27,6 @@ const PLAIN: [(&str, usize, &str); 19] = [
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
     ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
     ("requests/writes/batcher.rs", 1, "waits for the commit of one entry, awaited by its caller"),
-    ("control/leadership/disk_stall.rs", 1, "one leadership transfer, repeated while the disk hangs"),
-    ("control/space/mod.rs", 1, "one leadership transfer, repeated while space is short"),
     ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/transport/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/transport/service.rs", 1, "installs one snapshot, awaited by its caller"),
@@ -72,12 +70,8 @@ mod tests {
             lines("node/src/requests/leases.rs", "fn f() {\n rt::spawn(run());\n crate::rt::spawn_thread(x); }"),
             [2, 3]
         );
-        assert_eq!(
-            lines("node/src/control/leadership/disk_stall.rs", "rt::spawn(a());\nrt::spawn(b());"),
-            [2],
-            "one is listed"
-        );
-        assert_eq!(lines("node/src/control/leadership/disk_stall.rs", "fn f() {}"), [1], "a place that is gone");
+        assert_eq!(lines("node/src/cli/dev.rs", "rt::spawn(a());\nrt::spawn(b());"), [2], "one is listed");
+        assert_eq!(lines("node/src/cli/dev.rs", "fn f() {}"), [1], "a place that is gone");
         assert!(
             lines(
                 "node/src/requests/leases.rs",

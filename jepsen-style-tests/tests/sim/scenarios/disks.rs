@@ -7,6 +7,7 @@ use holdfast_base::env::probe::{self, Probe};
 use holdfast_base::rt::nemesis;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace};
+use holdfast_proto::etcdserverpb::DeleteRangeRequest;
 
 use super::basic::{Acked, check_everything, put_many, put_with_timeout, put_without, read};
 use crate::under_many_seeds;
@@ -113,6 +114,46 @@ pub async fn slow_followers(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// The leader and one follower are short of space, and the disk of the other follower stalls again and again. That one
+/// has more space, but would return leadership at its next stall.
+pub async fn impaired_members(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..5, &mut acked).await;
+    cluster.converge().await;
+    let leader = cluster.wait_leader(None).await;
+    let (short, slow) = ((leader + 1) % 3, (leader + 2) % 3);
+    nemesis::set_disk_latency(cluster.machine_id(slow), SLOW_DISK_LATENCY);
+    put_many(&cluster, 5..10, &mut acked).await;
+    for index in [short, leader] {
+        madsim::time::sleep(Duration::from_secs(2)).await;
+        cluster.disk(index).set_capacity_bytes(cluster.disk(index).used_bytes() + 200 * 1024 * 1024);
+    }
+    for _ in 0..30 {
+        // With only this member's space left, the alarm NOSPACE lets only deletions pass.
+        let delete = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+        let _outcome = cluster
+            .on_node(
+                leader,
+                SLOW_PUT_TIMEOUT,
+                move |_| async move { SimCluster::kv(leader).delete_range(delete).await },
+            )
+            .await;
+        madsim::time::sleep(Duration::from_secs(1)).await;
+    }
+    let count = |text| trace.text().matches(text).count();
+    assert_eq!(["leadership transfer starting", "leadership transfer skipped"].map(count), [0, 1]);
+
+    heal_disk(&cluster, slow);
+    super::changes::wait_within(Duration::from_secs(40), &cluster, "a transfer", |cluster| {
+        cluster.leader() == Some(slow)
+    })
+    .await;
+    [short, leader].into_iter().for_each(|index| cluster.disk(index).set_capacity_bytes(u64::MAX));
+    madsim::time::sleep(Duration::from_secs(10)).await;
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// The target of a leadership transfer takes longer for its vote than openraft waits. The old leader must not compete.
 pub async fn slow_transfer_target(trace: Trace) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
@@ -175,4 +216,9 @@ fn torn_writes_under_many_seeds() {
 #[test]
 fn hung_disks_under_many_seeds() {
     under_many_seeds(hung_disk);
+}
+
+#[test]
+fn impaired_members_under_many_seeds() {
+    under_many_seeds(impaired_members);
 }

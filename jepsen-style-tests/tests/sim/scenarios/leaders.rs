@@ -246,18 +246,15 @@ pub async fn failed_transfer_on_hung_disk(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
-/// An automatic transfer is logged as done only if its target leads, and does not wait for a frozen voter.
+/// A transfer is logged as done only if its target leads, and does not wait for a frozen voter.
 pub async fn automatic_transfers(trace: Trace) {
     let mut acked = Acked::new();
     let (cluster, leader, followers) = start(&trace, &mut acked).await;
     let logged = || ["transfer starting", "leadership transferred"].map(|text| trace.text().matches(text).count());
     let transfer_from = async |node| {
         let started = cluster.on_node(node, Duration::from_millis(500), |node| async move {
-            node.components()
-                .leadership
-                .transfer_to_healthy_voter(TransferReason::ApplyStalled)
-                .await
-                .expect("a target")
+            // The deadline is that of the wait for the next leader.
+            let _unknown = node.components().leadership.transfer_before_stop(Deadline::after_ms(0)).await;
         });
         started.await.expect("the transfer starts before the status of a frozen voter times out");
         sleep(ELECTIONS_TIME).await;

@@ -1,131 +1,133 @@
-//! Leadership transfer.
+//! Transfers leadership. Nothing else in the server does.
 //!
-//! The target must be able to lead at once, with an intact and nearly complete log. Otherwise the cluster has no leader
-//! for a whole election.
+//! ```text
+//!   every 100 ms   decide on the cluster view (decision.rs)
+//!                    stay -----------------------------------------------------> nothing
+//!                    else, once the reason has lasted and its backoff is over -> query the voters, decide again, act
+//!   MoveLeader,    query the voters, choose the successor, act, wait for the new leader
+//!   shutdown
+//! ```
+//!
+//! An automatic transfer does not wait for its outcome: it is repeated for as long as its reason lasts.
+//! `raft/election/failed_transfer.rs` ends one that did not happen.
 
-pub mod degraded_leader;
-pub mod disk_stall;
-pub mod leader_preference;
-pub mod leader_reachability;
+mod decision;
+#[cfg(test)]
+mod decision_tests;
 
-use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
 use holdfast_base::types::{Conditions, MemberId};
+use holdfast_proto::peer::{HelloRequest, HelloResponse};
 
-use crate::health::{Health, LAG_ENTRIES_MAX, SpaceLevel, SpaceStatus};
+pub use self::decision::TransferReason;
+use self::decision::{Decision, Situation, VoterStatus, decide};
+use crate::health::{Health, SpaceLevel, SpaceStatus};
 use crate::member::{Deadline, Member, RequestError};
 use crate::raft::{Leadership, MemberChangeError};
 
-/// Status timeout of candidates. Writes continue meanwhile.
-const CANDIDATE_STATUS_TIMEOUT_MS: u64 = 1000;
-/// Same while this member's disk stalls, and writes with it.
-const STALLED_STATUS_TIMEOUT_MS: u64 = 300;
-/// How long a better candidate may take after a good one has answered.
-const BETTER_CANDIDATE_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Why a leader transfers leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferReason {
-    Request,
-    Shutdown,
-    PreferredZone,
-    Witness,
-    DiskStall,
-    ReadStall,
-    DiskSpace,
-    StateCorrupt,
-    ApplyStalled,
-    PeerPortUnreachable,
-}
-
-impl TransferReason {
-    /// The log field `reason`, and the guide's section if the reason is a problem.
-    fn text_and_doc(self) -> (&'static str, Option<&'static str>) {
-        match self {
-            Self::Request => ("request", None),
-            Self::Shutdown => ("shutdown", None),
-            Self::PreferredZone => ("preferred zone", None),
-            Self::Witness => ("witness", Some("docs/operate/zones.md#witness")),
-            Self::DiskStall => ("disk stall", Some("docs/runbooks/disk-stall.md")),
-            Self::ReadStall => ("read stall", Some("docs/runbooks/read-stall.md")),
-            Self::DiskSpace => ("disk space", Some("docs/runbooks/disk-full.md")),
-            Self::StateCorrupt => ("state corrupt", Some("docs/runbooks/state-corrupt.md")),
-            Self::ApplyStalled => ("apply stalled", Some("docs/runbooks/member-lagging.md")),
-            Self::PeerPortUnreachable => ("peer port unreachable", Some("docs/runbooks/peer-unreachable.md")),
-        }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct TransferCandidate {
-    id: MemberId,
-    name: String,
-    state: String,
-    last_index: u64,
-    applied_index: u64,
-    /// Longest recent disk wait of its log.
-    disk_wait: Duration,
-    space: SpaceLevel,
-    /// By its zone.
-    priority: u32,
-    /// It connects to every member that this one does.
-    is_connected: bool,
-}
-
-impl TransferCandidate {
-    fn can_lead(&self, required: RequiredProgress) -> bool {
-        let has_progress = self.last_index >= required.last_index && self.applied_index >= required.applied_index;
-        Conditions::from_state_name(&self.state).can_lead() && has_progress
-    }
-}
-
-/// The indexes that a target must have reached.
-#[derive(Clone, Copy, Debug)]
-struct RequiredProgress {
-    last_index: u64,
-    applied_index: u64,
-}
-
-/// For the log.
-fn describe(candidates: &[TransferCandidate]) -> String {
-    let describe_one = |one: &TransferCandidate| {
-        let TransferCandidate { name, state, last_index, applied_index, disk_wait, .. } = one;
-        let wait_ms = disk_wait.as_millis();
-        format!("{name}: {state}, last index {last_index}, applied index {applied_index}, disk wait {wait_ms} ms")
-    };
-    let all: Vec<String> = candidates.iter().map(describe_one).collect();
-    if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
-}
-
-/// The last entry that a target must have. A witness waits for all of them: its log does not grow, and a failed
-/// transfer would interrupt the catch-up with an election.
-fn required_index(last_index: u64, is_witness: bool) -> u64 {
-    last_index.saturating_sub(if is_witness { 0 } else { LAG_ENTRIES_MAX })
-}
-
-/// The most up-to-date candidate of the best zone that can lead. One with low disk space only if there is no other.
-fn successor(candidates: &[TransferCandidate], required: RequiredProgress) -> Option<MemberId> {
-    let able = candidates.iter().filter(|candidate| candidate.can_lead(required));
-    able.max_by_key(|candidate| (std::cmp::Reverse(candidate.space), candidate.priority, candidate.last_index))
-        .map(|candidate| candidate.id)
-}
+const TICK: Duration = Duration::from_millis(100);
+/// Between attempts for the same reason.
+const RETRY: rt::Backoff = rt::Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
+/// How long a voter must be better before it gets leadership from a leader that serves well. It grows with each
+/// such transfer, because a member that fails again and again would cost two elections each time.
+const PROBATION: rt::Backoff = rt::Backoff::new(Duration::from_secs(5), Duration::from_secs(640));
+/// After this time without such a transfer, the probation is short again.
+const CALM_TIME: Duration = Duration::from_secs(1800);
+/// The first reports to a new leader may show an outage that is over.
+const UNREACHABLE_TIME_MIN: Duration = Duration::from_secs(3);
+const DOC: &str = "docs/operate/members.md#moving-the-leader";
 
 pub struct LeadershipController {
     member: Arc<Member>,
     health: Arc<Health>,
-    /// Whether "leadership transfer skipped" was logged since the disk became short.
-    pub(super) has_no_successor: AtomicBool,
+}
+
+/// A reason for a transfer, for as long as it lasts.
+struct Episode {
+    reason: TransferReason,
+    since: rt::Instant,
+    retry: rt::Backoff,
+    is_skip_logged: bool,
+}
+
+/// Delays the transfers that only improve on a leader that serves well: to a better zone, or away from a disk that
+/// still has some space.
+struct Probation {
+    backoff: rt::Backoff,
+    /// The last such transfer, and the time that the next one needs.
+    last: Option<(rt::Instant, Duration)>,
+}
+
+impl Probation {
+    fn time_needed(&mut self, reason: TransferReason) -> Duration {
+        if self.last.take_if(|(at, _)| rt::elapsed_since(*at) > CALM_TIME).is_some() {
+            self.backoff.reset();
+        }
+        let first =
+            if reason == TransferReason::PreferredZone { PROBATION.clone().next_delay() } else { Duration::ZERO };
+        first + self.last.map_or(Duration::ZERO, |(_, more)| more)
+    }
+
+    fn record_transfer(&mut self) {
+        self.last = Some((rt::now(), self.backoff.next_delay()));
+    }
 }
 
 impl LeadershipController {
     pub fn new(member: Arc<Member>, health: Arc<Health>) -> Self {
-        Self { member, health, has_no_successor: false.into() }
+        Self { member, health }
+    }
+
+    /// Runs as long as the node.
+    pub async fn run(self: Arc<Self>) {
+        let (mut episode, mut probation) = (None, Probation { backoff: PROBATION, last: None });
+        rt::every(TICK, async move || self.step(&mut episode, &mut probation).await).await;
+    }
+
+    async fn step(&self, episode: &mut Option<Episode>, probation: &mut Probation) {
+        let is_in_charge = self.member.replica().is_live_leader() && !self.member.halt().is_stopping();
+        let reason = match is_in_charge.then(|| decide(&self.situation_from_view())) {
+            Some(Decision::Transfer { reason, .. } | Decision::NoSuccessor { reason }) => reason,
+            // The backoff outlasts a transfer that fails, after which this member may be elected again.
+            None | Some(Decision::Stay) => return drop(episode.take_if(|episode| episode.retry.is_due())),
+        };
+        episode.take_if(|episode| episode.reason != reason);
+        let episode =
+            episode.get_or_insert_with(|| Episode { reason, since: rt::now(), retry: RETRY, is_skip_logged: false });
+        let is_optional = reason == TransferReason::PreferredZone
+            || (reason == TransferReason::DiskSpace && self.health.space().level != SpaceLevel::Critical);
+        let time_needed = match reason {
+            _ if is_optional => probation.time_needed(reason),
+            TransferReason::PeerPortUnreachable => UNREACHABLE_TIME_MIN,
+            _ => Duration::ZERO,
+        };
+        if rt::elapsed_since(episode.since) < time_needed || !episode.retry.is_due() {
+            return;
+        }
+        let has_successor = |situation: &Situation<'_>| matches!(decide(situation), Decision::Transfer { .. });
+        let situation = self.query_voters(&self.member.other_voters(), has_successor).await;
+        match decide(&situation) {
+            Decision::Transfer { to, reason: confirmed } if confirmed == reason => {
+                // A member that is deposed or stopping has no leadership left to transfer.
+                if self.start_transfer(to, reason).await.is_ok() && is_optional {
+                    probation.record_transfer();
+                    episode.since = rt::now();
+                }
+            }
+            // Without a backoff, because writes wait until a data member has caught up and leads.
+            Decision::NoSuccessor { reason: TransferReason::Witness } => return,
+            Decision::NoSuccessor { .. } if !episode.is_skip_logged && !self.member.other_voters().is_empty() => {
+                episode.is_skip_logged = true;
+                log_skipped_transfer(&situation, reason);
+            }
+            Decision::Stay | Decision::Transfer { .. } | Decision::NoSuccessor { .. } => {}
+        }
+        episode.retry.postpone();
     }
 
     /// Transfers leadership and returns the next leader, which is another member if the target lost the election.
@@ -136,18 +138,16 @@ impl LeadershipController {
         if to == self.member.member_id() {
             return Ok(to);
         }
-        let candidates = self.candidates(&[to], CANDIDATE_STATUS_TIMEOUT_MS).await;
-        let last_index = self.member.status().last_log_index;
-        // The target would return leadership at once.
-        let is_shorter = candidates.iter().any(|candidate| candidate.space > self.health.space().level);
-        if is_shorter || successor(&candidates, self.required_progress()) != Some(to) {
+        let target: Vec<_> = self.member.other_voters().into_iter().filter(|voter| *voter == to).collect();
+        let situation = self.query_voters(&target, |_| false).await;
+        if situation.successor(TransferReason::Request).is_none() {
             tracing::warn!(
                 target_id = %to,
                 peer_name = self.member.peers().name_of(to),
-                candidates = describe(&candidates),
-                last_index,
-                applied_index = self.member.replica().applied().index,
-                doc = "docs/operate/members.md#moving-the-leader",
+                candidates = describe(&situation.voters),
+                last_index = situation.leader.last_index,
+                applied_index = situation.leader.applied_index,
+                doc = DOC,
                 "leadership transfer rejected"
             );
             return Err(RequestError::Member(MemberChangeError::NotFound));
@@ -155,20 +155,51 @@ impl LeadershipController {
         self.transfer(to, TransferReason::Request, deadline).await
     }
 
-    /// After a failed transfer, a damaged member needs a repair to lead again, and its log may keep the target from
-    /// being elected. So the target's state must be recent enough for that repair. Such damage stops apply, so a target
-    /// can catch up. A member that stops loses its leadership in any case, so it requires only the log.
-    fn required_progress(&self) -> RequiredProgress {
-        let needs_repair = self.member.replica().needs_repair_to_campaign() && !self.member.halt().is_stopping();
-        RequiredProgress {
-            last_index: required_index(self.member.status().last_log_index, self.member.is_witness()),
-            applied_index: if needs_repair { self.member.replica().applied().index } else { 0 },
+    /// Transfers leadership before this member stops.
+    pub async fn transfer_before_stop(&self, deadline: Deadline) -> Result<(), RequestError> {
+        let (replica, reason) = (self.member.replica(), TransferReason::Shutdown);
+        let (mut others, started) = (self.member.other_voters(), replica.started());
+        others.retain(|voter| started.contains(voter));
+        if !replica.is_leader() || others.is_empty() {
+            return Ok(());
+        }
+        let situation = self.query_voters(&others, |situation| situation.successor(reason).is_some()).await;
+        let Some(to) = situation.successor(reason) else {
+            let candidates = describe(&situation.voters);
+            tracing::warn!(reason = "no candidate", candidates, doc = DOC, "leadership transfer failed");
+            return Ok(());
+        };
+        match self.transfer(to, reason, deadline).await {
+            Ok(_) | Err(RequestError::NotLeader { .. }) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
-    /// Well below the stall threshold, or leadership would soon come back.
-    fn has_fast_disk(&self, candidate: &TransferCandidate) -> bool {
-        candidate.disk_wait < self.member.timing().slow_disk()
+    /// Returns the next leader.
+    async fn transfer(
+        &self,
+        to: MemberId,
+        reason: TransferReason,
+        deadline: Deadline,
+    ) -> Result<MemberId, RequestError> {
+        let replica = self.member.replica();
+        let mut status_watcher = replica.watch_status();
+        let term = self.start_transfer(to, reason).await?;
+        let moved = async {
+            loop {
+                if let Some((_, leader)) = replica.elected_leader().filter(|(next, _)| *next > term) {
+                    return Ok::<_, RequestError>(leader);
+                }
+                replica.changed(&mut status_watcher).await?;
+            }
+        };
+        let moved = rt::timeout(deadline.remaining(), Box::pin(moved)).await;
+        let leader = moved.map_err(|_elapsed| RequestError::OutcomeUnknown)??;
+        if leader != to {
+            let elected = self.member.peers().name_or_id(leader.0);
+            tracing::warn!(event = "leader", target_id = %to, elected, doc = DOC, "leadership transfer failed");
+        }
+        Ok(leader)
     }
 
     /// Returns the term that the transfer ends. `raft/election/failed_transfer.rs` logs whether the target took over.
@@ -194,242 +225,75 @@ impl LeadershipController {
         Ok(term)
     }
 
-    async fn transfer(
-        &self,
-        to: MemberId,
-        reason: TransferReason,
-        deadline: Deadline,
-    ) -> Result<MemberId, RequestError> {
-        let mut status_watcher = self.member.replica().watch_status();
-        let term = self.start_transfer(to, reason).await?;
-        let moved = async {
-            loop {
-                if let Some((_, leader)) = self.member.replica().elected_leader().filter(|(next, _)| *next > term) {
-                    return Ok(leader);
-                }
-                self.member.replica().changed(&mut status_watcher).await?;
-            }
-        };
-        match rt::timeout(deadline.remaining(), Box::pin(moved)).await {
-            Ok(Ok(leader)) if leader != to => {
-                let (elected, doc) =
-                    (self.member.peers().name_or_id(leader.0), "docs/operate/members.md#moving-the-leader");
-                tracing::warn!(event = "leader", target_id = %to, elected, doc, "leadership transfer failed");
-                Ok(leader)
-            }
-            Ok(result) => result,
-            Err(_elapsed) => Err(RequestError::OutcomeUnknown),
-        }
+    fn situation_from_view(&self) -> Situation<'_> {
+        let reports = self.member.other_voters().into_iter().filter_map(|id| self.health.view().report(id));
+        self.situation(&reports.map(|report| report.status).collect::<Vec<_>>())
     }
 
-    /// Does not wait for the outcome: the caller repeats the transfer for as long as its reason lasts.
-    pub async fn transfer_automatically(&self, to: MemberId, reason: TransferReason) {
-        // A member that is deposed or stopping has no leadership left to transfer.
-        let _not_leader = self.start_transfer(to, reason).await;
-    }
-
-    /// Transfers leadership before this member stops.
-    pub async fn transfer_leadership(&self, deadline: Deadline) -> Result<(), RequestError> {
-        if !self.member.replica().is_leader() {
-            return Ok(());
-        }
-        let started = self.member.replica().started();
-        let voters: Vec<MemberId> = self.member.members().voters().map(|voter| voter.id).collect();
-        let others: Vec<MemberId> =
-            voters.into_iter().filter(|id| *id != self.member.member_id() && started.contains(id)).collect();
-        if others.is_empty() {
-            return Ok(());
-        }
-        let candidates = self.first_candidates(&others).await;
-        match successor(&candidates, self.required_progress()) {
-            Some(successor) => match self.transfer(successor, TransferReason::Shutdown, deadline).await {
-                Ok(_) | Err(RequestError::NotLeader { .. }) => Ok(()),
-                Err(error) => Err(error),
-            },
-            None => {
-                tracing::warn!(
-                    reason = "no candidate",
-                    candidates = describe(&candidates),
-                    doc = "docs/operate/members.md#moving-the-leader",
-                    "leadership transfer failed"
-                );
-                Ok(())
+    /// Collects answers until shortly after they suffice, so that a frozen voter does not delay a transfer.
+    async fn query_voters(&self, ids: &[MemberId], suffices: impl Fn(&Situation<'_>) -> bool) -> Situation<'_> {
+        let timing = self.member.timing();
+        let mut deadline = Deadline::after(timing.answer_timeout());
+        let query = |id: &MemberId| self.member.query_member(*id, HelloRequest::default(), deadline);
+        let (mut queries, mut answers): (FuturesUnordered<_>, _) = (ids.iter().map(query).collect(), Vec::new());
+        while let Ok(Some(answer)) = rt::timeout(deadline.remaining(), queries.next()).await {
+            answers.extend(answer.map(Arc::new));
+            if suffices(&self.situation(&answers)) {
+                deadline = deadline.min(Deadline::after_ms(timing.heartbeat_ms));
             }
         }
+        self.situation(&answers)
     }
 
-    /// Transfers leadership to a voter with a responsive disk, if there is one.
-    pub async fn transfer_from_slow_disk(self: Arc<Self>) {
-        let others = self.member.other_voters();
-        let all = self.candidates(&others, STALLED_STATUS_TIMEOUT_MS).await;
-        let candidates: Vec<TransferCandidate> = all.iter().filter(|one| self.has_fast_disk(one)).cloned().collect();
-        let last_index = self.member.status().last_log_index;
-        if let Some(successor) = successor(&candidates, self.required_progress()) {
-            self.transfer_automatically(successor, TransferReason::DiskStall).await;
-        } else {
-            tracing::warn!(
-                reason = if candidates.is_empty() { "all disks slow" } else { "no candidate" },
-                candidates = describe(&all),
-                last_index,
-                doc = "docs/runbooks/disk-stall.md",
-                "leadership transfer skipped"
-            );
-        }
-    }
-
-    /// Transfers leadership to a voter with a better level of disk space, if there is one.
-    pub async fn transfer_for_space(self: Arc<Self>) {
-        let others = self.member.other_voters();
-        let all = self.candidates(&others, CANDIDATE_STATUS_TIMEOUT_MS).await;
-        let with_space: Vec<TransferCandidate> =
-            all.iter().filter(|one| one.space < self.health.space().level).cloned().collect();
-        match successor(&with_space, self.required_progress()) {
-            Some(successor) => self.transfer_automatically(successor, TransferReason::DiskSpace).await,
-            None if others.is_empty() => {}
-            None if !self.has_no_successor.swap(true, Ordering::Relaxed) => {
-                tracing::warn!(
-                    reason = if with_space.is_empty() { "all disks short" } else { "no candidate" },
-                    candidates = describe(&all),
-                    doc = "docs/runbooks/disk-full.md",
-                    "leadership transfer skipped"
-                );
-            }
-            None => {}
-        }
-    }
-
-    /// Transfers leadership to any voter that can lead. Returns the target, or `None` if there is none.
-    pub async fn transfer_to_healthy_voter(&self, reason: TransferReason) -> Option<MemberId> {
-        let mut candidates = self.first_candidates(&self.member.other_voters()).await;
-        if reason == TransferReason::ApplyStalled {
-            candidates.retain(|candidate| !self.health.shares_lag(candidate.applied_index));
-        }
-        let successor = successor(&candidates, self.required_progress())?;
-        self.transfer_automatically(successor, reason).await;
-        Some(successor)
-    }
-
-    /// The best voter in a zone that is preferred to this member's, if it would have no reason to give leadership back.
-    pub async fn preferred_successor(&self) -> Option<MemberId> {
-        let mut candidates = self.candidates(&self.member.other_voters(), CANDIDATE_STATUS_TIMEOUT_MS).await;
-        candidates.retain(|one| {
-            let is_sound = one.is_connected && self.has_fast_disk(one);
-            is_sound && one.space <= self.health.space().level && one.priority > self.member.leader_priority()
-        });
-        successor(&candidates, self.required_progress())
-    }
-
-    /// Transfers leadership to the best of these voters, which cannot reach this member's peer port.
-    pub async fn transfer_to_one_of(&self, ids: &[MemberId]) {
-        let candidates = self.first_candidates(ids).await;
-        if let Some(successor) = successor(&candidates, self.required_progress()) {
-            self.transfer_automatically(successor, TransferReason::PeerPortUnreachable).await;
-        } else {
-            tracing::warn!(
-                reason = "no candidate",
-                candidates = describe(&candidates),
-                doc = "docs/runbooks/peer-unreachable.md",
-                "leadership transfer skipped"
-            );
-        }
-    }
-
-    /// Queries the status of voters and omits those that do not answer.
-    async fn candidates(&self, ids: &[MemberId], timeout_ms: u64) -> Vec<TransferCandidate> {
-        self.candidates_until(ids, timeout_ms, |_| false).await
-    }
-
-    /// Does not wait for a frozen voter if another one can lead.
-    async fn first_candidates(&self, ids: &[MemberId]) -> Vec<TransferCandidate> {
-        let is_good = |one: &TransferCandidate| {
-            let is_sound = one.space == SpaceLevel::Enough && self.has_fast_disk(one);
-            is_sound && one.can_lead(self.required_progress()) && !self.health.shares_lag(one.applied_index)
-        };
-        self.candidates_until(ids, CANDIDATE_STATUS_TIMEOUT_MS, is_good).await
-    }
-
-    /// Collects answers until shortly after the first good one.
-    async fn candidates_until(
-        &self,
-        ids: &[MemberId],
-        timeout_ms: u64,
-        is_good: impl Fn(&TransferCandidate) -> bool,
-    ) -> Vec<TransferCandidate> {
-        let members = self.member.members();
-        let voters = ids.iter().filter(|id| members.voters().any(|voter| voter.id == **id));
-        let progress = self.member.replica().replication();
-        let (progress, unreachable) = (&progress, &self.member.peers().unreachable());
-        let queries = voters.map(|id| async move {
-            let answer = self.health.query_status(*id, Deadline::after_ms(timeout_ms)).await?;
+    fn situation(&self, answers: &[Arc<HelloResponse>]) -> Situation<'_> {
+        let (member, replica) = (&self.member, self.member.replica());
+        let (own, matched) = (member.status(), replica.replication());
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
+        let voter = |answer: &Arc<HelloResponse>| VoterStatus {
+            id: MemberId(answer.member_id),
+            name: member.peers().name_of(MemberId(answer.member_id)),
+            conditions: Conditions::from_state_name(&answer.state),
+            space: answer.space.clone().map(SpaceStatus::from_wire).unwrap_or_default().level,
+            disk_wait: Duration::from_millis(answer.disk_wait_ms),
+            priority: answer.leader_priority,
             // Either the acknowledged or the reported index may be newer.
-            let last_index = progress.get(id).copied().unwrap_or(0).max(answer.last_index);
-            Some(TransferCandidate {
-                id: *id,
-                name: self.member.peers().name_of(*id),
-                priority: answer.leader_priority,
-                is_connected: answer.unreachable.iter().all(|id| unreachable.contains(id)),
-                state: answer.state,
-                last_index,
-                applied_index: answer.applied_index,
-                disk_wait: Duration::from_millis(answer.disk_wait_ms),
-                space: answer.space.map(SpaceStatus::from_wire).unwrap_or_default().level,
-            })
-        });
-        let mut answers: FuturesUnordered<_> = queries.collect();
-        let (mut candidates, mut deadline) = (Vec::new(), Deadline::after_ms(timeout_ms));
-        while let Ok(Some(answer)) = rt::timeout(deadline.remaining(), answers.next()).await {
-            if answer.as_ref().is_some_and(&is_good) {
-                deadline = Deadline::after(deadline.remaining().min(BETTER_CANDIDATE_TIMEOUT));
-            }
-            candidates.extend(answer);
-        }
-        // Otherwise the slowest of equal candidates would be chosen.
-        candidates.sort_by_key(|candidate| candidate.id);
-        candidates
+            last_index: matched.get(&MemberId(answer.member_id)).copied().unwrap_or(0).max(answer.last_index),
+            applied_index: answer.applied_index,
+            is_following: answer.leader == member.member_id().0,
+            unreachable: ids(&answer.unreachable),
+        };
+        let leader = VoterStatus {
+            id: member.member_id(),
+            conditions: self.health.conditions(),
+            space: self.health.space().level,
+            priority: member.leader_priority(),
+            last_index: own.last_log_index,
+            applied_index: own.applied_index,
+            unreachable: ids(&member.peers().unreachable()),
+            // No decision depends on these.
+            name: String::new(),
+            disk_wait: Duration::ZERO,
+            is_following: true,
+        };
+        let (voters, voter_sets) = (answers.iter().map(voter).collect(), replica.voter_sets());
+        Situation { leader, voters, voter_sets, committed_index: own.committed_index, timing: member.timing() }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn log_skipped_transfer(situation: &Situation<'_>, reason: TransferReason) {
+    let (cause, doc) = reason.text_and_doc();
+    tracing::warn!(
+        cause,
+        reason = situation.obstacle(reason),
+        candidates = describe(&situation.voters),
+        last_index = situation.leader.last_index,
+        doc,
+        "leadership transfer skipped"
+    );
+}
 
-    fn candidate(id: u64, state: &str, last_index: u64) -> TransferCandidate {
-        TransferCandidate {
-            id: MemberId(id),
-            name: String::new(),
-            state: state.to_owned(),
-            last_index,
-            applied_index: last_index,
-            disk_wait: Duration::ZERO,
-            space: SpaceLevel::Enough,
-            priority: 0,
-            is_connected: true,
-        }
-    }
-
-    fn log_up_to(last_index: u64) -> RequiredProgress {
-        RequiredProgress { last_index, applied_index: 0 }
-    }
-
-    #[test]
-    fn successor_is_healthy_and_up_to_date() {
-        let corrupt = candidate(1, "log-corrupt", 5000);
-        let close = candidate(2, "ok", 4990);
-        let closer = candidate(3, "no-space", 4995);
-        let lagging = candidate(4, "ok", 3999);
-        let all = [corrupt.clone(), close.clone(), closer, lagging.clone()];
-        assert_eq!(successor(&all, log_up_to(4000)), Some(MemberId(3)));
-        assert_eq!(successor(&[corrupt.clone(), close, lagging.clone()], log_up_to(4000)), Some(MemberId(2)));
-        assert_eq!(successor(&[corrupt, lagging], log_up_to(4000)), None);
-        let short = TransferCandidate { space: SpaceLevel::Short, ..candidate(5, "low-space", 5000) };
-        assert_eq!(successor(&[short.clone(), candidate(2, "ok", 4500)], log_up_to(4000)), Some(MemberId(2)));
-        assert_eq!(successor(&[short], log_up_to(4000)), Some(MemberId(5)), "better than an election");
-        assert_eq!(successor(&[candidate(6, "space-paused", 5000)], log_up_to(4000)), None);
-    }
-
-    #[test]
-    fn only_a_witness_waits_for_its_last_entry() {
-        let found = |is_witness| successor(&[candidate(1, "ok", 4000)], log_up_to(required_index(5000, is_witness)));
-        assert_eq!([false, true].map(found), [Some(MemberId(1)), None]);
-    }
+/// For the log.
+fn describe(voters: &[VoterStatus]) -> String {
+    let all: Vec<String> = voters.iter().map(VoterStatus::to_string).collect();
+    if all.is_empty() { "none answered".to_owned() } else { all.join("; ") }
 }

@@ -55,7 +55,6 @@ use holdfast_store::storage::{EngineError, PinnedFiles};
 use holdfast_store::wal::FREE_BYTES_MIN;
 use parking_lot::Mutex;
 
-use crate::control::LeadershipController;
 use crate::health::{Health, SpaceLevel, SpaceStatus};
 use crate::member::{Member, RequestError};
 use crate::raft::GateMode;
@@ -64,8 +63,6 @@ use crate::requests::Writes;
 const DOC: &str = "docs/runbooks/disk-full.md";
 const RECLAIM_DOC: &str = "docs/runbooks/space-after-a-compaction.md";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Delay before retrying a leadership transfer.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed defragmentation, rewrite or renewal.
@@ -75,19 +72,13 @@ pub struct Space {
     member: Arc<Member>,
     health: Arc<Health>,
     writes: Arc<Writes>,
-    leadership: Arc<LeadershipController>,
     /// As of their last check.
     pinned: Mutex<PinnedFiles>,
 }
 
 impl Space {
-    pub fn new(
-        member: Arc<Member>,
-        health: Arc<Health>,
-        writes: Arc<Writes>,
-        leadership: Arc<LeadershipController>,
-    ) -> Self {
-        Self { member, health, writes, leadership, pinned: Mutex::default() }
+    pub fn new(member: Arc<Member>, health: Arc<Health>, writes: Arc<Writes>) -> Self {
+        Self { member, health, writes, pinned: Mutex::default() }
     }
 
     /// Rewrites the state's files without deleted rows. Holds `permit` until then, even if the caller is dropped.
@@ -159,7 +150,6 @@ fn check(disk: &dyn Disk, dirs: &[&Path], before: SpaceLevel, is_unknown: &mut b
 }
 
 pub async fn run(space: Arc<Space>) {
-    let mut offered: Option<rt::Instant> = None;
     let (mut is_unknown, mut has_start_reserve) = (false, false);
     loop {
         let before = space.health.space().level;
@@ -198,14 +188,6 @@ pub async fn run(space: Arc<Space>) {
         }
         if level == SpaceLevel::Enough {
             has_start_reserve = has_start_reserve || create_start_reserve(&space).await;
-            offered = None;
-            space.leadership.has_no_successor.store(false, Ordering::Relaxed);
-        } else if space.member.replica().is_leader()
-            && offered.is_none_or(|at| rt::elapsed_since(at) >= TRANSFER_INTERVAL)
-        {
-            offered = Some(rt::now());
-            // In its own task, so that slow candidates do not block this loop.
-            rt::spawn(space.leadership.clone().transfer_for_space());
         }
         rt::sleep(POLL_INTERVAL).await;
     }

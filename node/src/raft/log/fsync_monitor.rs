@@ -1,6 +1,6 @@
 //! Measures how long the flusher waits for the Raft log's disk.
 //!
-//! On a hung disk, no call returns, so none fails. `control/leadership/disk_stall.rs` polls the time since the current
+//! On a hung disk, no call returns, so none fails. `health/` polls the time since the current
 //! call began.
 
 use std::fmt::Debug;
