@@ -20,7 +20,7 @@ pub use admission::{Admission, Hold, OverRate, Requester, Tenants};
 pub use leases::{LeaseTtl, Leases};
 pub use locks::{LockOutcome, LockWaiter};
 pub use reads::internal_watch::InternalWatch;
-pub use reads::{ReadKind, Reads, range_kind, read_kind};
+pub use reads::{ReadKind, Reads, SMALL_RANGE_ROWS_MAX, range_kind, read_kind};
 pub use writes::Writes;
 pub use writes::gc_holds::GcHold;
 pub use writes::queue::CommandBatch;

@@ -1,20 +1,16 @@
 //! Transactions whose large ranges apply leaves to the pool for reads (`state/txn/deferred.rs`).
 //!
 //! An executed write can no longer be rejected. So while a member has such reads, it tries the ranges of further
-//! transactions before it proposes them. Those with large ranges take turns, and under overload are rejected there.
+//! transactions before it proposes them (`cost.rs`). Those with large ranges take turns, and under overload are rejected there.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::env::sometimes;
 use holdfast_base::rt::{self, ResponseKind};
-use holdfast_base::types::{Priority, RequestClass};
-use holdfast_proto::etcdserverpb::request_op::Request as Operation;
-use holdfast_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
-use holdfast_proto::log::command::Request;
-use holdfast_proto::log::{Command, DeferredTxn};
-use holdfast_store::mvcc;
-use holdfast_store::state::command::for_each_operation;
+use holdfast_base::types::RequestClass;
+use holdfast_proto::etcdserverpb::TxnResponse;
+use holdfast_proto::log::DeferredTxn;
 use holdfast_store::state::read_deferred;
 use holdfast_store::storage::CountedView;
 use parking_lot::Mutex;
@@ -22,18 +18,15 @@ use prost::Message as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
-use super::large_ranges::if_authorized;
 use crate::api::call::{ApiContext, CallContext};
 use crate::api::grpc_status::{self, OrStatus as _};
 use crate::api::wire::response_memory::check_memory;
-use crate::member::{Deadline, RequestError};
+use crate::member::Deadline;
 use crate::requests::{Tenants, range_kind, read_kind};
 
 /// Transactions with large ranges between their proposal and their response, and those that wait for that.
 const RUNNING_MAX: usize = 4;
 const WAITING_MAX: usize = 128;
-/// Ranges that touch more rows together are large. Less than a short read may, so that trying them waits for no scan.
-const SMALL_ROWS_MAX: u64 = 1000;
 /// Ranges are tried for this long after the last deferred read, because the next ones may be on their way to the log.
 const BUSY_TIME: Duration = Duration::from_secs(2);
 /// The wait for the pool, if the client has set no shorter timeout.
@@ -66,42 +59,11 @@ impl LargeTxns {
         Arc::strong_count(&self.read_at) > 1 || self.read_at.lock().is_some_and(|at| rt::elapsed_since(at) < BUSY_TIME)
     }
 
-    /// `None` if the ranges are small. Waits for a quarter of the time at most, because the transaction then waits for
-    /// the other running ones too.
-    pub async fn wait_for_turn(
-        &self,
-        context: &ApiContext,
-        command: &Command,
-        call: &CallContext,
-    ) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
-        let Some(Request::Txn(txn)) = &command.request else { return Ok(None) };
-        let ranges = ranges_of(txn);
-        if ranges.is_empty() {
-            return Ok(None);
-        }
-        let read = move |view: &CountedView<'_>| ranges.iter().for_each(|range| drop(mvcc::range(view, range)));
-        let read = if_authorized(command, call, read);
-        // With the caller's class, so that the pool sheds a flood of trials like other reads.
-        if context.reads().read_within(SMALL_ROWS_MAX, None, call.class, call.deadline, read).await?.is_some() {
-            return Ok(None);
-        }
-        let _place =
-            self.waiting.try_acquire().map_err(|_full| context.admission().reject_by_overload(Priority::P2))?;
-        match rt::timeout(call.deadline.remaining() / 4, self.running.acquire()).await {
-            Ok(Ok(turn)) => Ok(Some(turn)),
-            Ok(Err(_)) | Err(_) => Err(context.admission().reject_by_overload(Priority::P2)),
-        }
+    /// Waits for a quarter of the time at most, because the transaction then waits for the other running ones too.
+    pub async fn wait_for_turn(&self, deadline: Deadline) -> Option<SemaphorePermit<'_>> {
+        let _place = self.waiting.try_acquire().ok()?;
+        rt::timeout(deadline.remaining() / 4, self.running.acquire()).await.ok()?.ok()
     }
-}
-
-/// Of all branches, without single keys.
-fn ranges_of(txn: &TxnRequest) -> Vec<RangeRequest> {
-    let mut ranges = Vec::new();
-    for_each_operation(txn, &mut |operation| match operation {
-        Operation::RequestRange(range) if !range.range_end.is_empty() => ranges.push(range.clone()),
-        _ => {}
-    });
-    ranges
 }
 
 /// Reads the deferred ranges, for which apply has checked the permissions. Any failure is an unknown outcome, because

@@ -1,31 +1,27 @@
 //! Proposes commands and converts their results to responses.
 
+mod cost;
 pub(super) mod deferred_ranges;
-mod hidden_rows;
-mod kept_values;
-mod large_ranges;
 mod release;
 
 use holdfast_base::metrics::RejectionReason;
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, RequestClass, Revision};
+use holdfast_base::types::{FeatureLevel, Priority, RequestClass, Revision};
 use holdfast_proto::etcdserverpb::ResponseHeader;
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::outcome::Result as Outcome;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{Command, Guard, Replay};
-use holdfast_proto::v1::switch::Feature;
 use holdfast_store::auth::{self, Caller, RequiredAccess};
 use prost::Message as _;
 use tonic::Status;
 
+use self::cost::WriteCost;
 use super::call::{ApiContext, CallContext, RequiredRole};
 use super::grpc_status;
 use crate::member::{RequestError, WriteDeadlines};
 use crate::requests::Tenants;
 use deferred_ranges::complete_txn;
-use kept_values::count_kept_values;
-use large_ranges::require_small_reads;
 use release::is_exempt_release;
 
 impl ApiContext {
@@ -62,19 +58,12 @@ impl ApiContext {
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
-        if let Some((tenants, request)) = tenants.as_ref().filter(|it| it.has_byte_rate()).zip(command.request.as_ref())
-        {
-            Box::pin(count_kept_values(self, request, tenants, call)).await?;
-        }
-        if call.class != RequestClass::Essential && self.member().switched_off(Feature::LargeRanges).is_some() {
-            Box::pin(require_small_reads(self, &command, call)).await?;
-        }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
-        let hidden_bytes = hidden_rows::check(self, &command, call).await?;
-        match self.execute(command, hidden_bytes, tenants, call).await? {
+        let cost = WriteCost::check(self, &command, tenants.as_ref(), call).await?;
+        match self.execute(command, cost, tenants, call).await? {
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
                     let metrics = &self.member().state_metrics().admission;
@@ -92,32 +81,34 @@ impl ApiContext {
     async fn execute(
         &self,
         command: Box<Command>,
-        hidden_bytes: u64,
+        cost: WriteCost,
         tenants: Option<Tenants>,
         call: &CallContext,
     ) -> Result<Option<Outcome>, Status> {
-        let _turn = match &command.request {
-            Some(Request::Txn(_)) if call.class != RequestClass::Essential && self.large_txns().is_busy() => {
-                Box::pin(self.large_txns().wait_for_turn(self, &command, call)).await?
+        let _turn = match cost.has_large_ranges {
+            true => {
+                let turn = Box::pin(self.large_txns().wait_for_turn(call.deadline)).await;
+                Some(turn.ok_or_else(|| self.admission().reject_by_overload(Priority::P2))?)
             }
-            _ => None,
+            false => None,
         };
         let _history = matches!(command.request, Some(Request::Txn(_))).then(|| self.writes().hold_gc());
         let (class, tenants) = (tenants.as_ref().map(|_| call.class), tenants.unwrap_or_default());
         let deadlines =
             WriteDeadlines { propose_by: call.deadline, outcome_by: call.outcome_by.unwrap_or(call.deadline) };
-        let outcome =
-            self.writes().propose_in_turn(command, hidden_bytes, class, deadlines, call.trace.as_ref()).await.map_err(
-                |error| {
-                    self.raft_metrics().proposals_failed.inc();
-                    match error {
-                        // A lock takes several writes, and an earlier one may have been executed.
-                        _ if call.class == RequestClass::Essential => Status::from(error),
-                        RequestError::NoLeader | RequestError::Removed => grpc_status::as_not_proposed(error.into()),
-                        _ => Status::from(error),
-                    }
-                },
-            )?;
+        let outcome = self
+            .writes()
+            .propose_in_turn(command, cost.hidden_bytes, class, deadlines, call.trace.as_ref())
+            .await
+            .map_err(|error| {
+                self.raft_metrics().proposals_failed.inc();
+                match error {
+                    // A lock takes several writes, and an earlier one may have been executed.
+                    _ if call.class == RequestClass::Essential => Status::from(error),
+                    RequestError::NoLeader | RequestError::Removed => grpc_status::as_not_proposed(error.into()),
+                    _ => Status::from(error),
+                }
+            })?;
         if let Some(Outcome::DeferredTxn(txn)) = outcome.result {
             return Ok(Some(Outcome::Txn(Box::pin(complete_txn(self, txn, tenants, call)).await?)));
         }

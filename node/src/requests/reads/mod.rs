@@ -23,7 +23,7 @@ use crate::member::{Deadline, Member, RequestError};
 use crate::requests::Admission;
 
 /// What a read may touch while large ranges are switched off: about 10,000 keys with their values.
-const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;
+pub const SMALL_RANGE_ROWS_MAX: u64 = 1 << 16;
 
 /// Under overload, reads request their read index together, this often. They would wait far longer in their queue.
 const SHARED_ROUND_INTERVAL: Duration = Duration::from_millis(25);
@@ -118,26 +118,25 @@ impl Reads {
         let is_exempt = matches!(class, RequestClass::Essential | RequestClass::Completion);
         let switch = self.member.switched_off(Feature::LargeRanges).filter(|_| !is_exempt);
         let rows_max = if switch.is_some() { SMALL_RANGE_ROWS_MAX } else { u64::MAX };
+        let read = move |view: &CountedView<'_>| view.within(rows_max, &read);
         let over_limit =
             || switch.map_or(RequestError::Overloaded, |switch| self.admission.reject_by_switch(&switch, Priority::P2));
-        self.read_within(rows_max, kind, class, start_by, read).await?.ok_or_else(over_limit)?
+        self.read_unswitched(kind, class, start_by, read).await?.ok_or_else(over_limit)?
     }
 
-    /// The same without the switch. `None` if `read` touches more than `rows_max` rows.
-    pub async fn read_within<T: Send + 'static>(
+    /// The same without the switch.
+    pub async fn read_unswitched<T: Send + 'static>(
         &self,
-        rows_max: u64,
         kind: ReadKind,
         class: RequestClass,
         start_by: Deadline,
         read: impl Fn(&CountedView<'_>) -> T + Send + 'static,
-    ) -> Result<Option<T>, RequestError> {
+    ) -> Result<T, RequestError> {
         let store = Arc::clone(self.member.store());
         let read = move |attempt: &ReadAttempt<'_>| {
             let engine = store.engine();
             let view = engine.view();
-            let view = CountedView::new(&*view, attempt).limited_to(rows_max);
-            Some(read(&view)).filter(|_| !view.is_over_limit())
+            read(&CountedView::new(&*view, attempt))
         };
         let pool = if class == RequestClass::Essential { rt::essential_reads() } else { rt::reads() };
         pool.read(self.read_info(kind, class, start_by), read).await.map_err(|not_run| self.not_run(not_run))

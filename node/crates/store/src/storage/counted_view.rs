@@ -26,13 +26,13 @@ impl<'a> CountedView<'a> {
         Self { view, attempt, rows_left: Cell::new(Some(u64::MAX)) }
     }
 
-    /// Stops the read after this many rows.
-    #[must_use]
-    pub fn limited_to(self, rows: u64) -> Self {
-        Self { rows_left: Cell::new(Some(rows)), ..self }
+    /// Runs a part of the read, and stops it after this many rows. `None` in that case.
+    pub fn within<T>(&self, rows: u64, read: impl FnOnce(&Self) -> T) -> Option<T> {
+        let part = Self { rows_left: Cell::new(Some(rows)), ..*self };
+        Some(read(&part)).filter(|_| !part.is_over_limit())
     }
 
-    pub fn is_over_limit(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         self.rows_left.get().is_none()
     }
 
