@@ -60,6 +60,10 @@ election-timeout: 400
 # The same happens if a quorum of members has less than 256 MiB of free disk space.
 quota-backend-bytes: 2147483648
 
+# Memory that this member divides between caches, requests and responses; see docs/operate/memory.md. By default that of
+# the machine, or the limit of the cgroup. Set it if other programs share that memory.
+# max-memory-bytes: 2GiB
+
 # How long history is kept for watches and reads of old revisions. Older history is compacted automatically. 0 keeps
 # all.
 auto-compaction-mode: periodic

@@ -158,8 +158,8 @@ tests:
     input_series:
       - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
       - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
-      - { series: 'holdfast_call_memory_bytes{job="holdfast", instance="n1", port="client"}', values: "90x5" }
-      - { series: 'holdfast_call_memory_max_bytes{job="holdfast", instance="n1", port="client"}', values: "100x5" }
+      - { series: 'holdfast_memory_used_bytes{job="holdfast", instance="n1", share="calls"}', values: "90x5" }
+      - { series: 'holdfast_memory_max_bytes{job="holdfast", instance="n1", share="calls"}', values: "100x5" }
       - { series: 'holdfast_connections_closed_total{job="holdfast", instance="n2", port="client", reason="call_memory"}', values: "0 1x4" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'

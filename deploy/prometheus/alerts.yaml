@@ -174,14 +174,14 @@ groups:
       - alert: HoldfastCallMemoryShort
         # A client that leaks fast is disconnected between two scrapes.
         expr: >-
-          holdfast_call_memory_bytes / holdfast_call_memory_max_bytes > 0.8
+          holdfast_memory_used_bytes{share="calls"} / holdfast_memory_max_bytes > 0.8
           or sum without (reason) (increase(holdfast_connections_closed_total{reason="call_memory"}[10m])) > 0
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }}: open streams and watchers fill their memory; a client may leak them"
           command: "holdfastctl events --kind overload"
-          runbook: docs/operate/overload.md#open-calls-and-watchers
+          runbook: docs/operate/memory.md#disconnected-clients
       - alert: HoldfastQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes * on (job, instance) group_left (cluster_id) holdfast:member > 0.8
         for: 10m

@@ -1,6 +1,5 @@
 //! The checks behind `/health`, `/livez` and `/readyz`.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;

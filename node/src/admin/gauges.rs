@@ -62,6 +62,7 @@ pub fn collect(components: &Components) -> Result<GaugeValues, RequestError> {
         disk_free_bytes: space.free_bytes,
         disk_missing_bytes: space.missing_bytes,
         disk_pinned_bytes: space.pinned_bytes,
+        memory: components.member.limits().memory.clone(),
     })
 }
 

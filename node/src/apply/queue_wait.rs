@@ -2,7 +2,6 @@
 //! (`requests/admission/pacer.rs`).
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::Instant;

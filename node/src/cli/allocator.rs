@@ -12,6 +12,7 @@
 use std::ffi::{c_int, c_long};
 use std::time::Duration;
 
+use holdfast_base::memory::MemoryBudget;
 use holdfast_base::metrics::ProcessUsage;
 use holdfast_base::rt;
 
@@ -29,7 +30,9 @@ const BUSY_CORES_MIN: f64 = 0.25;
 /// A busy process purges every ten seconds.
 const BUSY_CHECKS_PER_PURGE: u32 = 40;
 /// It purges earlier after this growth, because large buffers may not fit into the pages that it keeps.
-const GROWTH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const GROWTH_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// On a small machine, the growth may take 1/n of the reserve of the memory budget.
+const GROWTH_RESERVE_DIVISOR: usize = 3;
 /// Threads release their pages after half a second without load, so not during a short stall of the disk.
 const IDLE_CHECKS_BEFORE_RELEASE: u64 = 2;
 /// They then do so every minute.
@@ -86,9 +89,10 @@ impl PurgeSchedule {
         self.cpu_seconds = cpu_seconds;
         self.checks_since_purge += 1;
         self.idle_checks = if cores < BUSY_CORES_MIN { self.idle_checks + 1 } else { 0 };
+        let growth_bytes = GROWTH_BYTES_MAX.min(MemoryBudget::of_process().reserve_bytes() / GROWTH_RESERVE_DIVISOR);
         self.idle_checks > 0
             || self.checks_since_purge >= BUSY_CHECKS_PER_PURGE
-            || resident_bytes >= self.resident_bytes_after_purge + GROWTH_BYTES_MAX
+            || resident_bytes >= self.resident_bytes_after_purge + growth_bytes as u64
     }
 
     /// Whether the other threads should release their pages at this check.

@@ -55,6 +55,7 @@ pub fn run_member(config: Config, journal: Journal, stop_trigger: StopTrigger) -
     for warning in &config.warnings {
         tracing::warn!(detail = warning, "configuration warning");
     }
+    config.settings.limits.memory.set_for_process();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.enable_all().thread_name("holdfast").on_thread_park(rt::run_broadcast).build() {
         Ok(runtime) => runtime,

@@ -172,10 +172,10 @@ pub const SETTINGS: &[FlagSpec] = &[
     ),
     value(
         LIMITS,
-        "max-call-memory-bytes",
+        "max-memory-bytes",
         "BYTES",
-        "Memory for the open calls and watchers of all clients; above it the connection with the most is closed. \
-         At least 16MiB, and 8 times --max-request-bytes [default: a quarter of the memory, at least 512MiB]",
+        "Memory that this member divides between caches, requests and responses. At least 128MiB \
+         [default: the memory of the machine, or the limit of the cgroup]",
     ),
     duration(LIMITS, "grpc-keepalive-interval", "Idle time before a client is pinged; 0 is never [default: 2h]"),
     duration(LIMITS, "grpc-keepalive-timeout", "Time to answer a ping before the connection is closed [default: 20s]"),

@@ -1,12 +1,12 @@
 //! Parses and checks the values of all settings, also against each other.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::metrics::memory_limit_bytes;
-use holdfast_base::types::{AuditLimits, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
+use holdfast_base::types::{AuditLimits, ByteSize, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
 use holdfast_store::auth::{AuthSettings, TokenSettings};
 use holdfast_store::wal::WalOptions;
 
@@ -29,6 +29,8 @@ const ELECTION_MS_MAX: u64 = 50_000;
 const REQUEST_BYTES_MAX: u64 = PEER_MESSAGE_BYTES_MAX as u64 * 3 / 4;
 /// Leaves half of the memory.
 const MEMORY_BYTES_PER_DELETED_KEY: u64 = 2 * DELETED_KEY_MEMORY_BYTES;
+/// Half of it is the program itself.
+const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Whether `--initial-cluster` and `--initial-advertise-peer-urls` must be right. As in etcd, they have no effect on a
@@ -92,7 +94,7 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         feature_level: FeatureLevel::SUPPORTED,
         name,
     };
-    warnings.extend(url_warnings(&settings));
+    warnings.extend(url_warnings(&settings).chain(memory_warning(&settings.limits)));
     for name in ["strict-reconfig-check", "pre-vote"] {
         warnings.extend(always_on(&reader, name)?);
     }
@@ -288,9 +290,14 @@ fn snapshot_rate(text: &str) -> Result<u64, values::InvalidValue> {
 }
 
 fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
-    let (default, memory_bytes) = (Limits::default(), memory_limit_bytes());
+    let default = Limits::default();
     let request_bytes_max =
         reader.bytes("max-request-bytes", default.request_bytes_max as u64, 1, REQUEST_BYTES_MAX)?;
+    let memory_bytes = match reader.sources.get("max-memory-bytes") {
+        Some(_) => reader.bytes("max-memory-bytes", 0, MEMORY_BYTES_MIN, isize::MAX as u64)?,
+        None => memory_limit_bytes().unwrap_or(MemoryBudget::DEFAULT_LIMIT_BYTES as u64),
+    };
+    let memory = MemoryBudget::new(memory_bytes as usize, request_bytes_max as usize);
     let quota = reader.bytes("quota-backend-bytes", 0, 0, i64::MAX as u64)?;
     let streams_max = match reader.sources.get("max-concurrent-streams") {
         Some(given) => Some(reader.parse("max-concurrent-streams", given, streams)?),
@@ -305,7 +312,7 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_bytes_max: request_bytes_max as usize,
         txn_ops_max: reader.size("max-txn-ops", default.txn_ops_max, 1, 1_000_000)?,
         delete_keys_max: match reader.number("max-delete-keys", 0, 0, u64::MAX)? {
-            0 => memory_bytes.map_or(default.delete_keys_max, |bytes| bytes / MEMORY_BYTES_PER_DELETED_KEY),
+            0 => memory_bytes / MEMORY_BYTES_PER_DELETED_KEY,
             keys => keys,
         },
         // As in etcd, 0 means the default.
@@ -314,28 +321,19 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,
         client_connections_max,
-        call_bytes_max: call_bytes_max(reader, request_bytes_max, memory_bytes)?,
-        unsent_bytes_max: unsent_bytes_max(memory_bytes),
+        proposals_waiting_bytes_max: memory.share(Share::WaitingWrites).bytes_max() / 2,
+        memory,
         audit: audit_limits(reader)?,
         ..default
     })
 }
 
-/// A quarter of the memory by default, unless that would not hold the queues of writes.
-fn call_bytes_max(
-    reader: &FlagReader<'_>,
-    request_bytes_max: u64,
-    memory_bytes: Option<u64>,
-) -> Result<usize, ConfigError> {
-    let default = (memory_bytes.unwrap_or(0) / 4).max(Limits::default().call_bytes_max as u64);
-    let min = (8 * request_bytes_max).max(16 * 1024 * 1024);
-    Ok(reader.bytes("max-call-memory-bytes", default, min, isize::MAX as u64)? as usize)
-}
-
-/// A quarter of the memory on a small machine, which one client that stops reading could otherwise exhaust.
-pub(super) fn unsent_bytes_max(memory_bytes: Option<u64>) -> usize {
-    let default = Limits::default().unsent_bytes_max as u64;
-    memory_bytes.map_or(default, |bytes| (bytes / 4).clamp(default / 4, default)) as usize
+/// Shares grow into the reserve if they could not hold the largest request otherwise.
+fn memory_warning(limits: &Limits) -> Option<String> {
+    let (memory, request) = (ByteSize(limits.memory.limit_bytes() as u64), ByteSize(limits.request_bytes_max as u64));
+    let text =
+        format!("memory too small: {memory} for requests of {request}; add memory, or lower --max-request-bytes");
+    (limits.memory.reserve_bytes() < limits.memory.limit_bytes() / 4).then_some(text)
 }
 
 fn audit_limits(reader: &FlagReader<'_>) -> Result<AuditLimits, ConfigError> {

@@ -44,13 +44,9 @@ fn defaults_give_a_local_single_member_cluster() {
     assert_eq!(settings.wal_dir, settings.data_dir.join("wal"));
     assert_eq!((settings.timing.heartbeat_ms, settings.timing.election_ms), (100, 400));
     assert_eq!(settings.auto_compaction, AutoCompaction::Periodic { keep_ms: 3_600_000 });
-    let delete_keys_max = holdfast_base::metrics::memory_limit_bytes().unwrap_or(4 << 30) / 4096;
-    let call_bytes_max = holdfast_base::metrics::memory_limit_bytes().unwrap_or(0).max(2 << 30) as usize / 4;
-    let unsent_bytes_max = super::resolve::unsent_bytes_max(holdfast_base::metrics::memory_limit_bytes());
-    assert_eq!(
-        settings.limits,
-        holdfast_base::types::Limits { delete_keys_max, unsent_bytes_max, call_bytes_max, ..Default::default() }
-    );
+    let memory_bytes = holdfast_base::metrics::memory_limit_bytes().unwrap_or(4 << 30);
+    assert_eq!(settings.limits.memory.limit_bytes() as u64, memory_bytes);
+    assert_eq!(with(&[("max-memory-bytes", "4GiB")]).settings.limits, holdfast_base::types::Limits::default());
     assert_eq!(config.warnings, Vec::<String>::new());
 }
 
@@ -182,7 +178,7 @@ fn invalid_settings_are_rejected_with_the_expected_format() {
         (&[("listen-peer-urls", "http://0.0.0.0:2380")], "--initial-advertise-peer-urls missing"),
         (&[("advertise-client-urls", "http://0.0.0.0:2379")], "others cannot reach \"http://0.0.0.0:2379\""),
         (&[("max-concurrent-streams", "0")], "max-concurrent-streams"),
-        (&[("max-call-memory-bytes", "32MiB"), ("max-request-bytes", "10MiB")], "at least 80MiB"),
+        (&[("max-memory-bytes", "32MiB")], "at least 128MiB"),
         (&[("max-client-connections", "0")], "from 1 to"),
         (&[("initial-cluster", "n1=http://127.0.0.1:2380")], "has no member \"default\""),
         (&[("initial-cluster", "default=http://127.0.0.1:9")], "peer URL mismatch"),
@@ -384,7 +380,8 @@ fn snapshot_rate_is_unlimited_or_at_least_a_mebibyte() {
 }
 
 #[test]
-fn small_machine_buffers_fewer_responses() {
-    let memory = [Some(512 << 20), Some(2 << 30), Some(64 << 30), None];
-    assert_eq!(memory.map(|bytes| super::resolve::unsent_bytes_max(bytes) >> 20), [256, 512, 1024, 1024]);
+fn memory_that_is_too_small_for_the_largest_request_is_reported() {
+    let warnings = |memory| with(&[("max-memory-bytes", memory), ("max-request-bytes", "32MiB")]).warnings;
+    assert!(warnings("1GiB")[0].starts_with("memory too small: 1.1 GB for requests of 34 MB"));
+    assert_eq!(warnings("4GiB"), Vec::<String>::new());
 }

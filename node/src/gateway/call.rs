@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures::{Stream, StreamExt};
+use holdfast_base::memory::Reservation;
 use holdfast_base::rt::{self, ResponseKind};
 use holdfast_proto::metadata::REPLAYED;
 use http::request::Parts;
@@ -159,7 +160,7 @@ async fn stream(
     kind: &MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
-    memory: net::CallMemory,
+    memory: Reservation,
 ) -> Result<Response, CallError> {
     let first = timeout.run(answers.message()).await.map_err(CallError::Stream)?;
     let lines = lines(first, answers, kind.clone(), timeout, permit, memory);
@@ -173,7 +174,7 @@ fn lines(
     kind: MessageDescriptor,
     timeout: ClientTimeout,
     permit: StreamPermit,
-    memory: net::CallMemory,
+    memory: Reservation,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     async_stream::stream! {
         let _permit = permit;
@@ -223,7 +224,7 @@ async fn json_body(kind: &MessageDescriptor, answer: Bytes, budget: Option<Respo
         let pool = if budget == Some(ResponseKind::LongRead) { rt::long_conversions() } else { rt::conversions() };
         // An answer without one has passed no check, so it must not fill the budget of short reads or writes.
         let budget = budget.unwrap_or(ResponseKind::LongRead);
-        let held = rt::response_memory(budget).hold(bytes);
+        let held = rt::response_memory(budget).reserve(bytes);
         let encoded = pool.run_step(move || {
             let (_until_converted, mut text) = (held, PieceWriter::default());
             json::write(&kind, answer, &mut text).ok().map(|()| EncodedResponse::of_text(text.finish(), budget))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, TryStreamExt as _};
+use holdfast_base::memory::Reservation;
 use holdfast_base::rt;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use prost::Message;
@@ -14,7 +15,6 @@ use tonic::Code;
 use super::convert;
 use super::error::HttpError;
 use super::json::{self, ValueScanner};
-use crate::net;
 
 /// For a single request.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -81,13 +81,13 @@ pub struct BodyMessages {
     limits: BodyLimits,
     /// Received, not parsed yet.
     text: BytesMut,
-    memory: net::CallMemory,
+    memory: Reservation,
     scanner: ValueScanner,
     is_at_end: bool,
 }
 
 impl BodyMessages {
-    pub fn new(body: Body, kind: MessageDescriptor, limits: BodyLimits, memory: net::CallMemory) -> Self {
+    pub fn new(body: Body, kind: MessageDescriptor, limits: BodyLimits, memory: Reservation) -> Self {
         Self { body, kind, limits, text: BytesMut::new(), memory, scanner: ValueScanner::default(), is_at_end: false }
     }
 
@@ -159,12 +159,7 @@ mod tests {
         let kind = pool.get_message_by_name("etcdserverpb.LeaseKeepAliveRequest").unwrap();
         let chunks: Vec<Result<&'static str, std::io::Error>> = chunks.iter().map(|chunk| Ok(*chunk)).collect();
         let body = Body::from_stream(futures::stream::iter(chunks));
-        BodyMessages::new(
-            body,
-            kind,
-            BodyLimits { message_bytes_max: 100, values_max: 100 },
-            net::CallMemory::default(),
-        )
+        BodyMessages::new(body, kind, BodyLimits { message_bytes_max: 100, values_max: 100 }, Reservation::default())
     }
 
     fn id(message: &DynamicMessage) -> i64 {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::memory::MemoryBudget;
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
-use holdfast_proto::peer;
+use holdfast_proto::{peer, v1};
 
 use crate::health::Health;
 use crate::member::Deadline;
@@ -111,6 +112,7 @@ impl Health {
                 .unwrap_or_default(),
             witness_purged_index: if self.member.is_witness() { status.purged_index } else { 0 },
             overloaded_ms: self.overloaded_for().map(|time| time.as_millis() as u64),
+            memory: Some(memory_to_wire(&self.member.limits().memory)),
             ..Default::default()
         }
     }
@@ -135,4 +137,14 @@ impl Health {
     pub fn file_error(&self) -> String {
         self.file_error.lock().clone().unwrap_or_default()
     }
+}
+
+fn memory_to_wire(budget: &MemoryBudget) -> v1::Memory {
+    let shares = budget.shares().map(|(share, memory)| v1::memory::Share {
+        name: share.name().to_owned(),
+        used_bytes: memory.used_bytes() as u64,
+        max_bytes: memory.bytes_max() as u64,
+        is_cache: share.is_cache(),
+    });
+    v1::Memory { limit_bytes: budget.limit_bytes() as u64, shares: shares.collect() }
 }

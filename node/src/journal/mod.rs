@@ -13,7 +13,6 @@ mod monitor;
 mod settings;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::Path;

@@ -1,6 +1,5 @@
 //! Deadlines. Expired work is dropped.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;

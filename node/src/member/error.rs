@@ -1,6 +1,5 @@
 //! Errors of operations, and whether the operation may have been executed.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::types::MemberId;

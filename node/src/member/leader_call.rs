@@ -11,7 +11,6 @@
 //! A leader that is paused, partitioned or without power does not close connections, so calls to it end when a new
 //! leader is known. True for writes, reads, leases and membership changes.
 
-use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 

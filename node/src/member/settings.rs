@@ -1,6 +1,5 @@
 //! Settings of the components.
 
-use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -30,6 +30,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::rt::KeyedLogLimit;
 use holdfast_base::tls::PeerTls;
 use tonic::Status;
@@ -39,7 +40,7 @@ pub use self::grpc_timeout::{TIMEOUT_HEADER, deadline_exceeded, parse_timeout, t
 pub use self::handler::{Handler, is_grpc};
 #[cfg(madsim)]
 pub use self::sim::{
-    BoundListener, CallMemory, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for,
+    BoundListener, ClosedWindow, Connections, Resolver, bind, bind_unix, call_memory, connect, connect_for,
     link_faults::{LinkFaults, set_link_faults},
     serve, set_call_under_way,
 };
@@ -47,7 +48,7 @@ pub use self::sim::{
 pub use self::{
     dial::{connect, connect_for, resolve::Resolver},
     http2::rewrite_authority::AuthorityRewriter,
-    limits::connections::{CallMemory, Connections},
+    limits::connections::Connections,
     server::calls::{call_memory, set_call_under_way},
     server::listener::{BoundListener, bind, bind_unix},
     server::serve,
@@ -95,12 +96,28 @@ pub struct ServerOptions {
     /// Close the connection if a ping is not answered in this time.
     pub ping_timeout: Duration,
     pub windows: Windows,
-    /// Total size of the partially received messages of all requests. `None`: no limit.
-    pub partial_bytes_max: Option<usize>,
-    /// Total size of the responses that wait for their clients. `None`: no limit.
-    pub unsent_bytes_max: Option<usize>,
     /// The faults of a game day apply to its connections.
     pub is_peer_port: bool,
+}
+
+/// The shares that the connections of a port use.
+#[derive(Clone, Debug)]
+pub struct PortMemory {
+    pub budget: MemoryBudget,
+    pub partial: Share,
+    pub calls: Share,
+    pub unsent: Share,
+}
+
+impl PortMemory {
+    pub fn of_clients(budget: &MemoryBudget) -> Self {
+        Self { budget: budget.clone(), partial: Share::PartialRequests, calls: Share::Calls, unsent: Share::Unsent }
+    }
+
+    pub fn of_metrics(budget: &MemoryBudget) -> Self {
+        let share = Share::MetricsPort;
+        Self { budget: budget.clone(), partial: share, calls: share, unsent: share }
+    }
 }
 
 /// HTTP/2 flow control windows: how much a peer may send before it is read.

@@ -30,11 +30,12 @@ impl Io {
     /// Files, RocksDB, and process exit when the node halts.
     pub fn real() -> Self {
         use holdfast_base::env::{DescriptorBudget, RealDisk, exit_now, restart_now};
-        use holdfast_store::storage::{BufferedEngineFactory, MEMTABLE_BYTES_MAX, RocksEngineFactory, RocksLimits};
+        use holdfast_base::memory::{MemoryBudget, Share};
+        use holdfast_store::storage::{BufferedEngineFactory, RocksEngineFactory};
 
-        let open_files_max = DescriptorBudget::of_process().engine_files;
-        let rocksdb = RocksEngineFactory::new(RocksLimits { open_files_max, ..RocksLimits::default() });
-        let engines = BufferedEngineFactory::new(Arc::new(rocksdb), MEMTABLE_BYTES_MAX);
+        let memory = MemoryBudget::of_process();
+        let rocksdb = RocksEngineFactory::within(memory, DescriptorBudget::of_process().engine_files);
+        let engines = BufferedEngineFactory::within(Arc::new(rocksdb), Arc::clone(memory.share(Share::WriteBuffer)));
         let halt = Halt::with_restart(
             |_reason| exit_now(EXIT_HALTED),
             |_reason| {

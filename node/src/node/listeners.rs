@@ -26,9 +26,6 @@ const OPEN_FILES_WARN_BELOW: u64 = 1024;
 const PEER_PING_INTERVAL: Duration = Duration::from_secs(10);
 const PEER_PING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Limit of partially received messages on one client listener, enough for some hundred of the largest.
-const PARTIAL_BYTES_MAX: usize = 256 * 1024 * 1024;
-
 pub struct Listeners {
     pub client: Vec<net::BoundListener>,
     pub peer: Vec<net::BoundListener>,
@@ -69,28 +66,25 @@ impl PortOptions {
         } else {
             tracing::info!(open_files_max = budget.open_files_max, client_connections_max, "connection limits");
         }
-        let options = |port, connections_max, call_bytes_max| net::ServerOptions {
-            connections: net::Connections::new(connections_max, call_bytes_max, metrics.of_port(port)),
+        let options = |port, connections_max, memory| net::ServerOptions {
+            connections: net::Connections::new(connections_max, memory, metrics.of_port(port)),
             streams_max: settings.limits.streams_max,
             ping_interval: settings.keepalive.interval,
             ping_timeout: settings.keepalive.timeout,
             windows: net::Windows::CLIENTS,
-            partial_bytes_max: Some(PARTIAL_BYTES_MAX),
-            unsent_bytes_max: Some(settings.limits.unsent_bytes_max),
             is_peer_port: false,
         };
+        let memory = &settings.limits.memory;
         Self {
-            client: options("client", client_connections_max, settings.limits.call_bytes_max),
-            metrics: options("metrics", budget.metrics_connections, settings.limits.call_bytes_max),
+            client: options("client", client_connections_max, Some(net::PortMemory::of_clients(memory))),
+            metrics: options("metrics", budget.metrics_connections, Some(net::PortMemory::of_metrics(memory))),
             peer: net::ServerOptions {
                 streams_max: None,
                 ping_interval: Some(PEER_PING_INTERVAL),
                 ping_timeout: PEER_PING_TIMEOUT,
                 windows: net::Windows::MEMBERS,
-                partial_bytes_max: None,
-                unsent_bytes_max: None,
                 is_peer_port: true,
-                ..options("peer", budget.peer_connections, usize::MAX)
+                ..options("peer", budget.peer_connections, None)
             },
         }
     }

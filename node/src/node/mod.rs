@@ -57,6 +57,7 @@ pub use restore::{
 };
 
 use holdfast_base::env::{Disk, DiskLock};
+use holdfast_base::memory::Share;
 use holdfast_base::metrics::{self, EarlyMetrics, Metrics};
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
@@ -87,8 +88,8 @@ pub fn has_data(disk: &dyn Disk, data_dir: &Path) -> bool {
     is_there(NodeIdentity::exists(disk, data_dir)) || is_there(restore::marker::is_restored(disk, data_dir))
 }
 
-/// Memory for the cache of recently written rows.
-const ROW_CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The cache of recently written rows gets 1/n of the share of the write buffer.
+const ROW_CACHE_DIVISOR: usize = 8;
 
 /// All metrics, with those that counted before the member's id was known.
 fn node_metrics(settings: &Settings, identity: &NodeIdentity, early: &EarlyMetrics) -> Metrics {
@@ -305,7 +306,7 @@ fn new_applier(
     let (lease_epoch, leases) = (rt::now(), Arc::new(Mutex::new(std::mem::take(&mut opened.leases))));
     let applier = Arc::new(Applier {
         store: Arc::clone(&opened.store),
-        row_cache: RowCache::new(ROW_CACHE_BYTES_MAX),
+        row_cache: RowCache::new(settings.limits.memory.share(Share::WriteBuffer).bytes_max() / ROW_CACHE_DIVISOR),
         state_machine: state::StateMachine {
             supported: settings.feature_level,
             is_witness: settings.role == MemberRole::Witness,

@@ -1,7 +1,6 @@
 //! The settings of a node, resolved from the command line, the environment and the configuration file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 

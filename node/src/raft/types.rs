@@ -1,6 +1,6 @@
 //! openraft's type parameters. openraft never serializes them: see `convert.rs`.
 
-use std::fmt::{self, Debug};
+use std::fmt;
 
 use bytes::Bytes;
 use holdfast_base::types::{FeatureLevel, MemberRole};

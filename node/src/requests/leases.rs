@@ -6,7 +6,6 @@
 //!
 //! Clients cannot renew without a quorum, so a leader also restarts the leases when its own has returned.
 
-use std::fmt::Debug;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -11,7 +11,6 @@
 //! No quorum round is needed: create revisions only grow, so a key that is first in any state stays first. This
 //! member's state suffices, however far it lags.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

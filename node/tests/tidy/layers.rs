@@ -14,7 +14,7 @@ struct Layer {
 /// From bottom to top.
 const LAYERS: [Layer; 12] = [
     Layer {
-        modules: &["types", "codec", "env", "rt", "metrics", "tls"],
+        modules: &["types", "memory", "codec", "env", "rt", "metrics", "tls"],
         why: "the lowest layer has basic types and access to the system: it must not depend on the store",
     },
     Layer {
@@ -49,12 +49,15 @@ const LAYERS: [Layer; 12] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 15] = [
+const NEIGHBOURS: [(&str, &str, &str); 18] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
     ("rt", "types", "basic types of every layer"),
     ("metrics", "types", "basic types of every layer"),
+    ("types", "memory", "the budget is one of the limits"),
+    ("rt", "memory", "long reads wait for memory"),
+    ("metrics", "memory", "the use of each share"),
     ("tls", "types", "basic types of every layer"),
     ("tls", "env", "certificates are files"),
     ("tls", "metrics", "expiry dates of certificates"),

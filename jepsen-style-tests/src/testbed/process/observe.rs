@@ -137,9 +137,18 @@ impl ProcessCluster {
     /// # Panics
     /// If the node does not run, or this is not Linux.
     pub fn resident_bytes(&self, index: NodeIndex) -> u64 {
+        self.memory_bytes(index, "VmRSS:")
+    }
+
+    /// The highest [`Self::resident_bytes`] since the process started.
+    pub fn peak_resident_bytes(&self, index: NodeIndex) -> u64 {
+        self.memory_bytes(index, "VmHWM:")
+    }
+
+    fn memory_bytes(&self, index: NodeIndex, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.nodes[index].pid().expect("the node runs"));
         let status = std::fs::read_to_string(path).expect("the process status is readable");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
+        let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("it has memory");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of KiB") * 1024
     }
 

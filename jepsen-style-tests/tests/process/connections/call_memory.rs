@@ -18,15 +18,16 @@ use tonic::{Code, Request, Status, Streaming};
 use super::metric;
 
 const MIB: usize = 1024 * 1024;
-const COUNTED: &str = r#"holdfast_call_memory_bytes{port="client"}"#;
+const COUNTED: &str = r#"holdfast_memory_used_bytes{share="calls"}"#;
 const CLOSED: &str = r#"holdfast_connections_closed_total{port="client",reason="call_memory"}"#;
 const RESIDENT: &str = "process_resident_memory_bytes";
 
 struct Member(ProcessCluster);
 
 impl Member {
+    /// With 16 MiB for calls.
     async fn start() -> Self {
-        Self(ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-call-memory-bytes", "16MiB")).await)
+        Self(ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-memory-bytes", "128MiB")).await)
     }
 
     fn connect(&self) -> WatchClient<net::Channel> {
@@ -109,7 +110,7 @@ async fn client_that_leaks_is_disconnected_and_others_continue() {
         drop((client, leaked));
         member.wait_for(COUNTED, |bytes| bytes < MIB).await;
     }
-    member.0.wait_for_log(0, "call memory limit reached").await;
+    member.0.wait_for_log(0, "memory full, client disconnected").await;
     member.0.client().put("k", "v").await.unwrap();
     assert_eq!(other.message().await.unwrap().unwrap().events.len(), 1);
 }
@@ -142,7 +143,9 @@ async fn unfinished_requests_on_json_streams_count() {
 #[tokio::test(flavor = "multi_thread")]
 async fn open_streams_free_the_memory_of_a_large_event() {
     const STREAMS: usize = 200;
-    let member = Member::start().await;
+    // With memory for all responses at once.
+    let member =
+        Member(ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-memory-bytes", "8GiB")).await);
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
         streams.push(open(&mut member.connect(), vec![create("k")]).await.unwrap());

@@ -23,7 +23,7 @@ const READS: usize = 2 * HELD_MAX;
 /// Sends reads of one large value, and never reads their responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_holds_bounded_memory_and_is_named() {
-    let cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--max-memory-bytes", "8GiB")).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     client.put("large/a", vec![0; VALUE_BYTES]).await.expect("a write");
     let endpoint = Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint");

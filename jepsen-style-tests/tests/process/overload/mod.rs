@@ -6,6 +6,8 @@ mod deletions;
 mod faults;
 mod floods;
 mod keys;
+#[cfg(target_os = "linux")]
+mod memory;
 mod policy;
 
 use holdfast_client::Error;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   types    identifiers, key ranges, limits
+//!   memory   one budget for all memory that load can fill
 //!   codec    encodings of keys, records and messages
 //!   rt       tasks, clocks and random numbers, real or simulated
 //!   env      the disk, fail-stop, and the process's output
@@ -14,6 +15,7 @@
 
 pub mod codec;
 pub mod env;
+pub mod memory;
 pub mod metrics;
 pub mod rt;
 pub mod tls;

@@ -7,7 +7,6 @@
 //! bcrypt is slow by design: passwords are hashed in a pool of their own, in which addresses and user names take turns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Limits for compressed requests, whose 2 kB on the wire can take 2 MB while they wait.
 
+use holdfast_base::memory::Reservation;
 use tonic::Status;
 
 use super::{RequestHead, RequiredRole, RpcMethod};
@@ -16,9 +17,9 @@ fn is_compressed(head: &RequestHead) -> bool {
 }
 
 /// Counts the decompressed size for the connection, which knows only the bytes on the wire.
-pub(super) fn count_memory(head: &RequestHead, request_bytes: usize) -> net::CallMemory {
+pub(super) fn count_memory(head: &RequestHead, request_bytes: usize) -> Reservation {
     if !is_compressed(head) {
-        return net::CallMemory::default();
+        return Reservation::default();
     }
     let memory = net::call_memory(&head.extensions);
     memory.set(request_bytes);

@@ -1,6 +1,5 @@
 //! What a handler knows about its call: the caller, the deadlines and the options.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

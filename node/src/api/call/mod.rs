@@ -19,7 +19,6 @@ mod request_head;
 pub(super) mod shutdown;
 mod stream_caller;
 
-use std::fmt::Debug;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

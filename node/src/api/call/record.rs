@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use holdfast_base::memory::Reservation;
 use holdfast_base::metrics::{SERVER_ERROR_CODES, status_name};
 use holdfast_base::rt;
 use holdfast_base::types::MemberId;
@@ -16,7 +17,6 @@ use super::overload_sample::Rejected;
 use crate::api::call::audit_log::{AuditKind, AuditRecord};
 use crate::api::wire::transport;
 use crate::api::{grpc_status, proxy};
-use crate::net;
 
 /// What a call is about.
 pub enum Subject {
@@ -53,7 +53,7 @@ pub struct CallRecord {
     /// The method needs the role root, and the caller has it.
     pub(super) is_admin_action: bool,
     /// What a compressed request takes beyond its size on the wire.
-    pub(super) decompressed: net::CallMemory,
+    pub(super) decompressed: Reservation,
     pub(super) span: tracing::Span,
     pub(super) trace: Option<rt::Trace>,
     pub(super) started: rt::Instant,
@@ -181,7 +181,7 @@ impl RpcMethod {
             source,
             caller,
             is_admin_action: false,
-            decompressed: net::CallMemory::default(),
+            decompressed: Reservation::default(),
             span,
             trace: None,
             started: rt::now(),

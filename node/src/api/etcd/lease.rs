@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
+use holdfast_base::memory::Reservation;
 use holdfast_base::metrics::RpcKind::{BidiStream, Unary};
 use holdfast_base::rt;
 use holdfast_base::types::LeaseId;
@@ -183,7 +184,7 @@ fn generate_lease_id() -> i64 {
 struct KeepAliveRequests {
     requests: Streaming<LeaseKeepAliveRequest>,
     queued: VecDeque<LeaseKeepAliveRequest>,
-    queue_memory: net::CallMemory,
+    queue_memory: Reservation,
     /// Set when the stream has ended.
     end: Option<Result<(), Status>>,
 }

@@ -189,6 +189,7 @@ fn member_to_wire(found: health::TopologyMember) -> TopologyMember {
         applied_index: found.applied_index,
         lag_entries: found.lag_entries,
         is_replaying: found.is_replaying,
+        memory: found.memory,
         client_urls: found.entry.member.client_urls,
         peer_urls: found.entry.member.peer_urls,
     }
@@ -226,6 +227,7 @@ mod tests {
                 lag_entries: 0,
                 is_apply_stalled: false,
                 is_replaying: false,
+                memory: None,
                 catch_up: None,
             })
         };

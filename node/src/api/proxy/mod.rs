@@ -16,7 +16,6 @@ mod inbound;
 mod methods;
 mod replay;
 
-use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

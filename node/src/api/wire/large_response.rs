@@ -21,7 +21,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use holdfast_base::env::mutant_active;
-use holdfast_base::rt::{self, HeldBytes, ResponseKind};
+use holdfast_base::memory::Reservation;
+use holdfast_base::rt::{self, ResponseKind};
 use holdfast_proto::etcdserverpb::{
     DeleteRangeResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse, PutResponse, RangeResponse, TxnResponse,
     response_op,
@@ -271,7 +272,7 @@ pub struct EncodedResponse {
 struct Unsent {
     pieces: VecDeque<Bytes>,
     trailers: Option<HeaderMap>,
-    held: HeldBytes,
+    _held: Reservation,
 }
 
 impl EncodedResponse {
@@ -290,9 +291,9 @@ impl EncodedResponse {
         trailers: Option<HeaderMap>,
         kind: ResponseKind,
     ) -> Self {
-        let held =
-            rt::response_memory(kind).hold(if mutant_active!(UnsentResponseNotCounted) { 0 } else { message_bytes });
-        let unsent = Arc::new(Mutex::new(Some(Unsent { pieces, trailers, held })));
+        let _held =
+            rt::response_memory(kind).reserve(if mutant_active!(UnsentResponseNotCounted) { 0 } else { message_bytes });
+        let unsent = Arc::new(Mutex::new(Some(Unsent { pieces, trailers, _held })));
         Self { message_bytes, kind, may_pause: false, unsent }
     }
 
@@ -333,7 +334,8 @@ struct EncodedBody {
 impl EncodedBody {
     fn new(response: &EncodedResponse, interval: Duration) -> Self {
         let ((sending, sent), mut progress) = (oneshot::channel(), Progress::new());
-        let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), unsent.held.is_memory_full());
+        let memory = rt::response_memory(response.kind);
+        let is_read = move |unsent: &Unsent| progress.is_enough(unsent.pieces.len(), memory.is_full());
         // A task of its own, because a body is not polled while the client does not read.
         rt::spawn(drop_unread(Arc::downgrade(&response.unsent), sent, interval, is_read));
         let is_paced = if response.may_pause { || rt::reads().may_send_slowly() } else { || false };
@@ -435,7 +437,7 @@ mod tests {
     #[tokio::test]
     async fn executed_write_is_never_reported_as_rejected() {
         let _budget = WRITE_BUDGET.lock().await;
-        let unread = rt::response_memory(ResponseKind::Write).hold(usize::MAX / 2);
+        let unread = rt::response_memory(ResponseKind::Write).reserve(usize::MAX / 2);
         let Err(status) = Reply::of_write(response(5000)).await else { panic!("the budget was ignored") };
         assert!(is_outcome_unknown(&status), "{status:?}");
         assert!(Reply::of_write(response(10)).await.is_ok(), "small responses need no budget");

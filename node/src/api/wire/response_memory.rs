@@ -1,6 +1,5 @@
 //! Memory of large responses that are not sent yet, and how fast their clients must read them.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -82,7 +82,7 @@ pub async fn complete_txn(
         if bytes > SMALL_OUTCOME_BYTES_MAX {
             check_memory(ResponseKind::Write)?;
         }
-        let held = rt::response_memory(ResponseKind::Write).hold(bytes);
+        let held = rt::response_memory(ResponseKind::Write).reserve(bytes);
         // The outcome may be the leader's.
         let revision = txn.response.as_ref().and_then(|response| response.header).unwrap_or_default().revision;
         if context.member().revision()?.0 < revision {

@@ -1,6 +1,5 @@
 //! Regular work on the archive: listings, bases, merges, retention and drills.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

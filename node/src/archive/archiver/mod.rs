@@ -19,7 +19,6 @@ mod requests;
 mod sharing;
 mod status;
 
-use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,6 @@
 //! A leader that loses its quorum stays the leader for Raft at first, also for followers that have too few others to
 //! elect a new one. So the loss is noticed by its silence, and not by a change of Raft's status.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;

@@ -11,7 +11,6 @@
 //! counts as full. Without a quorum the alarm cannot be written.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -41,7 +41,6 @@ pub mod pinned_files;
 pub mod start_reserve;
 
 use std::cmp::Reverse;
-use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

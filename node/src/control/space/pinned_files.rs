@@ -1,7 +1,6 @@
 //! Renews Raft's checkpoint when it keeps too many files that compactions have replaced. Otherwise each compaction
 //! would take space instead of freeing it.
 
-use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

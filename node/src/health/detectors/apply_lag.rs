@@ -3,7 +3,6 @@
 //! The cause does not matter: a slow or hung disk of the state or the log, a slow link, a long replay.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_base::rt;

@@ -7,7 +7,6 @@
 //! thread uses no processor time at all: then a single access to the disk has not returned.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

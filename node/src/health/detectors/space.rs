@@ -1,6 +1,6 @@
 //! Disk space levels of one member.
 
-use std::fmt::{self, Debug};
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

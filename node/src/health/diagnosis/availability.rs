@@ -13,7 +13,6 @@
 //! Pure functions; [`crate::health::diagnosis`] queries the members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::types::{Condition, Conditions, MemberId};
@@ -373,6 +372,7 @@ mod tests {
                 lag_entries: 0,
                 is_apply_stalled: false,
                 is_replaying: false,
+                memory: None,
                 catch_up: None,
                 health_age: None,
                 space: None,

@@ -1,6 +1,6 @@
 //! What a running member lacks before it can acknowledge new entries.
 
-use std::fmt::{self, Debug};
+use std::fmt;
 
 use holdfast_base::types::{ByteSize, Condition};
 use holdfast_proto::peer::HelloResponse;

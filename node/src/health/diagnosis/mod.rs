@@ -8,7 +8,6 @@ mod quota;
 pub(super) mod zone_layout;
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,8 +15,8 @@ use holdfast_base::rt;
 use holdfast_base::types::{ByteSize, Condition, Conditions, MemberId};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::log::Policy;
-use holdfast_proto::peer;
 use holdfast_proto::status_text::{READ_STALLED, STALE_DISK, STARTING};
+use holdfast_proto::{peer, v1};
 use holdfast_store::policy;
 
 use super::{LAG_ENTRIES_MAX, Problem, Remedy, SpaceLevel, SpaceStatus, is_above_quota};
@@ -49,6 +48,7 @@ pub struct TopologyMember {
     /// For how long at least.
     pub health_age: Option<Duration>,
     pub space: Option<SpaceStatus>,
+    pub memory: Option<v1::Memory>,
     /// Empty for an unreachable member.
     pub version: String,
     pub applied_index: u64,
@@ -94,6 +94,7 @@ impl Health {
                 is_leader: Some(view.id) == leader,
                 version: answer.as_ref().map_or_else(String::new, |hello| hello.version.clone()),
                 space: answer.as_ref().and_then(|hello| hello.space.clone()).map(SpaceStatus::from_wire),
+                memory: answer.as_ref().and_then(|hello| hello.memory.clone()),
                 lag_entries: answer.as_ref().map_or(0, |_| leader_last.saturating_sub(applied_index)),
                 is_apply_stalled: answer.as_ref().is_some_and(|hello| hello.is_apply_stalled),
                 is_replaying: answer.as_ref().is_some_and(|hello| hello.is_replaying),
@@ -450,6 +451,7 @@ mod tests {
             lag_entries,
             is_apply_stalled: false,
             is_replaying: false,
+            memory: None,
             catch_up: None,
         }
     }

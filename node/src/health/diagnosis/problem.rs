@@ -1,6 +1,5 @@
 //! What an operator must know about a problem: what it is, since when, the first command, and the documentation.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::types::{Condition, MemberId};

@@ -259,7 +259,7 @@ async fn connection_survives_empty_frames() {
 #[tokio::test]
 async fn client_that_reads_no_responses_is_closed_and_others_are_not() {
     const INITIAL_WINDOW_OF_ZERO: [u8; 6] = [0, 4, 0, 0, 0, 0];
-    let options = ServerOptions { unsent_bytes_max: Some(100_000), ..crate::net::server::tests::options(100) };
+    let options = crate::net::server::tests::options_with_share(holdfast_base::memory::Share::Unsent, 100_000);
     let closed = options.connections.metrics().closed_unread.clone();
     let server = Server::start_with(options).await;
     let (mut reading, mut greedy) = (Client::connect(&server).await, Client::connect(&server).await);

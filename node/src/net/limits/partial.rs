@@ -5,11 +5,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use holdfast_base::memory::{MemoryShare, Reservation};
 use holdfast_base::rt;
 use tonic::Status;
 
@@ -21,38 +21,10 @@ const PREFIX_BYTES: usize = 5;
 const COMPRESSION_RATIO_MAX: usize = 1032;
 const DECOMPRESSED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The total of all requests of a port. Cheap to clone; clones share it.
-#[derive(Clone, Debug)]
-pub struct PartialMessages {
-    bytes: Arc<AtomicUsize>,
-    bytes_max: Option<usize>,
-}
-
-impl PartialMessages {
-    /// `None`: no limit.
-    pub fn new(bytes_max: Option<usize>) -> Self {
-        Self { bytes: Arc::default(), bytes_max }
-    }
-
-    /// For the body of a new request, which holds gRPC messages or one text. `None` without a limit.
-    pub fn of_request(&self, is_grpc: bool) -> Option<IncomingMessage> {
-        let framing = is_grpc.then(Framing::default);
-        let bytes = Arc::clone(&self.bytes);
-        self.bytes_max.map(|bytes_max| IncomingMessage {
-            total_bytes: bytes,
-            bytes_max,
-            framing,
-            held_bytes: 0,
-            timeout: None,
-        })
-    }
-}
-
-/// The message being received. Its bytes are subtracted from the total when this is dropped.
+/// The message being received.
 pub struct IncomingMessage {
-    /// The total of all requests.
-    total_bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    share: Arc<MemoryShare>,
+    memory: Reservation,
     framing: Option<Framing>,
     held_bytes: usize,
     /// Runs while a gRPC message is incomplete.
@@ -60,6 +32,12 @@ pub struct IncomingMessage {
 }
 
 impl IncomingMessage {
+    /// For the body of a new request, which holds gRPC messages or one text.
+    pub fn new(share: &Arc<MemoryShare>, is_grpc: bool) -> Self {
+        let framing = is_grpc.then(Framing::default);
+        Self { share: Arc::clone(share), memory: share.reserve(0), framing, held_bytes: 0, timeout: None }
+    }
+
     pub fn is_text(&self) -> bool {
         self.framing.is_none()
     }
@@ -80,7 +58,7 @@ impl IncomingMessage {
         Some(framing.largest_bytes.saturating_mul(COMPRESSION_RATIO_MAX).min(DECOMPRESSED_BYTES_MAX))
     }
 
-    /// Counts received bytes. Fails if the total exceeds the limit.
+    /// Counts received bytes. Fails if they exceed the share.
     pub fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
         let held_bytes = match &mut self.framing {
             Some(framing) => {
@@ -92,17 +70,8 @@ impl IncomingMessage {
             }
             None => self.held_bytes + data.len(),
         };
-        self.set_held_bytes(held_bytes)
-    }
-
-    fn set_held_bytes(&mut self, held_bytes: usize) -> Result<(), Status> {
-        let before = std::mem::replace(&mut self.held_bytes, held_bytes);
-        if held_bytes <= before {
-            self.total_bytes.fetch_sub(before - held_bytes, Ordering::Relaxed);
-            return Ok(());
-        }
-        let more = held_bytes - before;
-        if self.total_bytes.fetch_add(more, Ordering::Relaxed) + more > self.bytes_max {
+        self.memory.set(held_bytes);
+        if held_bytes > std::mem::replace(&mut self.held_bytes, held_bytes) && self.share.is_exceeded() {
             return Err(Status::resource_exhausted("etcdserver: too many requests"));
         }
         Ok(())
@@ -118,12 +87,6 @@ impl IncomingMessage {
             let text = format!("holdfast: request incomplete after {} s", MESSAGE_TIMEOUT.as_secs());
             Status::deadline_exceeded(text)
         })
-    }
-}
-
-impl Drop for IncomingMessage {
-    fn drop(&mut self) {
-        self.total_bytes.fetch_sub(self.held_bytes, Ordering::Relaxed);
     }
 }
 
@@ -191,22 +154,22 @@ mod tests {
 
     #[test]
     fn requests_share_the_limit_and_release_their_bytes() {
-        let all = PartialMessages::new(Some(1000));
+        let all = MemoryShare::new(1000);
         let half = [&[0, 0, 0, 4, 0][..], &[7; 600]].concat();
-        let (mut one, mut other) = (all.of_request(true).unwrap(), all.of_request(false).unwrap());
+        let (mut one, mut other) = (IncomingMessage::new(&all, true), IncomingMessage::new(&all, false));
         one.receive(&half).unwrap();
         assert_eq!(other.receive(&[b' '; 600]).unwrap_err().code(), tonic::Code::ResourceExhausted);
         drop(other);
         // The rest of the message.
         one.receive(&[7; 424]).unwrap();
-        assert_eq!(all.bytes.load(Ordering::Relaxed), 0);
-        all.of_request(false).unwrap().receive(&[b' '; 1000]).unwrap();
-        assert_eq!(all.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(all.used_bytes(), 0);
+        IncomingMessage::new(&all, false).receive(&[b' '; 1000]).unwrap();
+        assert_eq!(all.used_bytes(), 0);
     }
 
     #[test]
     fn incomplete_message_times_out() {
-        let mut arriving = PartialMessages::new(Some(1000)).of_request(true).unwrap();
+        let mut arriving = IncomingMessage::new(&MemoryShare::new(1000), true);
         let mut context = Context::from_waker(std::task::Waker::noop());
         let over = || Some(Box::pin(std::future::ready(())) as BoxFuture<'static, ()>);
         arriving.timeout = over();

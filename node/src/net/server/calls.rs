@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use holdfast_base::memory::Reservation;
 use holdfast_base::rt;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -15,8 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::connection::ConnectionInfo;
-use crate::net::limits::connections::{Call, CallMemory};
-use crate::net::limits::partial::{IncomingMessage, PartialMessages};
+use crate::net::limits::connections::Call;
+use crate::net::limits::partial::IncomingMessage;
 use crate::net::limits::run_queue::RunQueue;
 use crate::net::{Handler, PROXIED_CALL, deadline_exceeded, handler, is_grpc, timeout_of};
 
@@ -27,9 +28,7 @@ const HEADER_BYTES: usize = 128;
 pub struct ConnectionService {
     pub handler: Handler,
     pub info: ConnectionInfo,
-    pub partial: PartialMessages,
     pub queue: RunQueue,
-    pub unsent_bytes_max: Option<usize>,
     pub is_peer_port: bool,
 }
 
@@ -68,7 +67,7 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
             Body::empty()
         } else {
             head.extensions.insert(RequestCall(Arc::downgrade(&call)));
-            let arriving = self.partial.of_request(is_grpc(&head.headers));
+            let arriving = call.partial_memory().map(|share| IncomingMessage::new(share, is_grpc(&head.headers)));
             Body::new(RequestBody { body, call: Arc::clone(&call), arriving, decompressed: None })
         };
         let timeout = timeout_of(&head.headers).map(rt::sleep);
@@ -77,7 +76,7 @@ impl hyper::service::Service<http::Request<Incoming>> for ConnectionService {
         } else {
             self.handler.handle(http::Request::from_parts(head, body))
         };
-        ResponseFuture { response, timeout, call, unsent_bytes_max: self.unsent_bytes_max }
+        ResponseFuture { response, timeout, call }
     }
 }
 
@@ -95,7 +94,7 @@ fn call_of(extensions: &http::Extensions) -> Option<Arc<Call>> {
 }
 
 /// For memory that a handler holds on behalf of this request. Without a connection or a body, nothing is counted.
-pub fn call_memory(extensions: &http::Extensions) -> CallMemory {
+pub fn call_memory(extensions: &http::Extensions) -> Reservation {
     call_of(extensions).map(|call| call.further_memory()).unwrap_or_default()
 }
 
@@ -114,7 +113,6 @@ pin_project! {
         #[pin]
         timeout: Option<rt::Sleep>,
         call: Arc<Call>,
-        unsent_bytes_max: Option<usize>,
     }
 }
 
@@ -132,8 +130,7 @@ impl Future for ResponseFuture {
             }
         };
         this.call.set_under_way();
-        let (call, unsent_bytes_max) = (Arc::clone(this.call), *this.unsent_bytes_max);
-        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call, unsent_bytes_max })))
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call) })))
     }
 }
 
@@ -143,7 +140,7 @@ struct RequestBody {
     call: Arc<Call>,
     arriving: Option<IncomingMessage>,
     /// The gRPC library keeps its buffer for decompression as long as this body.
-    decompressed: Option<CallMemory>,
+    decompressed: Option<Reservation>,
 }
 
 impl http_body::Body for RequestBody {
@@ -193,7 +190,6 @@ impl http_body::Body for RequestBody {
 pub struct ResponseBody {
     body: Body,
     call: Arc<Call>,
-    unsent_bytes_max: Option<usize>,
 }
 
 impl http_body::Body for ResponseBody {
@@ -205,8 +201,11 @@ impl http_body::Body for ResponseBody {
         if frame.is_pending() {
             self.call.set_stream();
         }
-        let Some(bytes_max) = self.unsent_bytes_max else { return frame };
-        frame.map_ok(|frame| frame.map_data(|data| self.call.count_until_sent(data, bytes_max)))
+        let count = |frame: Frame<Bytes>| match frame.into_data() {
+            Ok(data) => self.call.count_until_sent(data).map(Frame::data),
+            Err(trailers) => Ok(trailers),
+        };
+        frame.map(|frame| frame.map(|frame| frame.and_then(count)))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -39,7 +39,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::sync::mpsc;
 
-use super::limits::partial::PartialMessages;
 use super::limits::run_queue::RunQueue;
 use super::{BoundListener, Handler, ServerOptions};
 
@@ -60,7 +59,6 @@ pub async fn serve(
     options: ServerOptions,
     stop: impl Future<Output = ()> + Send,
 ) -> io::Result<()> {
-    let partial = PartialMessages::new(options.partial_bytes_max);
     // Both channels only signal that their senders are dropped.
     let (accepting, stopped) = rt::watch::channel(());
     let (open, mut closed) = mpsc::channel::<()>(1);
@@ -72,9 +70,7 @@ pub async fn serve(
         let service = ConnectionService {
             handler: handler.clone(),
             info: stream.info(),
-            partial: partial.clone(),
             queue: queue.clone(),
-            unsent_bytes_max: options.unsent_bytes_max,
             is_peer_port: options.is_peer_port,
         };
         let head_timer = HeadTimer(Arc::clone(&service.info.connection));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::routing::{get, post};
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::metrics::ConnectionMetrics;
 use holdfast_base::rt;
 use holdfast_base::tls::{ServerTls, ServerTlsConfig};
@@ -25,14 +26,18 @@ type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 pub(crate) fn options(connections_max: usize) -> ServerOptions {
     ServerOptions {
         is_peer_port: false,
-        connections: Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
+        connections: Connections::new(connections_max, None, ConnectionMetrics::new().of_port("client")),
         streams_max: None,
         ping_interval: None,
         ping_timeout: Duration::from_secs(20),
         windows: Windows::CLIENTS,
-        partial_bytes_max: None,
-        unsent_bytes_max: None,
     }
+}
+
+pub(crate) fn options_with_share(share: Share, bytes_max: usize) -> ServerOptions {
+    let memory = net::PortMemory::of_clients(&MemoryBudget::default().with_share(share, bytes_max));
+    let connections = Connections::new(100, Some(memory), ConnectionMetrics::new().of_port("client"));
+    ServerOptions { connections, ..options(100) }
 }
 
 fn authority() -> CertifiedIssuer<'static, KeyPair> {
@@ -356,7 +361,7 @@ async fn first_call_of_an_old_connection_is_not_cut_off_at_once() {
 
 #[tokio::test]
 async fn partial_messages_share_a_limit() {
-    let server = LimitedServer::start_with(ServerOptions { partial_bytes_max: Some(1000), ..options(10) }).await;
+    let server = LimitedServer::start_with(options_with_share(Share::PartialRequests, 1000)).await;
     let post = |length: usize| {
         let head = "POST /post HTTP/1.1\r\nHost: x\r\nContent-Length: 900\r\n\r\n";
         [head.as_bytes(), &vec![b'x'; length]].concat()

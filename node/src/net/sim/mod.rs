@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use holdfast_base::memory::Reservation;
 use holdfast_base::metrics::PortMetrics;
 use holdfast_base::rt;
 use holdfast_base::tls::ServerTls;
@@ -229,7 +230,7 @@ impl Resolver {
 pub struct Connections;
 
 impl Connections {
-    pub fn new(_connections_max: usize, _call_bytes_max: usize, _metrics: PortMetrics) -> Self {
+    pub fn new(_connections_max: usize, _memory: Option<super::PortMemory>, _metrics: PortMetrics) -> Self {
         Self
     }
 }
@@ -238,19 +239,8 @@ impl Connections {
 pub fn set_call_under_way(_extensions: &http::Extensions) {}
 
 /// The memory of calls has no limit either.
-#[derive(Debug, Default)]
-pub struct CallMemory {}
-
-impl CallMemory {
-    pub fn set(&self, _bytes: usize) {}
-
-    pub fn add(&self, _bytes: usize) {}
-
-    pub fn raise_to(&self, _bytes: usize) {}
-}
-
-pub fn call_memory(_extensions: &http::Extensions) -> CallMemory {
-    CallMemory {}
+pub fn call_memory(_extensions: &http::Extensions) -> Reservation {
+    Reservation::default()
 }
 
 pub struct BoundListener {

@@ -8,7 +8,6 @@ pub(crate) mod join;
 pub(super) mod wait;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::future::join_all;

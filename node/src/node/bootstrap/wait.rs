@@ -14,7 +14,7 @@
 //! See decisions/0014 for the cases that are not detected.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Debug};
+use std::fmt;
 use std::time::Duration;
 
 use holdfast_base::rt;

@@ -5,7 +5,6 @@
 
 pub(crate) mod verify;
 
-use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -147,13 +147,11 @@ mod tests {
     ) -> (std::net::SocketAddr, oneshot::Sender<()>) {
         let options = net::ServerOptions {
             is_peer_port: false,
-            connections: net::Connections::new(connections_max, usize::MAX, ConnectionMetrics::new().of_port("client")),
+            connections: net::Connections::new(connections_max, None, ConnectionMetrics::new().of_port("client")),
             streams_max: None,
             ping_interval: None,
             ping_timeout: Duration::from_secs(20),
             windows: net::Windows::CLIENTS,
-            partial_bytes_max: None,
-            unsent_bytes_max: None,
         };
         let bound = net::bind(([127, 0, 0, 1], 0).into(), None).await.unwrap();
         let address = bound.local_addr().unwrap();

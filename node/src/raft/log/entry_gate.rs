@@ -3,7 +3,6 @@
 //!
 //! The leader resends rejected appends, as if they were lost. Heartbeats and votes always pass, until the member stops.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;

@@ -3,7 +3,6 @@
 //! On a hung disk, no call returns, so none fails. `health/` polls the time since the current
 //! call began.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -3,7 +3,6 @@
 //! openraft does not know of it, and regards these entries as purged. The limits let the purge go on before the log
 //! endangers the member: the archive then has a gap.
 
-use std::fmt::Debug;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

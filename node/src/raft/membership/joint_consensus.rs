@@ -3,7 +3,7 @@
 //! openraft alone changes voters in one step if the old and new quorums intersect. But half of the old voters could
 //! then lack a committed entry, and `entry_copies.rs` would take it for uncommitted.
 
-use std::fmt::{self, Debug};
+use std::fmt;
 
 use openraft::errors::MembershipError;
 use openraft::impls::ChangeMembers;

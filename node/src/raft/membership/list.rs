@@ -1,7 +1,6 @@
 //! The list of members, with their votes and zones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 
 use holdfast_base::types::{LogId, MemberId, MemberRole};
 use holdfast_proto::peer;

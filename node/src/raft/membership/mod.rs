@@ -17,7 +17,6 @@ mod second_bootstrap;
 pub(super) mod standbys;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use holdfast_base::rt;

@@ -6,7 +6,6 @@
 //!   Voters that they replace leave in the same change.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -2,7 +2,6 @@
 //! (`requests/admission/pacer.rs`).
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::{self, Instant};

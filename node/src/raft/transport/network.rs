@@ -4,7 +4,6 @@
 //! it, so requests get one here, based on the follower's rate (`flow.rs`). The stream ends if the next entry cannot be
 //! read or must be purged, and openraft then checks again what the follower needs.
 
-use std::fmt::Debug;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

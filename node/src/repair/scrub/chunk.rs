@@ -1,6 +1,5 @@
 //! Hashes a part of this member's history, on the threads for clients' reads.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

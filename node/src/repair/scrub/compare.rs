@@ -10,7 +10,6 @@
 //! A member whose state is an unconfirmed copy does not count against another hash: it repeats what its source has.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 
 use holdfast_base::types::{MemberId, Revision};
 use holdfast_proto::v1::audited_member::Result as MemberResult;

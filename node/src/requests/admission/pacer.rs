@@ -4,7 +4,6 @@
 //! delayed once would stay behind, and its locks would wait for the whole backlog. So the spacing also grows with the
 //! time that entries wait on any member, up to twice their cost. Entries of P0 add to the cost of the next entry.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::Instant;

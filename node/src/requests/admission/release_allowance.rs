@@ -4,7 +4,6 @@
 //! So only the first attempts for each hold are free, and all others share a small rate.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt::{Instant, TokenBucket};

@@ -1,6 +1,5 @@
 //! The rates that one request counts for.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! The queues of writes that wait for their turn.
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::memory::{MemoryShare, Reservation, Share};
 use holdfast_base::metrics::AdmissionMetrics;
 use holdfast_base::rt::{self, CoDel, Instant, Wait};
 use holdfast_base::types::{Limits, Priority, RequestClass};
@@ -35,7 +35,7 @@ pub struct WriteGate {
 struct Shared {
     state: Mutex<State>,
     waiting_max: usize,
-    waiting_bytes_max: usize,
+    memory: Arc<MemoryShare>,
     running_max: usize,
     batch_limit: BatchLimit,
     metrics: AdmissionMetrics,
@@ -54,12 +54,12 @@ struct Lane {
     running: usize,
     running_bytes: usize,
     waiting: VecDeque<Waiter>,
-    waiting_bytes: usize,
     delay: CoDel,
 }
 
 struct Waiter {
     bytes: usize,
+    _memory: Reservation,
     wait: Wait,
     /// Dropped to reject the write.
     start: oneshot::Sender<WritePermit>,
@@ -94,7 +94,7 @@ impl WriteGate {
                 chosen_p0: Arc::default(),
             }),
             waiting_max: limits.proposals_waiting_max,
-            waiting_bytes_max: limits.proposals_waiting_bytes_max,
+            memory: Arc::clone(limits.memory.share(Share::WaitingWrites)),
             running_max: limits.writes_running_max,
             batch_limit,
             metrics,
@@ -155,8 +155,10 @@ impl WriteGate {
         let lane = state.lane_mut(priority);
         lane.drop_abandoned(wait.since);
         let divisor = if priority == Priority::P2 { P2_DIVISOR } else { 1 };
+        // Each priority leaves memory for the higher ones.
+        let (memory, quarters) = (&self.shared.memory, [4, 3, 1][priority as usize]);
         let is_full = lane.waiting.len() >= self.shared.waiting_max / divisor
-            || lane.waiting_bytes + bytes > self.shared.waiting_bytes_max / divisor;
+            || memory.used_bytes() + bytes > memory.bytes_max() / 4 * quarters;
         let is_admitted = match priority {
             Priority::P0 => true,
             Priority::P2 if is_p1_overloaded && !wait.has_far_deadline() => lane.waiting.is_empty(),
@@ -167,8 +169,7 @@ impl WriteGate {
             return Err(NotAdmitted(priority));
         }
         let (start, started) = oneshot::channel();
-        lane.waiting_bytes += bytes;
-        lane.waiting.push_back(Waiter { bytes, wait, start });
+        lane.waiting.push_back(Waiter { bytes, _memory: memory.reserve(bytes), wait, start });
         Ok(started)
     }
 }
@@ -252,7 +253,7 @@ impl State {
             while self.can_start(priority) {
                 let lane = self.lane_mut(priority);
                 lane.drop_abandoned(now);
-                let Some(waiter) = lane.pop() else { break };
+                let Some(waiter) = lane.waiting.pop_front() else { break };
                 if priority == Priority::P0 || lane.delay.starts(waiter.wait, now) {
                     lane.count_running(waiter.bytes);
                     started.push((priority, waiter));
@@ -266,7 +267,7 @@ impl State {
 impl Lane {
     fn new() -> Self {
         let delay = CoDel::new(WAIT_TARGET);
-        Self { running: 0, running_bytes: 0, waiting: VecDeque::new(), waiting_bytes: 0, delay }
+        Self { running: 0, running_bytes: 0, waiting: VecDeque::new(), delay }
     }
 
     /// For a write that has not waited.
@@ -280,13 +281,9 @@ impl Lane {
         self.running_bytes += bytes;
     }
 
-    fn pop(&mut self) -> Option<Waiter> {
-        self.waiting.pop_front().inspect(|waiter| self.waiting_bytes -= waiter.bytes)
-    }
-
     fn drop_abandoned(&mut self, now: Instant) {
         while self.waiting.front().is_some_and(|waiter| waiter.start.is_closed()) {
-            self.pop();
+            self.waiting.pop_front();
             self.delay.record_late(now);
         }
     }
@@ -327,6 +324,14 @@ mod tests {
         assert_eq!(counts, [2, 6, CHOSEN_P0_RUNNING_MAX, P0_RUNNING_MAX - CHOSEN_P0_RUNNING_MAX]);
         assert_eq!([P2, P1].map(|class| fill(&gate, class, RUNNING_BYTES_MAX / 4).len()), [1, 4]);
         assert_eq!(fill(&gate, RequestClass::Essential, P0_BYTES_MAX + 1).len(), 8, "too large for P0");
+    }
+
+    #[tokio::test]
+    async fn waiting_writes_leave_memory_for_higher_priorities() {
+        let gate = gate();
+        let (_running, bytes) = ([P2, P1].map(|class| fill(&gate, class, 1)), gate.shared.memory.bytes_max() / 4 - 10);
+        let mut writes = [P2, P2, P1, P1, P1].map(|class| admit(&gate, class, bytes));
+        assert_eq!(writes.each_mut().map(|write| write.now_or_never().is_none()), [true, false, true, true, false]);
     }
 
     #[tokio::test]

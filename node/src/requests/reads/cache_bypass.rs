@@ -4,7 +4,6 @@
 //! bypass them. The others measure the hits and admit new rows, like the bimodal insertion policy of Qureshi et al.,
 //! "Adaptive Insertion Policies for High Performance Caching" (2007).
 
-use std::fmt::Debug;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A hit cancels this many misses, so the score rises while less than a quarter of the lookups hit.

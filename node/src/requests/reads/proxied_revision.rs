@@ -4,7 +4,6 @@
 //! another. So a serializable read first waits for the newest revision that the clients of its member have seen. The
 //! wait is short, because these reads must also work without a quorum.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use holdfast_base::rt;

@@ -7,7 +7,6 @@
 //! that ID.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;

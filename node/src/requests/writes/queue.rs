@@ -1,6 +1,5 @@
 //! Bounded queue of encoded commands.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -249,7 +249,7 @@ async fn waiting_calls_count_with_their_decompressed_size() {
     };
     let counted = until(WAIT_TIMEOUT, "memory of the two that wait", || async {
         let metrics = http_get(&cluster.endpoint(0), "/metrics").1;
-        let bytes = metric_value(&metrics, "holdfast_call_memory_bytes{port=\"client\"}").expect("a gauge");
+        let bytes = metric_value(&metrics, "holdfast_memory_used_bytes{share=\"calls\"}").expect("a gauge");
         if bytes >= 2.0 * VALUE_BYTES as f64 { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
     tokio::select! {

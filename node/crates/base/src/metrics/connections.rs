@@ -9,8 +9,6 @@ use super::register;
 pub struct ConnectionMetrics {
     open: IntGaugeVec,
     max: IntGaugeVec,
-    call_bytes: IntGaugeVec,
-    call_bytes_max: IntGaugeVec,
     closed: IntCounterVec,
     accept_failures: IntCounterVec,
 }
@@ -20,9 +18,6 @@ pub struct PortMetrics {
     pub port: &'static str,
     pub open: IntGauge,
     max: IntGauge,
-    /// Estimated memory of the open calls.
-    pub call_bytes: IntGauge,
-    call_bytes_max: IntGauge,
     /// Idle connections closed in favour of new ones.
     pub closed_idle: IntCounter,
     /// Connections closed in favour of new ones during a stream or a waiting call.
@@ -47,8 +42,6 @@ impl ConnectionMetrics {
         Self {
             open: gauge("holdfast_connections", "Open connections that clients or members made."),
             max: gauge("holdfast_connections_max", "Maximum number of connections; above it others are closed."),
-            call_bytes: gauge("holdfast_call_memory_bytes", "Estimated memory of open calls and their watchers."),
-            call_bytes_max: gauge("holdfast_call_memory_max_bytes", "Above it the largest connection is closed."),
             closed: counter(
                 "holdfast_connections_closed_total",
                 "Connections closed: idle, in use or rejected at the limit, unreachable, responses unread, or memory.",
@@ -68,8 +61,6 @@ impl ConnectionMetrics {
             port,
             open: self.open.with_label_values(&[port]),
             max: self.max.with_label_values(&[port]),
-            call_bytes: self.call_bytes.with_label_values(&[port]),
-            call_bytes_max: self.call_bytes_max.with_label_values(&[port]),
             closed_idle: closed("idle"),
             closed_in_use: closed("in_use"),
             rejected: closed("rejected"),
@@ -83,8 +74,6 @@ impl ConnectionMetrics {
     pub(super) fn register_in(&self, registry: &Registry) {
         register(registry, Ok(self.open.clone()));
         register(registry, Ok(self.max.clone()));
-        register(registry, Ok(self.call_bytes.clone()));
-        register(registry, Ok(self.call_bytes_max.clone()));
         register(registry, Ok(self.closed.clone()));
         register(registry, Ok(self.accept_failures.clone()));
     }
@@ -97,8 +86,7 @@ impl Default for ConnectionMetrics {
 }
 
 impl PortMetrics {
-    pub fn set_limits(&self, connections_max: usize, call_bytes_max: usize) {
-        self.call_bytes_max.set(i64::try_from(call_bytes_max).unwrap_or(i64::MAX));
+    pub fn set_limit(&self, connections_max: usize) {
         self.max.set(i64::try_from(connections_max).unwrap_or(i64::MAX));
     }
 }

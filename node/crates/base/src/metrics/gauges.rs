@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 
 use super::{NodeLabels, register};
+use crate::memory::MemoryBudget;
 use crate::types::Condition;
 
 /// The values of all gauges at one moment.
@@ -51,6 +52,7 @@ pub struct GaugeValues {
     /// Additional bytes that must be free there until the member has enough.
     pub disk_missing_bytes: u64,
     pub disk_pinned_bytes: u64,
+    pub memory: MemoryBudget,
 }
 
 type ReadValue = fn(&GaugeValues) -> i64;
@@ -65,6 +67,8 @@ struct GaugeReader {
 pub(super) struct NodeGauges {
     gauges: Vec<GaugeReader>,
     states: IntGaugeVec,
+    memory_used: IntGaugeVec,
+    memory_max: IntGaugeVec,
     log_lines_lost: IntCounter,
     /// The value of this counter, which several scrapes may raise at once.
     log_lines_counted: Arc<AtomicU64>,
@@ -77,7 +81,7 @@ fn number(value: u64) -> i64 {
 /// Name, help text, and how to read the value.
 type Row = (&'static str, &'static str, ReadValue);
 
-const ROWS: [Row; 33] = [
+const ROWS: [Row; 34] = [
     ("etcd_server_has_leader", "Whether this member has a leader.", |f| i64::from(f.has_leader)),
     ("etcd_server_is_leader", "Whether this member is the leader.", |f| i64::from(f.is_leader)),
     ("etcd_server_is_learner", "Whether this member is a learner.", |f| i64::from(f.is_learner)),
@@ -111,6 +115,9 @@ const ROWS: [Row; 33] = [
     ("holdfast_mvcc_gc_backlog_revisions", "Compacted revisions that GC has not deleted yet.", |f| f.gc_backlog),
     ("holdfast_disk_pinned_bytes", "Bytes of deleted files that running backups and snapshot transfers keep.", |f| {
         number(f.disk_pinned_bytes)
+    }),
+    ("holdfast_memory_limit_bytes", "Memory of this member, for all shares and the reserve.", |f| {
+        number(f.memory.limit_bytes() as u64)
     }),
     ("holdfast_members", "Members of the cluster.", |f| number(f.members)),
     ("holdfast_voters", "Members with a vote.", |f| number(f.voters)),
@@ -147,7 +154,10 @@ impl NodeGauges {
         let states = register(registry, IntGaugeVec::new(Opts::new("holdfast_node_state", help), &["state"]));
         let help = "Log lines that could not be written.";
         let log_lines_lost = register(registry, IntCounter::new("holdfast_log_lines_lost_total", help));
-        Self { gauges: numbers, states, log_lines_lost, log_lines_counted: Arc::default() }
+        let by_share = |name: &str, help: &str| register(registry, IntGaugeVec::new(Opts::new(name, help), &["share"]));
+        let memory_used = by_share("holdfast_memory_used_bytes", "Estimated use of a share of the memory.");
+        let memory_max = by_share("holdfast_memory_max_bytes", "Size of a share of the memory.");
+        Self { gauges: numbers, states, memory_used, memory_max, log_lines_lost, log_lines_counted: Arc::default() }
     }
 
     pub fn set(&self, gauge_values: &GaugeValues) {
@@ -156,6 +166,10 @@ impl NodeGauges {
         }
         let counted = self.log_lines_counted.fetch_max(gauge_values.log_lines_lost, Ordering::Relaxed);
         self.log_lines_lost.inc_by(gauge_values.log_lines_lost.saturating_sub(counted));
+        for (share, memory) in gauge_values.memory.shares() {
+            self.memory_used.with_label_values(&[share.name()]).set(number(memory.used_bytes() as u64));
+            self.memory_max.with_label_values(&[share.name()]).set(number(memory.bytes_max() as u64));
+        }
         for state in Condition::all().map(Condition::state_name) {
             self.states.with_label_values(&[state]).set(i64::from(state == gauge_values.state));
         }

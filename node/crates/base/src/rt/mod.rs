@@ -59,8 +59,8 @@ pub use backend::{
 #[cfg(not(madsim))]
 pub use broadcast::{broadcast, run_broadcast};
 pub use client_pool::{
-    HeldBytes, LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions,
-    essential_reads, long_conversions, lookups, passwords, reads, response_memory,
+    LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ReadStopped, ResponseKind, conversions, essential_reads,
+    long_conversions, lookups, passwords, reads, response_memory,
 };
 pub use injected::{
     InjectedFault, inject_fault, injected_fault, take_ended_fault, wait_for_injected_disk, wait_for_injected_scan,

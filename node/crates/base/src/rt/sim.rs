@@ -51,8 +51,8 @@ struct NodeConditions {
     stalled_thread: Option<&'static str>,
     /// What each row costs a read of a client. `None`: reads take no time, and have no queues.
     row_read_time: Option<Duration>,
-    /// `None`: as on a real node.
-    response_bytes_max: Option<usize>,
+    /// For each kind of unsent responses.
+    response_bytes_max: usize,
 }
 
 impl Default for NodeConditions {
@@ -66,7 +66,7 @@ impl Default for NodeConditions {
             is_disk_stalled: false,
             stalled_thread: None,
             row_read_time: None,
-            response_bytes_max: None,
+            response_bytes_max: usize::MAX,
         }
     }
 }
@@ -138,10 +138,10 @@ pub(super) fn row_read_time() -> Option<Duration> {
 
 /// Limits the memory for each kind of unsent responses on `node`. Call it before [`set_row_read_time`].
 pub fn set_response_bytes_max(node: NodeId, bytes: usize) {
-    update_conditions(node, |s| s.response_bytes_max = Some(bytes));
+    update_conditions(node, |s| s.response_bytes_max = bytes);
 }
 
-pub(super) fn response_bytes_max() -> Option<usize> {
+pub(super) fn response_bytes_max() -> usize {
     current_conditions().response_bytes_max
 }
 

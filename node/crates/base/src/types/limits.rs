@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::memory::MemoryBudget;
+
 /// What apply needs to delete a key of 100 bytes.
 pub const DELETED_KEY_MEMORY_BYTES: u64 = 2048;
 /// A key counts once for each part of this size, because its deletion needs about 14 copies of it.
@@ -31,7 +33,7 @@ pub struct Limits {
     pub writes_running_max: usize,
     /// Commands waiting to be proposed on this member, and as many of P0 and of P1 waiting for their turn.
     pub proposals_waiting_max: usize,
-    /// Bytes of commands waiting to be proposed on this member.
+    /// Bytes of commands that have had their turn, and wait for a log entry.
     pub proposals_waiting_bytes_max: usize,
     /// Commands per log entry.
     pub batch_commands_max: usize,
@@ -41,8 +43,6 @@ pub struct Limits {
     pub watcher_events_max: usize,
     /// Bytes of events queued per watcher before it must read history.
     pub watcher_bytes_max: usize,
-    /// Bytes of events queued on this member before slow watchers must read history.
-    pub watch_queues_bytes_max: usize,
     /// Bytes of events that a stream produces in one step.
     pub watch_step_bytes_max: usize,
     /// Watchers on one stream.
@@ -53,10 +53,7 @@ pub struct Limits {
     pub streams_max: Option<u32>,
     /// `None`: as many as the limit of open files allows.
     pub client_connections_max: Option<usize>,
-    /// Estimated memory of the open calls of all clients, with their watchers.
-    pub call_bytes_max: usize,
-    /// Encoded responses that wait for their clients, over all connections.
-    pub unsent_bytes_max: usize,
+    pub memory: MemoryBudget,
     pub audit: AuditLimits,
 }
 
@@ -108,14 +105,12 @@ impl Default for Limits {
             batch_bytes_max: 1024 * 1024,
             watcher_events_max: 1024,
             watcher_bytes_max: 1024 * 1024,
-            watch_queues_bytes_max: 256 * 1024 * 1024,
             watch_step_bytes_max: 1024 * 1024,
             stream_watchers_max: 100_000,
             request_deadline_ms: 5_000,
             streams_max: None,
             client_connections_max: None,
-            call_bytes_max: 512 * 1024 * 1024,
-            unsent_bytes_max: 1024 * 1024 * 1024,
+            memory: MemoryBudget::default(),
             audit: AuditLimits::default(),
         }
     }

@@ -110,12 +110,11 @@ mod tests {
             let scan = move |attempt: &ReadAttempt<'_>| {
                 let (view, all) = (engine.view(), Scan { from: b"", to: None, backwards: false });
                 CountedView::new(&*view, attempt)
-                    .limited_to(10)
-                    .seek_scan(Column::Current, all, &mut |_, _| ScanStep::Next)
+                    .within(10, |part| part.seek_scan(Column::Current, all, &mut |_, _| ScanStep::Next))
             };
             let info = ReadInfo::essential(None, rt::now() + Duration::from_secs(60));
             assert_eq!(
-                rt::reads().read(info, scan).await.unwrap().is_err(),
+                rt::reads().read(info, scan).await.unwrap().is_none(),
                 is_over_limit,
                 "{key_bytes}, {value_bytes}"
             );

@@ -57,4 +57,4 @@ pub use store::manifest::{CheckpointManifest, FileDigest, MANIFEST, ManifestErro
 pub use store::{
     CheckpointError, FLUSH_FREE_BYTES_MIN, PendingInstall, PinnedFiles, Store, UnnamedCheckpoint, is_no_space,
 };
-pub use write_buffer::{BufferedEngineFactory, MEMTABLE_BYTES_MAX};
+pub use write_buffer::BufferedEngineFactory;

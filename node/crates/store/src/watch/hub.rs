@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 
+use holdfast_base::memory::Share;
 use holdfast_base::types::{Limits, Revision};
 use parking_lot::Mutex;
 
@@ -60,7 +61,7 @@ impl WatchHub {
     /// `revision` is that of the state.
     pub fn new(revision: Revision, limits: Limits) -> Arc<Self> {
         let registry = Registry {
-            index: WatcherIndex::new(),
+            index: WatcherIndex::new(Arc::clone(limits.memory.share(Share::WatchQueues))),
             streams: BTreeMap::new(),
             revision_wakeups: BTreeMap::new(),
             streams_opened: 0,
@@ -109,7 +110,7 @@ impl WatchHub {
             });
         }
         if let Some(first) = committed.first()
-            && registry.index.queued_bytes() > self.limits.watch_queues_bytes_max
+            && self.limits.memory.share(Share::WatchQueues).is_exceeded()
         {
             let behind = registry.streams.values().filter(|queues| queues.drop_older(first.revision));
             to_wake.extend(behind.cloned());

@@ -9,9 +9,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use holdfast_base::memory::MemoryShare;
 use holdfast_base::types::RangeEnd;
 
 use super::filter::{EventTypes, WatchFilter};
@@ -43,8 +43,8 @@ pub(super) struct WatcherIndex {
     exact: HashMap<Bytes, Group>,
     ranges: IntervalTree<Group>,
     groups: u64,
-    /// Estimated size of all events in queues.
-    queued_bytes: Arc<AtomicUsize>,
+    /// Counts all events in queues.
+    memory: Arc<MemoryShare>,
 }
 
 enum IndexKey {
@@ -62,8 +62,8 @@ fn index_key(filter: &WatchFilter) -> IndexKey {
 }
 
 impl WatcherIndex {
-    pub fn new() -> Self {
-        Self { exact: HashMap::new(), ranges: IntervalTree::new(), groups: 0, queued_bytes: Arc::default() }
+    pub fn new(memory: Arc<MemoryShare>) -> Self {
+        Self { exact: HashMap::new(), ranges: IntervalTree::new(), groups: 0, memory }
     }
 
     pub fn insert(&mut self, subscription: Arc<Subscription>) {
@@ -100,10 +100,6 @@ impl WatcherIndex {
         }
     }
 
-    pub fn queued_bytes(&self) -> usize {
-        self.queued_bytes.load(Ordering::Relaxed)
-    }
-
     /// Calls `deliver` once for each watcher with events in this revision. A batch of more than `events_max` events
     /// fits into no queue and may be incomplete: copying a million would keep the hub locked.
     pub fn route(
@@ -124,8 +120,8 @@ impl WatcherIndex {
             });
         }
         for GroupMatch { group, positions, .. } in picked.values() {
-            let queued_bytes = &self.queued_bytes;
-            let mut parcels = EventBatches { revision_events, positions, queued_bytes, built: [const { None }; 3] };
+            let memory = &self.memory;
+            let mut parcels = EventBatches { revision_events, positions, memory, built: [const { None }; 3] };
             for subscription in group.members.values() {
                 if let Some(batch) = parcels.of(subscription.filter.event_types) {
                     deliver(subscription, batch);
@@ -153,7 +149,7 @@ struct GroupMatch<'a> {
 struct EventBatches<'a> {
     revision_events: &'a RevisionEvents,
     positions: &'a [usize],
-    queued_bytes: &'a Arc<AtomicUsize>,
+    memory: &'a Arc<MemoryShare>,
     /// Outer `None`: not built yet. Inner `None`: empty.
     built: [Option<Option<EventBatch>>; 3],
 }
@@ -178,7 +174,7 @@ impl EventBatches<'_> {
         let of_group = self.positions.iter().map(|position| &self.revision_events.events[*position]);
         let events: Vec<Event> = of_group.filter(|event| kinds.include(event.kind)).cloned().collect();
         let revision = self.revision_events.revision;
-        if events.is_empty() { None } else { Some(EventBatch::new(revision, events, self.queued_bytes)) }
+        if events.is_empty() { None } else { Some(EventBatch::new(revision, events, self.memory)) }
     }
 }
 
@@ -191,7 +187,7 @@ mod tests {
 
     #[test]
     fn batch_for_no_queue_is_cut_but_the_other_kind_is_complete() {
-        let (mut index, revision) = (WatcherIndex::new(), Revision(2));
+        let (mut index, revision) = (WatcherIndex::new(MemoryShare::new(usize::MAX)), Revision(2));
         let queues = Arc::new(StreamQueues::new(Arc::new(|| ())));
         for (id, event_types) in [(0, EventTypes::Deletes), (1, EventTypes::Puts), (2, EventTypes::All)] {
             let filter = WatchFilter { range: KeyRange::from_wire("k".into(), "l".into()), event_types };

@@ -17,9 +17,9 @@
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_base::env::mutant_active;
+use holdfast_base::memory::{Account as _, MemoryShare};
 use holdfast_base::types::{Limits, Revision};
 
 use crate::mvcc::Event;
@@ -48,15 +48,15 @@ pub(super) struct EventBatch {
 pub(super) struct QueuedEvents {
     events: Vec<Event>,
     bytes: usize,
-    /// Of the whole hub. Includes these until they are dropped.
-    queued_bytes: Arc<AtomicUsize>,
+    /// Counts these until they are dropped. No reservation, because each queue also counts its slots there.
+    memory: Arc<MemoryShare>,
 }
 
 impl EventBatch {
-    pub fn new(revision: Revision, events: Vec<Event>, queued_bytes: &Arc<AtomicUsize>) -> Self {
+    pub fn new(revision: Revision, events: Vec<Event>, memory: &Arc<MemoryShare>) -> Self {
         let bytes = events.iter().map(event_bytes).sum();
-        queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Self { revision, events: Arc::new(QueuedEvents { events, bytes, queued_bytes: queued_bytes.clone() }) }
+        memory.add(bytes);
+        Self { revision, events: Arc::new(QueuedEvents { events, bytes, memory: memory.clone() }) }
     }
 }
 
@@ -70,7 +70,7 @@ impl Deref for QueuedEvents {
 
 impl Drop for QueuedEvents {
     fn drop(&mut self) {
-        self.queued_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.memory.subtract(self.bytes);
     }
 }
 
@@ -91,7 +91,7 @@ impl EventQueue {
     fn push(&mut self, batch: EventBatch) {
         self.events += batch.events.len();
         self.bytes += batch.events.bytes;
-        batch.events.queued_bytes.fetch_add(SLOT_BYTES, Ordering::Relaxed);
+        batch.events.memory.add(SLOT_BYTES);
         self.batches.push_back(batch);
     }
 
@@ -104,7 +104,7 @@ impl EventQueue {
         let batch = self.batches.pop_front()?;
         self.events -= batch.events.len();
         self.bytes -= batch.events.bytes;
-        batch.events.queued_bytes.fetch_sub(SLOT_BYTES, Ordering::Relaxed);
+        batch.events.memory.subtract(SLOT_BYTES);
         if self.batches.is_empty() {
             self.batches.shrink_to(IDLE_SLOTS_MAX);
         }
@@ -119,7 +119,7 @@ impl EventQueue {
 impl Drop for EventQueue {
     fn drop(&mut self) {
         if let Some(batch) = self.batches.front() {
-            batch.events.queued_bytes.fetch_sub(self.batches.len() * SLOT_BYTES, Ordering::Relaxed);
+            batch.events.memory.subtract(self.batches.len() * SLOT_BYTES);
         }
     }
 }
@@ -226,14 +226,14 @@ mod tests {
 
     #[test]
     fn slots_count_while_they_are_used_and_are_freed_afterwards() {
-        let queued_bytes = Arc::default();
-        let batch = EventBatch::new(Revision(2), Vec::new(), &queued_bytes);
+        let memory = MemoryShare::new(usize::MAX);
+        let batch = EventBatch::new(Revision(2), Vec::new(), &memory);
         let mut queues: [EventQueue; 2] = Default::default();
         (0..1000).for_each(|number| queues[number % 2].push(batch.clone()));
-        assert_eq!(queued_bytes.load(Ordering::Relaxed), 1000 * SLOT_BYTES);
+        assert_eq!(memory.used_bytes(), 1000 * SLOT_BYTES);
         let [mut drained, dropped] = queues;
         drop(dropped);
         while drained.pop().is_some() {}
-        assert_eq!((queued_bytes.load(Ordering::Relaxed), drained.batches.capacity()), (0, IDLE_SLOTS_MAX));
+        assert_eq!((memory.used_bytes(), drained.batches.capacity()), (0, IDLE_SLOTS_MAX));
     }
 }

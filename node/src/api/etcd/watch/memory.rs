@@ -1,15 +1,14 @@
-//! Estimates the memory of a client's watch stream, for `--max-call-memory-bytes`.
+//! Estimates the memory of a client's watch stream, for the share of calls.
 //!
 //! Watchers are counted from requests and responses. So they count on an upstream too, which does not know the
 //! connection of their client.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use holdfast_base::memory::Reservation;
 use holdfast_proto::etcdserverpb::watch_request::RequestUnion::CreateRequest;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use prost::Message as _;
-
-use crate::net;
 
 /// The state of a watcher, and its entries in the indexes of the hub and the stream.
 const WATCHER_BYTES: usize = 1024;
@@ -23,11 +22,11 @@ pub(super) struct WatcherMemory {
     by_id: BTreeMap<i64, usize>,
     /// The sum of both.
     bytes: usize,
-    counted: net::CallMemory,
+    counted: Reservation,
 }
 
 impl WatcherMemory {
-    pub fn new(counted: net::CallMemory) -> Self {
+    pub fn new(counted: Reservation) -> Self {
         Self { counted, ..Self::default() }
     }
 

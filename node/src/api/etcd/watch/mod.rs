@@ -20,6 +20,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, TryStreamExt as _};
 use holdfast_base::env::sometimes;
+use holdfast_base::memory::Reservation;
 use holdfast_base::metrics::RpcKind::BidiStream;
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
@@ -137,7 +138,7 @@ struct ClientStream {
     /// Set while an upstream has the watchers.
     relay: Option<Relay>,
     /// The gRPC library keeps a buffer for the largest relayed response.
-    relay_memory: net::CallMemory,
+    relay_memory: Reservation,
     should_move: BoxFuture<'static, ()>,
 }
 

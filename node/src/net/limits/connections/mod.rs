@@ -15,8 +15,7 @@
 //!   leaves no connection to close, the new one is rejected.
 //! - A connection counts until its descriptor is closed.
 
-mod call_memory;
-mod unsent;
+mod memory;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -27,13 +26,15 @@ use std::task::Waker;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-pub use self::call_memory::CallMemory;
+use holdfast_base::memory::{MemoryShare, Reservation};
 use holdfast_base::metrics::PortMetrics;
 use holdfast_base::rt;
 use holdfast_base::rt::log_limit::LogLimit;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::memory::{ConnectionAccount, MemoryUse};
+use crate::net::PortMemory;
 
 /// New connections may use 1/n of the slots before they replace one another.
 const NEW_SHARE: usize = 4;
@@ -65,12 +66,10 @@ struct Table {
     /// Notified when a descriptor was released.
     closed: Notify,
     log: LogLimit,
-    /// The sum of all connections.
-    unsent_bytes: AtomicUsize,
-    unsent_log: LogLimit,
-    /// Limit of `metrics.call_bytes`.
-    call_bytes_max: usize,
-    call_memory_log: LogLimit,
+    memory: Option<PortMemory>,
+    /// By [`MemoryUse`]: what closed connections have not freed yet. It counts for no share.
+    closed_bytes: [AtomicUsize; 2],
+    memory_log: LogLimit,
     created: rt::Instant,
 }
 
@@ -104,10 +103,8 @@ pub struct Connection {
     id: u64,
     remote: SocketAddr,
     table: Arc<Table>,
-    /// Responses that the HTTP library holds. `None` once the connection ends.
-    unsent: Mutex<Option<unsent::Unsent>>,
-    /// The sum of its [`CallMemory`]. `None` once the connection ends.
-    call_bytes: Mutex<Option<i64>>,
+    /// By [`MemoryUse`].
+    accounts: Option<[Arc<ConnectionAccount>; 2]>,
     calls_open: AtomicUsize,
     /// Active calls whose response has begun and waits for more data.
     streams_open: AtomicUsize,
@@ -124,19 +121,18 @@ pub struct Connection {
 }
 
 impl Connections {
-    /// `call_bytes_max` limits the sum of all [`CallMemory`].
-    pub fn new(connections_max: usize, call_bytes_max: usize, metrics: PortMetrics) -> Self {
-        metrics.set_limits(connections_max, call_bytes_max);
+    /// Without `memory`, the memory of the connections is not limited.
+    pub fn new(connections_max: usize, memory: Option<PortMemory>, metrics: PortMetrics) -> Self {
+        metrics.set_limit(connections_max);
         let table = Table {
             connections_max: connections_max.max(1),
             metrics,
             open: Mutex::default(),
             closed: Notify::new(),
             log: LogLimit::new(LOG_INTERVAL),
-            unsent_bytes: AtomicUsize::new(0),
-            unsent_log: LogLimit::new(LOG_INTERVAL),
-            call_bytes_max,
-            call_memory_log: LogLimit::new(LOG_INTERVAL),
+            memory,
+            closed_bytes: Default::default(),
+            memory_log: LogLimit::new(LOG_INTERVAL),
             created: rt::now(),
         };
         Self { table: Arc::new(table) }
@@ -184,8 +180,7 @@ impl Connections {
             id,
             remote,
             table: Arc::clone(&self.table),
-            unsent: Mutex::new(Some(unsent::Unsent::default())),
-            call_bytes: Mutex::new(Some(0)),
+            accounts: memory::new_accounts(&self.table),
             calls_open: AtomicUsize::new(0),
             streams_open: AtomicUsize::new(0),
             has_called: AtomicBool::new(false),
@@ -268,14 +263,6 @@ fn millis(duration: Duration) -> u64 {
 }
 
 impl OpenConnections {
-    /// The connections with a weight above zero, the heaviest last. Reads each weight once, because it may change.
-    fn sorted_by<W: Copy + Default + Ord>(&self, weight_of: impl Fn(&Connection) -> W) -> Vec<&Connection> {
-        let weighted = self.by_id.values().map(|connection| (weight_of(connection), &**connection));
-        let mut weighted: Vec<_> = weighted.filter(|(weight, _)| *weight > W::default()).collect();
-        weighted.sort_by_key(|(weight, _)| *weight);
-        weighted.into_iter().map(|(_, connection)| connection).collect()
-    }
-
     fn longest_idle(&mut self, connections_max: usize) -> Option<Arc<Connection>> {
         // Scan again if all candidates are in use by now.
         for _ in 0..2 {
@@ -394,8 +381,7 @@ impl ConnectionSlot {
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let table = &self.connection.table;
-        self.connection.stop_counting_unsent();
-        self.connection.stop_counting_calls();
+        self.connection.stop_counting();
         table.open.lock().by_id.remove(&self.connection.id);
         table.metrics.open.dec();
         table.closed.notify_one();
@@ -409,19 +395,23 @@ pub struct Call {
     connection: Arc<Connection>,
     is_under_way: AtomicBool,
     is_stream: AtomicBool,
-    pub memory: CallMemory,
+    pub memory: Reservation,
 }
 
 impl Call {
     pub fn new(connection: Arc<Connection>, head_bytes: usize) -> Self {
-        let memory = CallMemory::new(&connection);
-        memory.add(CALL_BYTES + head_bytes);
+        let memory = connection.reserve(MemoryUse::Calls, CALL_BYTES + head_bytes);
         Self { connection, is_under_way: AtomicBool::new(false), is_stream: AtomicBool::new(false), memory }
     }
 
     /// For memory that its handler holds.
-    pub fn further_memory(&self) -> CallMemory {
-        CallMemory::new(&self.connection)
+    pub fn further_memory(&self) -> Reservation {
+        self.connection.reserve(MemoryUse::Calls, 0)
+    }
+
+    /// For its messages that have not arrived completely. `None` if they are not limited.
+    pub fn partial_memory(&self) -> Option<&Arc<MemoryShare>> {
+        self.connection.table.memory.as_ref().map(|memory| memory.budget.share(memory.partial))
     }
 
     pub fn is_under_way(&self) -> bool {

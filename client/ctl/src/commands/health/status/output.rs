@@ -10,6 +10,8 @@ use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResp
 
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted, go, is_reachable, lines, name_or_id};
 
+const NEARLY_FULL_PERCENT: u64 = 80;
+
 fn can_write(topology: &TopologyResponse) -> bool {
     topology.availability() == Availability::Available
 }
@@ -69,7 +71,19 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         ),
         format!("Survives:  {survives}"),
     ];
-    overview.into_iter().chain(roles(topology)).collect()
+    overview.into_iter().chain(roles(topology)).chain(memory(topology)).collect()
+}
+
+/// A line for each member with shares that are nearly full.
+fn memory(topology: &TopologyResponse) -> impl Iterator<Item = String> {
+    topology.members.iter().filter_map(|member| {
+        let shares = member.memory.as_ref()?.shares.iter().filter(|share| !share.is_cache);
+        let full = shares.filter(|share| share.used_bytes > share.max_bytes / 100 * NEARLY_FULL_PERCENT);
+        let full: Vec<_> = full
+            .map(|share| format!("{} {} of {}", share.name, go::size(share.used_bytes), go::size(share.max_bytes)))
+            .collect();
+        (!full.is_empty()).then(|| format!("Memory:    {}: {}", name_or_id(&member.name, member.id), full.join(", ")))
+    })
 }
 
 /// The preferred zones, and the members that are no ordinary voters.
@@ -150,7 +164,8 @@ impl ToJson for Diagnosis {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_client::proto::v1::TopologyMember;
+    use holdfast_client::proto::v1::memory::Share;
+    use holdfast_client::proto::v1::{Memory, TopologyMember};
 
     use super::*;
 
@@ -173,6 +188,17 @@ mod tests {
         assert!(reads_with([false, false]).ends_with("may be outdated"));
         assert!(reads_with([true, false]).ends_with("may be outdated, from n2"));
         assert!(reads_with([true, true]).starts_with("NO"));
+    }
+
+    #[test]
+    fn memory_shows_only_shares_that_are_nearly_full_and_no_caches() {
+        let member = |name: &str, used_bytes| {
+            let share = |name: &str, is_cache| Share { name: name.into(), used_bytes, max_bytes: 900, is_cache };
+            let shares = vec![share("block_cache", true), share("calls", false)];
+            TopologyMember { name: name.into(), memory: Some(Memory { limit_bytes: 0, shares }), ..Default::default() }
+        };
+        let topology = TopologyResponse { members: vec![member("n1", 700), member("n2", 800)], ..Default::default() };
+        assert_eq!(memory(&topology).collect::<Vec<_>>(), ["Memory:    n2: calls 800 B of 900 B"]);
     }
 
     #[test]

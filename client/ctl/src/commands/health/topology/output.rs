@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use holdfast_client::proto::v1::memory::Share;
 use holdfast_client::proto::v1::topology_member::Role;
-use holdfast_client::proto::v1::{Availability, TopologyMember, TopologyResponse, ZoneQuorum};
+use holdfast_client::proto::v1::{Availability, Memory, TopologyMember, TopologyResponse, ZoneQuorum};
 
 use crate::output::json::list;
 use crate::output::{ByteStyle, Json, Object, Simple, Table, Tabular, is_reachable, role_text, to_json};
@@ -85,7 +86,17 @@ to_json!(
         .always("version", &member.version)
         .always("feature_level", member.feature_level)
         .unless_zero("is_replaying", member.is_replaying)
-        .unless_zero("member_role", if member.member_role == 0 { "" } else { member.member_role().name() }),
+        .unless_zero("member_role", if member.member_role == 0 { "" } else { member.member_role().name() })
+        .message("memory", member.memory.as_ref()),
+
+    Memory: memory => Object::default()
+        .always("limit_bytes", memory.limit_bytes)
+        .always("shares", list(&memory.shares)),
+
+    Share: share => Object::default()
+        .always("name", &share.name)
+        .always("used_bytes", share.used_bytes)
+        .always("max_bytes", share.max_bytes),
 
     ZoneQuorum: zone => Object::default()
         .always("zone", &zone.zone)
@@ -129,6 +140,7 @@ mod tests {
             feature_level: 2,
             member_role: 0,
             is_replaying: false,
+            memory: None,
         };
         let zone = |zone: &str, voters_up, has_quorum_without_zone| ZoneQuorum {
             zone: zone.into(),

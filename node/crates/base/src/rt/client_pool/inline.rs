@@ -7,33 +7,29 @@ use std::sync::{Arc, Weak};
 
 use madsim::task::NodeId;
 
-use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::tasks::TaskPool;
-use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace};
+use super::{NotRun, ReadAttempt, ReadInfo, ReadPlace, ResponseKind};
+use crate::memory::MemoryShare;
 use crate::rt::{self, spawn_blocking};
 
 const ROWS_MAX: [u64; 3] = [16, 256, u64::MAX];
 
 thread_local! {
     /// The responses own their memory, so that it is free after a crash of their node.
-    static MEMORY: RefCell<BTreeMap<(NodeId, ResponseKind), Weak<ResponseMemory>>> = RefCell::default();
+    static MEMORY: RefCell<BTreeMap<(NodeId, ResponseKind), Weak<MemoryShare>>> = RefCell::default();
 }
 
 pub struct ClientPool {
     name: &'static str,
 }
 
-pub(super) fn response_bytes_max() -> usize {
-    rt::sim::response_bytes_max().unwrap_or(RESPONSE_BYTES_MAX)
-}
-
-pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
+pub fn response_memory(kind: ResponseKind) -> Arc<MemoryShare> {
     if let (ResponseKind::LongRead, Some(pool)) = (kind, TaskPool::current(reads().name)) {
         return Arc::clone(&pool.memory);
     }
     MEMORY.with_borrow_mut(|all| {
         let known = all.entry((madsim::plugin::node(), kind)).or_default();
-        let memory = known.upgrade().unwrap_or_else(|| ResponseMemory::new(response_bytes_max(), || ()));
+        let memory = known.upgrade().unwrap_or_else(|| MemoryShare::new(rt::sim::response_bytes_max()));
         *known = Arc::downgrade(&memory);
         memory
     })
@@ -102,8 +98,9 @@ impl ClientPool {
     }
 
     pub fn may_send_slowly(&self) -> bool {
-        TaskPool::current(self.name)
-            .is_some_and(|pool| !pool.memory.is_half_full() && pool.queues.lock().is_congested())
+        TaskPool::current(self.name).is_some_and(|pool| {
+            pool.memory.used_bytes() < pool.memory.bytes_max() / 2 && pool.queues.lock().is_congested()
+        })
     }
 }
 

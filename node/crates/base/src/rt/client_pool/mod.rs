@@ -31,7 +31,6 @@ use crate::types::{Priority, RequestClass};
 
 #[cfg(madsim)]
 mod inline;
-mod memory;
 mod scheduler;
 mod submit;
 #[cfg(madsim)]
@@ -47,7 +46,6 @@ use inline as backend;
 use threads as backend;
 
 pub use backend::{conversions, essential_reads, long_conversions, lookups, passwords, reads, response_memory};
-pub use memory::{HeldBytes, ResponseKind};
 
 /// Threads of [`lookups`]. They mostly wait for the disk, so their number does not depend on the cores.
 pub const LOOKUP_THREADS: usize = 16;
@@ -57,6 +55,16 @@ const PAUSE_ROWS: u64 = if cfg!(madsim) { 8 } else { 256 };
 
 /// Rows that a read of the short queue may touch.
 const SHORT_ROWS_MAX: u64 = 1 << 10;
+
+/// Each kind of large response has a share of the memory, so that stalled readers cost no writer its outcome, unless
+/// the write has a long read itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ResponseKind {
+    /// The pool for reads starts no long read while this memory is full.
+    LongRead,
+    ShortRead,
+    Write,
+}
 
 /// Work that was not done.
 #[derive(Debug, thiserror::Error)]

@@ -11,11 +11,10 @@ use madsim::task::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::inline::response_bytes_max;
-use super::memory::ResponseMemory;
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, Scheduler};
 use super::submit::submit;
 use super::{NotRun, PAUSE_ROWS, ReadAttempt, ReadInfo};
+use crate::memory::MemoryShare;
 use crate::rt;
 
 thread_local! {
@@ -27,7 +26,7 @@ pub struct TaskPool {
     name: &'static str,
     row_time: Duration,
     pub queues: Mutex<Scheduler>,
-    pub memory: Arc<ResponseMemory>,
+    pub memory: Arc<MemoryShare>,
     /// By [`Group`].
     changed: [Arc<Notify>; 2],
 }
@@ -39,7 +38,8 @@ impl TaskPool {
         POOLS.with_borrow(|pools| pools.get(&key)?.upgrade()).or_else(|| {
             let changed: [Arc<Notify>; 2] = Default::default();
             let background = Arc::clone(&changed[Group::Background as usize]);
-            let memory = ResponseMemory::new(response_bytes_max(), move || background.notify_one());
+            let memory = MemoryShare::new(rt::sim::response_bytes_max());
+            memory.set_on_free(move || background.notify_one());
             let pool = Arc::new(Self { name, row_time, queues: Mutex::default(), memory, changed });
             for group in [Group::Foreground, Group::Background] {
                 rt::spawn(Arc::clone(&pool).run_group(group));

@@ -7,17 +7,18 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use super::memory::RESPONSE_BYTES_MAX;
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler, WAITING_MAX, WHOLE};
 use super::threads::ClientPool;
 use super::{NotRun, ReadAttempt, ReadInfo};
+use crate::memory::MemoryShare;
 use crate::rt;
 use crate::types::{Priority, RequestClass};
 
+const RESPONSE_BYTES_MAX: usize = 1000;
 const KIND: Option<u64> = Some(7);
 
 fn pool() -> ClientPool {
-    ClientPool::new("test", 1, None)
+    ClientPool::with_memory("test", 1, None, MemoryShare::new(RESPONSE_BYTES_MAX))
 }
 
 /// Returns when both threads have finished their earlier work.
@@ -175,7 +176,7 @@ async fn repeated_reads_start_in_the_queue_of_their_kind() {
 #[tokio::test]
 async fn only_short_reads_start_while_responses_fill_the_memory() {
     let pool = pool();
-    let held = pool.memory().hold(RESPONSE_BYTES_MAX);
+    let held = pool.memory().reserve(RESPONSE_BYTES_MAX);
     let read = |rows: u64| {
         pool.read(info(None, Duration::from_secs(5)), move |attempt| (0..rows).all(|_| attempt.count_rows(1).is_ok()))
     };
@@ -280,7 +281,7 @@ fn only_overloaded_long_reads_slow_the_sending_of_responses() {
     assert!(!pool.may_send_slowly());
     pool.overload(WHOLE);
     assert!(pool.may_send_slowly());
-    let _unsent = pool.memory().hold(RESPONSE_BYTES_MAX / 2);
+    let _unsent = pool.memory().reserve(RESPONSE_BYTES_MAX / 2);
     assert!(!pool.may_send_slowly(), "slow responses would use up the memory");
 }
 
@@ -372,7 +373,7 @@ async fn jobs_are_dropped_without_the_lock_of_their_pool() {
 #[tokio::test]
 async fn reads_behind_hung_ones_get_threads_of_their_own() {
     const THREADS: usize = 8;
-    let pool = ClientPool::new("test", THREADS, None);
+    let pool = ClientPool::new("test", THREADS);
     for priority in [Priority::P1, Priority::P2].repeat(50) {
         let info = ReadInfo { class: RequestClass::Data(priority), ..info(None, Duration::from_secs(60)) };
         let barriers = std::iter::repeat_n(Arc::new(std::sync::Barrier::new(THREADS)), THREADS);

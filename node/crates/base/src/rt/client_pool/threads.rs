@@ -9,10 +9,10 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::memory::{RESPONSE_BYTES_MAX, ResponseKind, ResponseMemory};
 use super::scheduler::{Group, Job, ROWS_MAX, SHORT, STEPS, Scheduler};
 use super::submit::submit;
-use super::{LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace};
+use super::{LOOKUP_THREADS, NotRun, ReadAttempt, ReadInfo, ReadPlace, ResponseKind};
+use crate::memory::{MemoryBudget, MemoryShare, Share};
 use crate::rt::{self, ThreadClock, ThreadPriority};
 use crate::types::Priority;
 
@@ -23,17 +23,16 @@ const PASSWORD_THREADS: usize = 2;
 /// Each needs several times the size of its message in memory.
 const LONG_CONVERSION_THREADS_MAX: usize = 4;
 
-static READS: LazyLock<ClientPool> =
-    LazyLock::new(|| ClientPool::new("reads", threads_max(), Some(ThreadPriority::Background)));
-static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1, None));
-static LOOKUPS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("lookups", LOOKUP_THREADS, None));
-static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS, None));
-static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max(), None));
+static READS: LazyLock<ClientPool> = LazyLock::new(|| {
+    let memory = response_memory(ResponseKind::LongRead);
+    ClientPool::with_memory("reads", threads_max(), Some(ThreadPriority::Background), memory)
+});
+static ESSENTIAL_READS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("reads-p0", 1));
+static LOOKUPS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("lookups", LOOKUP_THREADS));
+static PASSWORDS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("passwords", PASSWORD_THREADS));
+static CONVERSIONS: LazyLock<ClientPool> = LazyLock::new(|| ClientPool::new("conversions", threads_max()));
 static LONG_CONVERSIONS: LazyLock<ClientPool> =
-    LazyLock::new(|| ClientPool::new("json-long", threads_max().min(LONG_CONVERSION_THREADS_MAX), None));
-static SHORT_READ_MEMORY: LazyLock<Arc<ResponseMemory>> =
-    LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
-static WRITE_MEMORY: LazyLock<Arc<ResponseMemory>> = LazyLock::new(|| ResponseMemory::new(RESPONSE_BYTES_MAX, || ()));
+    LazyLock::new(|| ClientPool::new("json-long", threads_max().min(LONG_CONVERSION_THREADS_MAX)));
 
 fn threads_max() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1))
@@ -69,12 +68,12 @@ pub fn long_conversions() -> &'static ClientPool {
     &LONG_CONVERSIONS
 }
 
-pub fn response_memory(kind: ResponseKind) -> Arc<ResponseMemory> {
-    match kind {
-        ResponseKind::LongRead => READS.memory(),
-        ResponseKind::ShortRead => Arc::clone(&SHORT_READ_MEMORY),
-        ResponseKind::Write => Arc::clone(&WRITE_MEMORY),
-    }
+pub fn response_memory(kind: ResponseKind) -> Arc<MemoryShare> {
+    Arc::clone(MemoryBudget::of_process().share(match kind {
+        ResponseKind::LongRead => Share::LongReads,
+        ResponseKind::ShortRead => Share::ShortReads,
+        ResponseKind::Write => Share::WriteResponses,
+    }))
 }
 
 pub struct ClientPool {
@@ -91,7 +90,7 @@ struct Shared {
     /// By [`Group`]. Notified when a thread may find work.
     changed: [Condvar; 2],
     /// While it is full, only short reads start.
-    memory: Arc<ResponseMemory>,
+    memory: Arc<MemoryShare>,
 }
 
 #[derive(Default)]
@@ -121,10 +120,19 @@ impl Threads {
 
 impl ClientPool {
     /// Starts threads when they are needed.
-    pub(super) fn new(name: &'static str, threads_max: usize, background_priority: Option<ThreadPriority>) -> Self {
+    pub(super) fn new(name: &'static str, threads_max: usize) -> Self {
+        Self::with_memory(name, threads_max, None, MemoryShare::new(usize::MAX))
+    }
+
+    pub(super) fn with_memory(
+        name: &'static str,
+        threads_max: usize,
+        background_priority: Option<ThreadPriority>,
+        memory: Arc<MemoryShare>,
+    ) -> Self {
         let shared = Arc::new_cyclic(|shared: &Weak<Shared>| {
             let shared = Weak::clone(shared);
-            let memory = ResponseMemory::new(RESPONSE_BYTES_MAX, move || {
+            memory.set_on_free(move || {
                 if let Some(shared) = shared.upgrade() {
                     // Locked, so that no thread misses it between its check and its wait.
                     let _state = shared.state.lock();
@@ -175,14 +183,15 @@ impl ClientPool {
         result.ok_or(NotRun::Busy(Priority::P2))
     }
 
-    pub(super) fn memory(&self) -> Arc<ResponseMemory> {
-        Arc::clone(&self.shared.memory)
+    #[cfg(test)]
+    pub(super) fn memory(&self) -> &Arc<MemoryShare> {
+        &self.shared.memory
     }
 
     /// Whether a slower sending of responses costs no throughput: the threads are overloaded, and memory is not short.
     pub fn may_send_slowly(&self) -> bool {
         // An async thread must not wait for one of low priority at each piece.
-        !self.shared.memory.is_half_full()
+        self.shared.memory.used_bytes() < self.shared.memory.bytes_max() / 2
             && self.shared.state.try_lock().is_some_and(|state| state.queues.is_congested())
     }
 

@@ -35,6 +35,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, fs, io};
 
 use holdfast_base::env::{Disk as _, RealDisk};
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use parking_lot::Mutex;
@@ -105,6 +106,20 @@ impl RocksEngineFactory {
         let block_cache = Cache::new_lru_cache(limits.block_cache_bytes_max);
         let memtables = WriteBufferManager::new_write_buffer_manager(limits.memtables_bytes_max, false);
         Self { limits, block_cache, memtables }
+    }
+
+    /// Takes the sizes of the cache and the memtables from `budget`, and reports the use of the cache there.
+    pub fn within(budget: &MemoryBudget, open_files_max: i32) -> Self {
+        let factory = Self::new(RocksLimits {
+            block_cache_bytes_max: budget.share(Share::BlockCache).bytes_max(),
+            // Enough for one flush of the write buffer, which empties them at once.
+            memtables_bytes_max: budget.share(Share::WriteBuffer).bytes_max() / 2,
+            open_files_max,
+            ..RocksLimits::default()
+        });
+        let block_cache = factory.block_cache.clone();
+        budget.share(Share::BlockCache).set_measure(move || block_cache.get_usage());
+        factory
     }
 }
 

@@ -29,6 +29,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use holdfast_base::env::mutant_active;
+use holdfast_base::memory::{MemoryShare, Reservation};
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use parking_lot::{Mutex, RwLock};
@@ -40,26 +41,34 @@ use super::{
     ScanStep, Usage, View,
 };
 
-/// Default size of a memtable. For an engine with many rows, it limits only the keys and values, and the memtable may
-/// take twice as much memory.
-pub const MEMTABLE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A memtable gets 1/n of its share. For an engine with many rows, that limits only the keys and values, so two
+/// memtables may take half of the share. The rest is for the copies that a flush makes, and for cached rows.
+const MEMTABLE_DIVISOR: usize = 8;
 
 /// Puts a write buffer in front of each engine of another factory.
 #[derive(Debug)]
 pub struct BufferedEngineFactory {
     below: Arc<dyn EngineFactory>,
     memtable_bytes_max: usize,
+    memory: Option<Arc<MemoryShare>>,
 }
 
 impl BufferedEngineFactory {
     pub fn new(below: Arc<dyn EngineFactory>, memtable_bytes_max: usize) -> Self {
-        Self { below, memtable_bytes_max }
+        Self { below, memtable_bytes_max, memory: None }
+    }
+
+    /// With memtables that fit into `memory`, and count for it.
+    pub fn within(below: Arc<dyn EngineFactory>, memory: Arc<MemoryShare>) -> Self {
+        Self { below, memtable_bytes_max: memory.bytes_max() / MEMTABLE_DIVISOR, memory: Some(memory) }
     }
 }
 
 impl EngineFactory for BufferedEngineFactory {
     fn open(&self, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
-        let buffer = Arc::new(WriteBuffer::new(self.below.open(dir)?, self.memtable_bytes_max)?);
+        let memory = self.memory.as_ref().map(|memory| memory.reserve(0)).unwrap_or_default();
+        let buffer =
+            Arc::new(WriteBuffer { memory, ..WriteBuffer::new(self.below.open(dir)?, self.memtable_bytes_max)? });
         Ok(Arc::new(BufferedEngine { flusher: MemtableFlusher::start(&buffer), buffer }))
     }
 
@@ -89,6 +98,8 @@ struct WriteBuffer {
     has_failed: AtomicBool,
     /// The [`Self::charge`] of the low-priority writes in the active memtable.
     low_priority_bytes: AtomicUsize,
+    /// Of both memtables. Changed while `memtables` is locked.
+    memory: Reservation,
 }
 
 #[derive(Debug)]
@@ -97,6 +108,12 @@ struct Memtables {
     frozen: Option<Arc<FrozenMemtable>>,
     /// Number of frozen memtables that were flushed.
     flushed: u64,
+}
+
+impl Memtables {
+    fn bytes(&self) -> usize {
+        self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes())
+    }
 }
 
 #[derive(Debug)]
@@ -144,6 +161,7 @@ impl WriteBuffer {
             writing: Mutex::new(()),
             has_failed: AtomicBool::new(false),
             low_priority_bytes: AtomicUsize::new(0),
+            memory: Reservation::default(),
         })
     }
 
@@ -194,6 +212,8 @@ impl WriteBuffer {
     fn write_to_active(&self, batch: &Batch) {
         let _writing = self.writing.lock();
         self.active().write(batch);
+        let memtables = self.memtables.read();
+        self.memory.set(memtables.bytes());
     }
 
     /// Starts a new memtable after `table`, unless that is empty or no longer active. Fails with an older one that is
@@ -245,6 +265,7 @@ impl WriteBuffer {
             let mut memtables = self.memtables.write();
             memtables.frozen = None;
             memtables.flushed += 1;
+            self.memory.set(memtables.bytes());
         }
         Ok(())
     }
@@ -307,9 +328,7 @@ impl Engine for BufferedEngine {
 
     fn usage(&self) -> Result<Usage, EngineError> {
         let below = self.buffer.below.usage()?;
-        let memtables = self.buffer.memtables.read();
-        let frozen = memtables.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes());
-        let buffered = (memtables.active.bytes() + frozen) as u64;
+        let buffered = self.buffer.memtables.read().bytes() as u64;
         Ok(Usage { total_bytes: below.total_bytes + buffered, live_bytes: below.live_bytes + buffered })
     }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::rt::TestRng;
 use holdfast_base::types::{KeyRange, Limits, Revision};
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
@@ -100,7 +101,7 @@ impl Run {
         let limits = Limits {
             watcher_events_max: 1 + rng.index(8),
             watcher_bytes_max: 200 + rng.index(2000),
-            watch_queues_bytes_max: 1000 + rng.index(10_000),
+            memory: MemoryBudget::default().with_share(Share::WatchQueues, 1000 + rng.index(10_000)),
             ..Limits::default()
         };
         let options = StreamOptions {

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::types::{KeyRange, Limits, Revision};
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
 use holdfast_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -210,7 +211,7 @@ fn limits(words: &[&str]) -> Limits {
         match name {
             "watcher_events_max" => limits.watcher_events_max = value,
             "watcher_bytes_max" => limits.watcher_bytes_max = value,
-            "watch_queues_bytes_max" => limits.watch_queues_bytes_max = value,
+            "watch_queues_bytes_max" => limits.memory = MemoryBudget::default().with_share(Share::WatchQueues, value),
             "request_bytes_max" => limits.request_bytes_max = value,
             "stream_watchers_max" => limits.stream_watchers_max = value,
             _ => panic!("no such limit: {name}"),
