@@ -45,6 +45,7 @@ use holdfast_proto::peer::monitor_server::MonitorServer;
 use holdfast_proto::peer::peer_server::PeerServer;
 use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
+use holdfast_proto::peer::repair_server::RepairServer;
 use holdfast_proto::v1::audit_server::AuditServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
@@ -62,7 +63,7 @@ use crate::control::{Compaction, LeadershipController, Membership, Space};
 use crate::health::Health;
 use crate::member::Member;
 use crate::net;
-use crate::repair::Scrubber;
+use crate::repair::{RepairService, Scrubber};
 use crate::requests::{Admission, Leases, Reads, Writes};
 
 pub use call::audit_log::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
@@ -237,7 +238,13 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
         archiver: clients.archiver.clone(),
     });
     let monitor = MonitorServer::new(holdfast::operations::MonitorService(clients.monitor.clone()));
-    let services = Routes::new(raft).add_service(peer).add_service(auditor).add_service(archiver).add_service(monitor);
+    let repair = RepairServer::new(RepairService::new(Arc::clone(&components.member)));
+    let services = Routes::new(raft)
+        .add_service(repair.max_decoding_message_size(bytes_max))
+        .add_service(peer)
+        .add_service(auditor)
+        .add_service(archiver)
+        .add_service(monitor);
     let services = with_unknown_methods(services);
     let (context, calls) = (clients.context.clone(), clients.inbound_calls.clone());
     with_http(proxy::accept_proxied(context, calls, clients.proxied.clone(), services), http)

@@ -16,7 +16,6 @@ mod pending_parts;
 mod queue_wait;
 mod recent_outcomes;
 mod replay;
-mod slow_log;
 mod steps;
 mod worker;
 
@@ -42,7 +41,6 @@ use holdfast_store::watch::WatchHub;
 pub use markers::{MarkerPause, Markers};
 use parking_lot::Mutex;
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
-pub use slow_log::SlowLog;
 pub use steps::ApplySteps;
 pub use worker::{ApplyWorker, CommitIndex};
 
@@ -74,7 +72,6 @@ pub struct Applier {
     pub pending_parts: PendingParts,
     pub markers: Markers,
     pub steps: ApplySteps,
-    pub slow_log: SlowLog,
     pub stops: ApplyStops,
 }
 
@@ -150,7 +147,7 @@ impl Applier {
             self.steps.record(first.log_id.index..=last.log_id.index, started..rt::now());
         }
         self.batch_limit.record_apply(entries.iter().map(entry::command_count).sum(), rt::elapsed_since(started));
-        self.slow_log.record(&effects, rt::elapsed_since(started));
+        self.steps.log_if_slow(&effects, rt::elapsed_since(started));
         self.publish(entries, effects);
         Ok(())
     }

@@ -8,7 +8,7 @@
 //!
 //! Raft only announces how far the log is committed. The worker reads the entries itself, so a state that is slow, full
 //! or paused neither blocks Raft nor needs memory. It stops before the first corrupt entry, and at a damaged part of
-//! the state, and continues when that was repaired (`raft/repair/state_repair.rs`).
+//! the state, and continues when that was repaired (`repair/state/mod.rs`).
 
 use std::io;
 use std::sync::Arc;

@@ -27,7 +27,7 @@ const GC_STEP_INTERVAL: Duration = Duration::from_millis(2);
 const GC_HOLD_INTERVAL: Duration = Duration::from_millis(20);
 /// Polling interval for GC and flushes.
 const GC_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// GC pauses this long in a damaged state, because a merge (`raft/repair/state_merge/`) needs the rows that it started
+/// GC pauses this long in a damaged state, because a merge (`repair/state/merge/`) needs the rows that it started
 /// with.
 const GC_REPAIR_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Maximum unflushed tombstones, in any column: scans step over them, until a flush drops them.
@@ -124,7 +124,7 @@ pub async fn run_gc(compaction: Arc<Compaction>) {
                 }
                 rt::sleep(GC_POLL_INTERVAL).await;
             }
-            // `raft/repair/state_repair.rs` replaces the state.
+            // `repair/state/mod.rs` replaces the state.
             Err(_) if compaction.member.store().damage().is_some() => rt::sleep(GC_POLL_INTERVAL).await,
             Err(error) => {
                 compaction.member.halt().trigger(&format!("mvcc gc failed: {error}"));

@@ -1,8 +1,8 @@
 //! Backups in etcd's snapshot format (`snapshot save`), which etcd can restore.
 //!
 //! ```text
-//!   a frozen view --> snapshot_writer.rs: buckets, keys and values --> bbolt_writer.rs: pages --> chunks
-//!   a file --> bbolt_reader.rs: entries --> snapshot_reader.rs: events, leases, users --> import.rs: rows
+//!   a frozen view --> writer.rs: buckets, keys and values --> bbolt_writer.rs: pages --> chunks
+//!   a file --> bbolt_reader.rs: entries --> reader.rs: events, leases, users --> import.rs: rows
 //! ```
 //!
 //! The file is written sequentially, but its first pages refer to later ones. So the view is read twice, for a plan and

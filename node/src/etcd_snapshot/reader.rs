@@ -1,4 +1,4 @@
-//! Reads snapshot files of Holdfast or etcd. `snapshot_writer.rs` documents the buckets.
+//! Reads snapshot files of Holdfast or etcd. `writer.rs` documents the buckets.
 //!
 //! `snapshot save` appends the SHA-256 of the database, whose size is a multiple of 512 bytes: 32 extra bytes are the
 //! digest. A database copied from a data directory has none and requires `--skip-hash-check`.

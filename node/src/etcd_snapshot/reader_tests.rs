@@ -1,4 +1,4 @@
-//! Reads files of `snapshot_writer.rs`. Invalid ones must return an error, not panic.
+//! Reads files of `writer.rs`. Invalid ones must return an error, not panic.
 //! `jepsen-style-tests/tests/process/etcdctl` reads files of a real etcd.
 
 use std::ops::ControlFlow;

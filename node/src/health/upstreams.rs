@@ -1,8 +1,8 @@
 //! Finds the members that serve this member's clients while it cannot. `api/proxy/` passes the calls on.
 //!
 //! A member is *degraded* while its state is damaged, lacks entries that are committed, or does not answer reads. Then
-//! it probes the other voters more often. Those that are healthy and have a leader are its *upstreams*. Without one it serves what
-//! it can.
+//! it probes the other voters more often. Those that are healthy and have a leader are its *upstreams*. Without one it
+//! serves what it can.
 
 use std::time::Duration;
 

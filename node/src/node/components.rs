@@ -10,7 +10,7 @@ use crate::control::{Compaction, LeadershipController, Membership, Space, compac
 use crate::health::{self, Health};
 use crate::member::{LearnerPromotion, Member};
 use crate::node::settings::Settings;
-use crate::repair::{FileCheck, Scrubber, scrub};
+use crate::repair::{FileCheck, Scrubber, StateRepair, restore_or_keep, scrub};
 use crate::requests::{Admission, Leases, Reads, Writes};
 
 /// `has_joined` is false if this member may have to catch up before it serves.
@@ -45,52 +45,64 @@ pub fn start(member: &Arc<Member>, settings: &Settings, identity: &NodeIdentity,
     halt.supervise("proposals", batcher);
     halt.supervise("urgent-proposals", urgent_batcher);
     halt.supervise("read-index", read_rounds);
-    start_tasks(&components, settings);
-    start_file_tasks(&components, settings, identity);
+    start_health_and_requests(&components);
+    start_control(&components, settings);
+    start_repair(&components, identity.clone());
     components
 }
 
-fn start_tasks(components: &Components, settings: &Settings) {
-    let Components { member, health, leases, leadership, membership, compaction, space, scrubber, .. } = components;
-    let (halt, replica) = (member.halt(), member.replica());
-    halt.supervise("mvcc-gc", compaction::run_gc(compaction.clone()));
+fn start_health_and_requests(components: &Components) {
+    let Components { member, health, leases, .. } = components;
+    let (halt, replica, sender) = (member.halt(), member.replica(), health.clone());
+    halt.supervise("detectors", health::run_detectors(health.clone()));
+    halt.supervise("probes", health::run_probes(health.clone()));
+    halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
+    halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
+    halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
+    halt.supervise("auth-flush", replay::run_auth_flush(member.clone()));
+    halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
+    halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));
     if !member.is_witness() {
         halt.supervise("lease-expiry", leases.clone().run());
-        halt.supervise_job("auto-compaction", compaction::run_auto(compaction.clone(), settings.auto_compaction));
-        halt.supervise("audit", scrub::run(scrubber.clone()));
     }
-    let sender = health.clone();
-    halt.supervise("log-retention", replica.clone().run_log_retention(move || sender.sender_problem()));
-    halt.supervise("quorum-check", replica.clone().run_quorum_check(member.timing().election()));
-    halt.supervise("auth-flush", replay::run_auth_flush(member.clone()));
+}
+
+fn start_control(components: &Components, settings: &Settings) {
+    let Components { member, leadership, membership, compaction, space, .. } = components;
+    let halt = member.halt();
+    halt.supervise("leadership", leadership.clone().run());
+    halt.supervise("membership-monitor", membership::status_log::run_status_log(membership.clone()));
+    halt.supervise("membership-changes", membership::run_membership_reconciler(membership.clone()));
+    halt.supervise("standbys", membership::standby::run(membership.clone()));
+    if settings.learners == LearnerPromotion::BecomeVoters {
+        halt.supervise("learner-promotion", membership::learner_promotion::run(membership.clone()));
+    }
+    halt.supervise("known-peers", data_dir::known_peers::run_saving(member.clone(), settings.known_peer_urls.clone()));
     halt.supervise("disk-space", space::run(space.clone()));
     halt.supervise("space-alarm", space::alarm::run(space.clone()));
     halt.supervise("space-reclaim", space::run_space_recovery(space.clone()));
     halt.supervise("checkpoint-renewal", space::pinned_files::run(space.clone()));
     halt.supervise("history-rewrite", space::history_rewrite::run(space.clone()));
-    halt.supervise("membership-monitor", membership::status_log::run_status_log(membership.clone()));
-    if settings.learners == LearnerPromotion::BecomeVoters {
-        halt.supervise("learner-promotion", membership::learner_promotion::run(membership.clone()));
+    halt.supervise("mvcc-gc", compaction::run_gc(compaction.clone()));
+    if !member.is_witness() {
+        halt.supervise_job("auto-compaction", compaction::run_auto(compaction.clone(), settings.auto_compaction));
     }
-    halt.supervise("membership-changes", membership::run_membership_reconciler(membership.clone()));
-    halt.supervise("standbys", membership::standby::run(membership.clone()));
-    halt.supervise("leadership", leadership.clone().run());
-    halt.supervise("detectors", health::run_detectors(health.clone()));
-    halt.supervise("probes", health::run_probes(health.clone()));
-    halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
-    halt.supervise_job("removal-monitor", health::run_removal(health.clone()));
-    halt.supervise_job("read-ahead", replay::read_ahead_for_replay(member.clone(), health.clone()));
-    halt.supervise_job("key-count", replay::count_initial_keys(member.clone(), health.clone()));
 }
 
-/// Starts the tasks that keep the data directory whole and up to date.
-fn start_file_tasks(components: &Components, settings: &Settings, identity: &NodeIdentity) {
+fn start_repair(components: &Components, identity: NodeIdentity) {
     let Components { member, health, scrubber, .. } = components;
-    let (halt, saved) = (member.halt(), settings.known_peer_urls.clone());
-    halt.supervise("known-peers", data_dir::known_peers::run_saving(member.clone(), saved));
-    let (disk, dir, identity) = (member.disk().clone(), settings.data_dir.clone(), identity.clone());
+    let (halt, owner) = (member.halt(), member.clone());
+    halt.supervise("state-repair", StateRepair::new(member.clone()).run());
+    halt.supervise("unreadable-entries", async move {
+        owner.replica().clone().run_snapshot_fallback(|| restore_or_keep(&owner)).await;
+    });
+    let (disk, dir) = (member.disk().clone(), member.data_dir().to_owned());
     let verify_node_files = Arc::new(move || data_dir::verify_files(&*disk, &dir, &identity));
     let check = FileCheck::new(member.clone(), health.clone(), scrubber.clone(), verify_node_files);
     halt.supervise("quick-file-check", check.clone().run_quick_checks());
     halt.supervise("file-check", check.run());
+    halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
+    if !member.is_witness() {
+        halt.supervise("audit", scrub::run(scrubber.clone()));
+    }
 }

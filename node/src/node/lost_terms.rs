@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::LogId;
-use holdfast_proto::peer::{FetchTermsRequest, HelloRequest, LogId as WireLogId};
+use holdfast_proto::peer::HelloRequest;
 
 use super::bootstrap;
 use super::open::ResolvedIdentity;
 use crate::net::Dialer;
 use crate::node::settings::Settings;
-use crate::raft::{Acknowledged, PeerPool, Purpose};
+use crate::raft::{Acknowledged, PeerPool};
+use crate::repair::fetch_terms;
 
 /// The other members may be starting too.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The terms of `lost`, which ends directly before `next`. `None` if no member has sent them in time.
@@ -41,7 +41,7 @@ pub async fn fetch(
                     continue;
                 }
                 peers.set_address(answer.member_id, &[url]);
-                if let Some(terms) = query(&peers, answer.member_id, &lost, next).await {
+                if let Some(terms) = fetch_terms(&peers, answer.member_id, &lost, next).await {
                     return terms;
                 }
             }
@@ -51,16 +51,4 @@ pub async fn fetch(
     let terms = rt::timeout(TIMEOUT, Box::pin(pending_call)).await.ok()?;
     tracing::warn!(first = lost.start, last = lost.end - 1, "terms of lost log entries fetched");
     Some(lost.zip(terms).collect())
-}
-
-async fn query(peers: &PeerPool, member: u64, lost: &Range<u64>, next: LogId) -> Option<Vec<u64>> {
-    let request = FetchTermsRequest {
-        envelope: Some(peers.envelope(member)),
-        first: lost.start,
-        next: Some(WireLogId { term: next.term, index: next.index }),
-    };
-    let mut client = peers.raft(member, Purpose::Snapshot).ok()?;
-    let answer = rt::timeout(REQUEST_TIMEOUT, Box::pin(client.fetch_terms(request))).await.ok()?.ok()?;
-    let terms = answer.into_inner().terms;
-    (terms.len() as u64 == lost.end - lost.start).then_some(terms)
 }

@@ -327,7 +327,6 @@ fn new_applier(
         pending_parts: PendingParts::new(member),
         markers: Markers::default(),
         steps: Default::default(),
-        slow_log: Default::default(),
         stops: ApplyStops::default(),
     });
     (applier, applied)

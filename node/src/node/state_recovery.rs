@@ -1,7 +1,7 @@
 //! Replaces a state that cannot be opened, before the node starts. Log and vote stay.
 //!
 //! If the log has every entry, an empty state is enough: it is filled as after a crash. Otherwise another member sends
-//! a snapshot. `raft/repair/state_repair.rs` repairs damage that is found later.
+//! a snapshot. `repair/state/mod.rs` repairs damage that is found later.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_base::metrics::RepairMetrics;
 use holdfast_base::rt;
-use holdfast_base::types::{LogId, MemberId};
+use holdfast_base::types::LogId;
 use holdfast_proto::peer::HelloRequest;
 use holdfast_proto::status_text::START_NEEDS_REPAIR;
 use holdfast_store::storage::{EngineError, Store};
@@ -22,7 +22,8 @@ use super::startup::status::StartupStatus;
 use super::{StartError, bootstrap};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
-use crate::raft::{Attempts, MemberList, PeerPool, SnapshotReceiver, fetch_snapshot, try_each_peer};
+use crate::raft::{MemberList, PeerPool, SnapshotReceiver};
+use crate::repair::{Attempts, fetch_at_start, install_at_start};
 
 /// What recovery needs to know of the log.
 struct LogSummary {
@@ -86,15 +87,8 @@ pub async fn recover(
     status.set_waiting(START_NEEDS_REPAIR, "installing a snapshot from another member");
     let (engines, level) = (Arc::clone(&io.engines), settings.feature_level);
     spawn_disk_work(move || {
-        let install = || {
-            Store::set_aside(disk.as_ref(), &data_dir)?;
-            let store = Store::open(engines, Arc::clone(&disk), &data_dir, level)?;
-            store.set_unconfirmed(true)?;
-            store.install_checked(&received, |engine| engine.verify())?;
-            drop(store);
-            Store::remove_set_aside(disk.as_ref(), &data_dir)
-        };
-        install().map_err(|source| StartError::State { dir: data_dir.clone(), source })
+        install_at_start(engines, &disk, &data_dir, level, &received)
+            .map_err(|source| StartError::State { dir: data_dir.clone(), source })
     })
     .await?;
     metrics.states.inc();
@@ -139,13 +133,7 @@ async fn fetch_from_any(
         if peers.others().is_empty() && bootstrap::other_urls(settings).is_empty() {
             return None;
         }
-        let fetched = try_each_peer(peers, peers.others(), |member| async move {
-            tracing::info!(peer_id = %MemberId(member), "fetching snapshot");
-            let transfer = fetch_snapshot(peers, member, index, receiver, metrics).await?;
-            let receiver = receiver.clone();
-            Ok(rt::spawn_blocking(move || receiver.finish(&transfer)).await??.dir)
-        });
-        match fetched.await {
+        match fetch_at_start(peers, receiver, index, metrics).await {
             Ok(dir) => return Some(dir),
             Err(failed) => {
                 status.set_waiting(START_NEEDS_REPAIR, format!("waiting for a snapshot from another member: {failed}"));

@@ -18,7 +18,7 @@ mod election;
 mod invariants;
 mod log;
 mod membership;
-mod repair;
+mod repair_access;
 mod runtime;
 mod snapshot;
 mod start;
@@ -50,10 +50,8 @@ pub use membership::bootstrap_record::{BootstrapRecord, Incarnation};
 pub use membership::reconciler::PendingMemberChange;
 pub use membership::standbys::{choose_standby, standbys};
 pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry, MemberList};
-pub use repair::entry_copies::{EntryCopy, is_uncommitted};
-pub use repair::entry_repair::salvage_wanted;
 pub use snapshot::checkpoints::LogSizeLimits;
-pub use snapshot::{Attempts, SnapshotReceiver, fetch as fetch_snapshot, try_each_peer};
+pub use snapshot::{FetchError, IncomingSnapshot, SnapshotFiles, SnapshotReceiver, fetch as fetch_snapshot};
 pub use timing::Timing;
 pub use transport::peer_error::PeerError;
 pub use transport::peers::{PEER_MESSAGE_BYTES_MAX, PeerPool, Purpose, peer_client};
@@ -163,6 +161,8 @@ pub struct Replica {
     active_changes: membership::reconciler::ActiveChanges,
     /// Members that this leader is publishing.
     publishing: membership::reconciler::ActiveChanges,
+    /// Weak, because the flusher ends with openraft.
+    flusher: tokio::sync::mpsc::WeakSender<log::flusher::WalTask>,
     fsync_monitor: FsyncMonitor,
     /// Members that leave heartbeats unanswered for this long count as not started.
     leader_timeout: Duration,

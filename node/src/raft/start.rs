@@ -14,10 +14,8 @@ use super::election::candidacy::Candidacy;
 use super::election::failed_transfer;
 use super::log::LogStore;
 use super::log::entry_gate::EntryGate;
-use super::log::snapshot_fallback::{SnapshotFallback, run_snapshot_fallback};
+use super::log::snapshot_fallback::SnapshotFallback;
 use super::membership::reconciler;
-use super::repair::state_repair::StateRepair;
-use super::repair::witness_log::WitnessLog;
 use super::snapshot::checkpoints::{self, Checkpoints};
 use super::snapshot::{SnapshotReceiver, remove_abandoned};
 use super::state_machine::StateMachineAdapter;
@@ -144,7 +142,7 @@ impl Replica {
         deps.log.corrupt_entries().into_iter().for_each(|entry| snapshot_fallback.add(entry.log_id()));
         let entry_gate = EntryGate::new(Arc::clone(&deps.log));
         let checkpoints = Checkpoints::new(&deps, snapshot_fallback.clone());
-        let (wal, witness) = (Arc::clone(&deps.log), WitnessLog::of(&deps, &checkpoints));
+        let wal = Arc::clone(&deps.log);
         let (log, committed) = start_log_and_apply(&deps, &snapshot_fallback)?;
         let (log_disk, flusher) = (log.fsync_monitor().clone(), log.flusher_queue());
         checkpoints.remove_old().map_err(|error| RaftStopped(error.to_string()))?;
@@ -160,28 +158,10 @@ impl Replica {
         checkpoints.set_started();
         let status_changes = core_monitor::start(&raft, &halt);
         let leader_timeout = deps.timing.leader_timeout();
-        let (changes, fallback, peers) = (status_changes.clone(), snapshot_fallback.clone(), deps.peers.clone());
-        let purging = run_snapshot_fallback(raft.clone(), changes, fallback, witness, peers, leader_timeout);
-        halt.supervise("unreadable-entries", purging);
         let candidacy = candidacy(&raft, &wal, &deps.applier, &entry_gate);
         halt.supervise("corrupt-entries", follow_corrupt_entries(candidacy.clone(), corrupt_entries.clone()));
         let snapshot_receiver = open_receiver(Arc::clone(&deps.disk), deps.incoming_dir).await?;
         halt.supervise("abandoned-snapshots", remove_abandoned(snapshot_receiver.clone(), Arc::clone(&deps.applier)));
-        let repair = StateRepair {
-            flusher,
-            applier: deps.applier,
-            log: Arc::clone(&wal),
-            raft: raft.clone(),
-            disk: deps.disk,
-            checkpoints: checkpoints.clone(),
-            committed: committed.clone(),
-            candidacy: candidacy.clone(),
-            peers: deps.peers.clone(),
-            snapshot_receiver: snapshot_receiver.clone(),
-            halt: halt.clone(),
-            metrics: deps.metrics.repair,
-        };
-        halt.supervise("state-repair", repair.run());
         Ok(Self {
             started_transfer: failed_transfer::watch(&raft, &deps.peers, &candidacy, &halt, leader_timeout),
             raft,
@@ -198,6 +178,7 @@ impl Replica {
             snapshot_fallback,
             active_changes: reconciler::ActiveChanges::default(),
             publishing: reconciler::ActiveChanges::default(),
+            flusher,
             fsync_monitor: log_disk,
             leader_timeout,
             reachability,

@@ -5,7 +5,7 @@
 //! ```text
 //!   page cache           compared with the disk, because a cached copy hides damage until the next reboot
 //!   small files, log     written again from memory (wal/verify.rs); corrupt entries are fetched, or purged
-//!   state                checksums of all files; raft/repair/state_repair.rs repairs what this finds
+//!   state                checksums of all files; repair/state/mod.rs repairs what this finds
 //! ```
 //!
 //! Every two seconds a quick check finds files that are missing, cut short or unreadable. What cannot be repaired is

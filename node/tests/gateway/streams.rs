@@ -190,8 +190,8 @@ async fn pages_and_hosts_are_let_in_by_the_lists() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_reach_neither_grpc_nor_the_peer_port() {
     let server = server::start().await;
-    let server = server.node.components();
-    let peer_url = server.member.members().members[0].member.peer_urls[0].clone();
+    let member = server.node.member();
+    let peer_url = member.members().members[0].member.peer_urls[0].clone();
     let peer_port = crate::web::Web { address: peer_url.trim_start_matches("http://").parse().unwrap() };
     for (port, path, content_type) in [
         (&server.web, "/etcdserverpb.Maintenance/Status", "application/grpc"),

@@ -1,12 +1,12 @@
 //! Checks in all states of a small cluster that the rule for corrupt log entries that no member has, in
-//! `node/src/raft/repair/entry_copies.rs`, loses no committed entry. `make model` checks more states.
+//! `node/src/repair/entries/copies.rs`, loses no committed entry. `make model` checks more states.
 
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_base::types::LogId;
-use holdfast_node::raft::{EntryCopy, is_uncommitted};
+use holdfast_node::repair::{EntryCopy, is_uncommitted};
 use stateright::{Checker, HasDiscoveries, Model};
 
 use model::{Action, COMPLETE_LEADERS, Limits, LogRepair, Mistake};

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_base::types::LogId;
-use holdfast_node::raft::{EntryCopy, is_uncommitted};
+use holdfast_node::repair::{EntryCopy, is_uncommitted};
 use stateright::{Model, Property};
 
 const MEMBERS_MAX: usize = 5;

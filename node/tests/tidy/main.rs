@@ -8,6 +8,7 @@
 //! marks      planted bugs and rare code paths: one syntax, and each name is used
 //! tasks      which tasks may run without supervision
 //! lengths    maximum length of files, functions and lines
+//! structure  maximum size of folders and structs; one caller of a leadership transfer; file names in texts
 //! wording    meaningless names, informal words, panics, to-do marks without an issue, unbiased selects
 //! compatibility  the claims of docs/reference/compatibility.md, and their tests
 //! short_suite  the tests that `make test` selects by name exist
@@ -35,6 +36,7 @@ mod paths;
 mod short_suite;
 mod simulator_cfg;
 mod source;
+mod structure;
 mod tasks;
 mod wording;
 mod workspace;
@@ -48,6 +50,8 @@ const FILE_RULES: &[fn(&Source) -> Vec<Finding>] = &[
     importers::check,
     simulator_cfg::check,
     tasks::check,
+    structure::structs,
+    structure::callers,
     lengths::files,
     lengths::functions,
     lengths::lines,
@@ -73,6 +77,8 @@ fn workspace_follows_all_rules() {
         marks::default_features(&root),
         workspace::crates_in_manifests(&root),
         workspace::machine_traces(&root),
+        structure::folders(&sources),
+        structure::file_names(&root, &sources),
         doc_links::check(&root),
         log_links::check(&root, &sources),
         compatibility::check(&root, &sources),

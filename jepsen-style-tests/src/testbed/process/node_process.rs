@@ -26,6 +26,14 @@ pub enum JoinMode {
     Joiner,
 }
 
+#[derive(Debug, Default)]
+struct LogOffsets {
+    /// Length of the log at the last start.
+    begin: u64,
+    /// Bytes that were searched for panics.
+    searched: u64,
+}
+
 /// The process is killed on drop.
 #[derive(Debug)]
 pub(super) struct NodeProcess {
@@ -51,10 +59,7 @@ pub(super) struct NodeProcess {
     pub flags: Vec<String>,
     /// Override flags of the same name.
     further: BTreeMap<String, String>,
-    /// Length of the log at the last start.
-    log_begin: u64,
-    /// Bytes of the log that were searched for panics.
-    log_searched: u64,
+    log_offsets: LogOffsets,
     /// The end of an earlier process by one of [`CRASH_SIGNALS`], until it is reported.
     crash: Option<ExitStatus>,
     child: Option<Child>,
@@ -115,8 +120,7 @@ impl NodeProcess {
             initial_cluster: String::new(),
             flags: Vec::new(),
             further: BTreeMap::new(),
-            log_begin: 0,
-            log_searched: 0,
+            log_offsets: LogOffsets::default(),
             crash: None,
             child: None,
             paused: false,
@@ -185,7 +189,7 @@ impl NodeProcess {
         // Records how the previous process ended.
         self.kill9();
         let log = OpenOptions::new().create(true).append(true).open(&self.log).expect("the log can be opened");
-        self.log_begin = log.metadata().expect("the log has a length").len();
+        self.log_offsets.begin = log.metadata().expect("the log has a length").len();
         let same_log = log.try_clone().expect("a file can be duplicated");
         let program = self.program.clone().unwrap_or_else(|| server_program(self.server));
         let child = command(&program)
@@ -241,10 +245,10 @@ impl NodeProcess {
     /// The complete lines of the log since the last call.
     fn read_new_lines(&mut self) -> io::Result<String> {
         let (mut log, mut bytes) = (File::open(&self.log)?, Vec::new());
-        log.seek(SeekFrom::Start(self.log_searched))?;
+        log.seek(SeekFrom::Start(self.log_offsets.searched))?;
         log.read_to_end(&mut bytes)?;
         let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
-        self.log_searched += complete as u64;
+        self.log_offsets.searched += complete as u64;
         Ok(String::from_utf8_lossy(&bytes[..complete]).into_owned())
     }
 
@@ -259,7 +263,7 @@ impl NodeProcess {
     /// The log since the last start.
     pub(super) fn log_since_start(&self) -> String {
         let all = std::fs::read(&self.log).unwrap_or_default();
-        let begin = usize::try_from(self.log_begin).unwrap_or(usize::MAX).min(all.len());
+        let begin = usize::try_from(self.log_offsets.begin).unwrap_or(usize::MAX).min(all.len());
         String::from_utf8_lossy(&all[begin..]).into_owned()
     }
 

@@ -1,7 +1,8 @@
 //! Transactions whose large ranges apply leaves to the pool for reads (`state/txn/deferred.rs`).
 //!
 //! An executed write can no longer be rejected. So while a member has such reads, it tries the ranges of further
-//! transactions before it proposes them (`cost.rs`). Those with large ranges take turns, and under overload are rejected there.
+//! transactions before it proposes them (`cost.rs`). Those with large ranges take turns, and under overload are
+//! rejected there.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -94,7 +94,10 @@ impl LeadershipController {
         let reason = match is_in_charge.then(|| decide(&self.situation_from_view())) {
             Some(Decision::Transfer { reason, .. } | Decision::NoSuccessor { reason }) => reason,
             // The backoff outlasts a transfer that fails, after which this member may be elected again.
-            None | Some(Decision::Stay) => return drop(episode.take_if(|episode| episode.retry.is_due())),
+            None | Some(Decision::Stay) => {
+                episode.take_if(|episode| episode.retry.is_due());
+                return;
+            }
         };
         episode.take_if(|episode| episode.reason != reason);
         let episode =

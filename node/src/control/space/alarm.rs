@@ -116,6 +116,15 @@ impl SpaceReports {
         Self { leader_since: rt::now(), statuses: BTreeMap::new() }
     }
 
+    fn update(&mut self, space: &Space, members: &MemberList) {
+        for voter in members.voters() {
+            let report = space.health.view().report(voter.id);
+            let status = report.and_then(|it| Some((it.received_at, SpaceStatus::from_wire(it.status.space.clone()?))));
+            self.statuses.extend(status.map(|status| (voter.id, status)));
+        }
+        self.statuses.insert(space.member.member_id(), (rt::now(), space.health.space()));
+    }
+
     fn status(&self, id: MemberId) -> Option<&SpaceStatus> {
         self.statuses.get(&id).map(|(_, status)| status)
     }
@@ -222,12 +231,7 @@ pub async fn run(space: Arc<Space>) {
         }
         let heard = reports.get_or_insert_with(SpaceReports::new);
         let members = space.member.members();
-        for voter in members.voters() {
-            let report = space.health.view().report(voter.id);
-            let status = report.and_then(|it| Some((it.received_at, SpaceStatus::from_wire(it.status.space.clone()?))));
-            heard.statuses.extend(status.map(|status| (voter.id, status)));
-        }
-        heard.statuses.insert(space.member.member_id(), (rt::now(), space.health.space()));
+        heard.update(&space, &members);
         let (now, up) = (rt::now(), space.member.replica().started());
         let voters: Vec<SpaceVoter> =
             members.voters().map(|voter| heard.voter(voter.id, up.contains(&voter.id), now)).collect();

@@ -26,11 +26,11 @@
 //! # The cluster
 //!
 //! Every second the leader checks each voter's level, and permits it to pause if the others have a quorum. Only the
-//! leader raises and clears the NOSPACE alarm (`disk_space/alarm.rs`). It is replicated, so all members reject the same
+//! leader raises and clears the NOSPACE alarm (`alarm.rs`). It is replicated, so all members reject the same
 //! writes. Deletes, compaction, lease revocation and reads continue.
 //!
 //! If full disks leave no quorum that can store entries, not even the alarm can be written. Then the leader rejects all
-//! writes at once (`disk_space/write_stop.rs`).
+//! writes at once (`requests/writes/space.rs`).
 //!
 //! The alarm depends on the current levels only, so any leader can clear it, also when the full member was removed or
 //! is down. Alarms raised by an operator must be cleared by an operator.

@@ -17,9 +17,9 @@ use tonic_prost::ProstCodec;
 
 use super::router::reject_early_request;
 use crate::node::data_dir::identity::NodeIdentity;
-use crate::raft;
+use crate::repair::salvage_wanted;
 
-const FETCH_ENTRIES: &str = "/holdfast.peer.v1.Raft/FetchEntries";
+const FETCH_ENTRIES: &str = "/holdfast.peer.v1.Repair/FetchEntries";
 
 pub fn salvage_routes(disk: Arc<dyn Disk>, wal_dir: PathBuf, identity: &NodeIdentity) -> axum::Router {
     // One request at a time, because each holds a segment in memory.
@@ -34,7 +34,7 @@ pub fn salvage_routes(disk: Arc<dyn Disk>, wal_dir: PathBuf, identity: &NodeIden
             let turn = turn.lock_owned().await;
             let salvage = move || {
                 let _turn = turn;
-                raft::salvage_wanted(disk.as_ref(), &wal_dir, &wanted)
+                salvage_wanted(disk.as_ref(), &wal_dir, &wanted)
             };
             Ok(Response::new(rt::spawn_blocking(salvage).await??))
         }

@@ -1,7 +1,7 @@
 //! Who leads, and whether this member may campaign. See decisions/0009 for the timing.
 
-pub(super) mod backoff;
-pub(super) mod candidacy;
+pub(crate) mod backoff;
+pub(crate) mod candidacy;
 pub(super) mod failed_transfer;
-pub(super) mod leadership;
+pub(crate) mod leadership;
 mod step_down;

@@ -11,14 +11,14 @@
 //! A corrupt entry has a log id, but no data. openraft gets a blank entry instead, so that the member can vote and
 //! acknowledge. `apply/` reads the log itself, and stops there. Blanks must never reach other members: a follower that
 //! needs such an entry gets a snapshot if the state covers it ([`SnapshotFallback`]), otherwise it waits until the
-//! entry is restored (`state_repair.rs`).
+//! entry is restored (`repair/state/`).
 
 pub(super) mod entry_gate;
 pub(super) mod flusher;
 pub(super) mod fsync_monitor;
 mod index_sync;
 pub(super) mod purge_hold;
-pub(super) mod snapshot_fallback;
+pub(crate) mod snapshot_fallback;
 
 #[cfg(test)]
 mod conformance;
@@ -144,7 +144,7 @@ impl LogStore {
         (store, work)
     }
 
-    /// For `entry_inquiry.rs`.
+    /// For `entries/inquiry.rs`.
     pub fn flusher_queue(&self) -> mpsc::WeakSender<WalTask> {
         self.queue.downgrade()
     }

@@ -25,10 +25,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::apply::CorruptEntries;
-use crate::raft::Raft;
+use crate::raft::Replica;
 use crate::raft::election::leadership::find_live_leader;
-use crate::raft::repair::witness_log::WitnessLog;
-use crate::raft::transport::peers::PeerPool;
 
 /// Delay before the next request to openraft.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -144,61 +142,64 @@ impl SnapshotFallback {
     }
 }
 
-/// Replaces unreadable entries by snapshots, until Raft stops.
-pub async fn run_snapshot_fallback(
-    raft: Raft,
-    mut status_changes: rt::watch::Receiver<()>,
-    unreadable: SnapshotFallback,
-    witness: Option<WitnessLog>,
-    peers: PeerPool,
-    leader_timeout: Duration,
-) {
-    let mut retry = rt::Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
-    loop {
-        let Some(newest) = unreadable.newest() else {
-            retry.reset();
-            drop(status_changes.borrow_and_update());
-            tokio::select! {
-                biased;
-                () = unreadable.inner.added.notified() => {}
-                // Only detects that Raft has stopped.
-                changed = status_changes.changed() => if changed.is_err() { return },
+impl Replica {
+    /// Replaces unreadable entries by snapshots, until Raft stops. A witness cannot send one: `witness_keeps` restores
+    /// what it can, and returns whether the rest must stay.
+    pub async fn run_snapshot_fallback<F: Future<Output = bool>>(self, witness_keeps: impl Fn() -> F) {
+        let Self { raft, mut status_changes, snapshot_fallback: unreadable, peers, leader_timeout, .. } = self;
+        let mut retry = rt::Backoff::new(RETRY_INTERVAL, RETRY_INTERVAL_MAX);
+        loop {
+            let Some(newest) = unreadable.newest() else {
+                retry.reset();
+                drop(status_changes.borrow_and_update());
+                tokio::select! {
+                    biased;
+                    () = unreadable.inner.added.notified() => {}
+                    // Only detects that Raft has stopped.
+                    changed = status_changes.changed() => if changed.is_err() { return },
+                }
+                continue;
+            };
+            let (snapshot, purged, leader) = {
+                let metrics = raft.metrics();
+                let metrics = metrics.borrow_watched();
+                let index_of = |id: &Option<crate::raft::types::OpenraftLogId>| id.as_ref().map(|id| id.index);
+                (
+                    index_of(&metrics.snapshot),
+                    index_of(&metrics.purged),
+                    find_live_leader(&metrics, &peers, leader_timeout),
+                )
+            };
+            if let Some(upto) = purged.filter(|purged| *purged >= newest.index) {
+                tracing::info!(upto, reason = "entries unavailable", "raft log purged");
+                unreadable.remove_purged(upto);
+                continue;
             }
-            continue;
-        };
-        let (snapshot, purged, leader) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let index_of = |id: &Option<crate::raft::types::OpenraftLogId>| id.as_ref().map(|id| id.index);
-            (index_of(&metrics.snapshot), index_of(&metrics.purged), find_live_leader(&metrics, &peers, leader_timeout))
-        };
-        if let Some(upto) = purged.filter(|purged| *purged >= newest.index) {
-            tracing::info!(upto, reason = "entries unavailable", "raft log purged");
-            unreadable.remove_purged(upto);
-            continue;
+            let may_keep = unreadable.inner.purged_early.lock().is_none();
+            let is_kept = match peers.is_witness() {
+                true if may_keep => witness_keeps().await || leader.is_none(),
+                // Without a backoff, because the first commit of a new leader may need the snapshot.
+                false if may_keep && leader.is_none() => {
+                    match rt::timeout(RETRY_INTERVAL, status_changes.changed()).await {
+                        Ok(Err(_stopped)) => return,
+                        Ok(Ok(())) | Err(_) => continue,
+                    }
+                }
+                _ => false,
+            };
+            let result = if is_kept {
+                Ok(())
+            } else if snapshot < Some(newest.index) {
+                raft.trigger().snapshot().await
+            } else {
+                // Delayed by openraft while it sends these entries.
+                raft.trigger().purge_log(newest.index).await
+            };
+            if result.is_err() {
+                return;
+            }
+            retry.wait().await;
         }
-        let may_keep = unreadable.inner.purged_early.lock().is_none();
-        let is_kept = match &witness {
-            Some(witness) if may_keep => witness.keeps(&unreadable).await || leader.is_none(),
-            // Without a backoff, because the first commit of a new leader may need the snapshot.
-            None if may_keep && leader.is_none() => match rt::timeout(RETRY_INTERVAL, status_changes.changed()).await {
-                Ok(Err(_stopped)) => return,
-                Ok(Ok(())) | Err(_) => continue,
-            },
-            _ => false,
-        };
-        let result = if is_kept {
-            Ok(())
-        } else if snapshot < Some(newest.index) {
-            raft.trigger().snapshot().await
-        } else {
-            // Delayed by openraft while it sends these entries.
-            raft.trigger().purge_log(newest.index).await
-        };
-        if result.is_err() {
-            return;
-        }
-        retry.wait().await;
     }
 }
 

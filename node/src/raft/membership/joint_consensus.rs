@@ -1,7 +1,7 @@
 //! Makes every change of voters pass through a joint configuration (Raft dissertation, §4.3).
 //!
 //! openraft alone changes voters in one step if the old and new quorums intersect. But half of the old voters could
-//! then lack a committed entry, and `entry_copies.rs` would take it for uncommitted.
+//! then lack a committed entry, and `entries/copies.rs` would take it for uncommitted.
 
 use std::fmt;
 

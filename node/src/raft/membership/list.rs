@@ -39,7 +39,7 @@ impl MemberEntry {
         self.member.role == MemberRole::Witness
     }
 
-    /// Whether this member takes the other one's place once it has caught up (`member_replacement.rs`).
+    /// Whether this member takes the other one's place once it has caught up (`replacement.rs`).
     pub fn replaces(&self, other: &Self) -> bool {
         self.is_pending_voter() && other.is_voter && other.has_any_url(&self.member.peer_urls)
     }

@@ -4,7 +4,7 @@
 //! not leave a quorum of started members.
 //!
 //! A new voter is added without a vote, though reported to clients as a voter. The leader promotes it once it has
-//! started and caught up (`membership_reconciler.rs`). So adding returns at once, and no quorum depends on an empty
+//! started and caught up (`reconciler.rs`). So adding returns at once, and no quorum depends on an empty
 //! disk (decisions/0013).
 
 pub(super) mod acknowledged;
@@ -39,7 +39,7 @@ pub enum MemberChange {
     AddLearner(MemberId, MemberAttributes),
     Promote(MemberId),
     Remove(MemberId),
-    /// Adds a successor of a member that has lost its data (`member_replacement.rs`).
+    /// Adds a successor of a member that has lost its data (`replacement.rs`).
     Replace {
         old: MemberId,
         new: MemberId,

@@ -11,9 +11,8 @@
 //! A member whose state is damaged fetches a snapshot from any other member, with the same messages (fetch.rs).
 
 mod abandoned;
-mod attempts;
-pub(super) mod checkpoints;
-pub(super) mod fetch;
+pub(crate) mod checkpoints;
+pub(crate) mod fetch;
 mod file_digests;
 mod rate_limit;
 mod receive;
@@ -32,7 +31,6 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 pub use abandoned::remove_abandoned;
-pub use attempts::{Attempts, try_each_peer};
 pub use fetch::{FetchError, fetch, serve};
 pub use rate_limit::{RateLimit, SenderStatus};
 pub use receive::{IncomingSnapshot, SnapshotReceiver, SpaceShortage};

@@ -12,7 +12,7 @@ mod member_secrets;
 pub(super) mod network;
 pub(super) mod peer_error;
 mod peer_urls;
-pub(super) mod peers;
+pub(crate) mod peers;
 pub(super) mod reachability;
 pub(super) mod service;
 mod wall_clocks;

@@ -1,7 +1,7 @@
 //! Connections to the other members, one per address and purpose.
 //!
-//! Separate connections keep heartbeats from waiting behind snapshots or large entries. `health/view/probes.rs` keeps them
-//! open, so that elections do not depend on name servers or free file descriptors.
+//! Separate connections keep heartbeats from waiting behind snapshots or large entries. `health/view/probes.rs` keeps
+//! them open, so that elections do not depend on name servers or free file descriptors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,6 +13,7 @@ use holdfast_base::types::{ClusterId, MemberId, MemberRole};
 use holdfast_proto::peer;
 use holdfast_proto::peer::peer_client::PeerClient;
 use holdfast_proto::peer::raft_client::RaftClient;
+use holdfast_proto::peer::repair_client::RepairClient;
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -290,6 +291,10 @@ impl PeerPool {
         Ok(RaftClient::new(self.channel_to(member, purpose)?)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
+    }
+
+    pub fn repair_client(&self, member: u64, purpose: Purpose) -> Result<RepairClient<net::Channel>, Status> {
+        Ok(RepairClient::new(self.channel_to(member, purpose)?).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
     /// A client for forwarded requests and queries.

@@ -28,14 +28,10 @@ use super::peers::PeerPool;
 use crate::apply::{CommitIndex, CorruptEntries};
 use crate::raft::log::entry_gate::{self, EntryGate};
 use crate::raft::log::fsync_monitor::FsyncMonitor;
-use crate::raft::repair::{entry_inquiry, entry_repair, state_merge};
 use crate::raft::snapshot::checkpoints::{Checkpoints, Snapshot};
 use crate::raft::snapshot::{self, IncomingSnapshot, SnapshotReceiver};
 use crate::raft::types::{OpenraftVote, TypeConfig};
 use crate::raft::{PeerError, Raft, Replica, convert};
-
-/// A search holds a whole segment in memory.
-const ENTRY_READS_MAX: usize = 2;
 
 /// The `Raft` service of one node.
 pub struct RaftService {
@@ -46,10 +42,7 @@ pub struct RaftService {
     transfer: Arc<Mutex<Option<IncomingSnapshot>>>,
     checkpoints: Checkpoints,
     log: Arc<Wal>,
-    /// For the corrupt entries of peers. A search goes on after its call has timed out, and must not pile up.
-    entry_reads: Arc<tokio::sync::Semaphore>,
     fsync_monitor: FsyncMonitor,
-    applied: rt::watch::Receiver<LogId>,
     committed: CommitIndex,
     corrupt_entries: CorruptEntries,
     entry_gate: EntryGate,
@@ -65,9 +58,7 @@ impl RaftService {
             transfer: Arc::new(Mutex::new(None)),
             checkpoints: replica.checkpoints.clone(),
             log: Arc::clone(&replica.log),
-            entry_reads: Arc::new(tokio::sync::Semaphore::new(ENTRY_READS_MAX)),
             fsync_monitor: replica.fsync_monitor.clone(),
-            applied: replica.applied.clone(),
             committed: replica.committed.clone(),
             corrupt_entries: replica.corrupt_entries.clone(),
             entry_gate: replica.entry_gate.clone(),
@@ -373,54 +364,6 @@ impl RaftApi for RaftService {
         let vote =
             installed.await.map_err(|error| Status::internal(format!("snapshot install panicked: {error}")))??;
         Ok(Response::new(peer::SnapshotInstalled { vote: Some(vote) }))
-    }
-
-    async fn fetch_entries(
-        &self,
-        request: Request<peer::FetchEntriesRequest>,
-    ) -> Result<Response<peer::FetchEntriesResponse>, Status> {
-        let message = request.into_inner();
-        self.admit(message.envelope.as_ref())?;
-        let log = Arc::clone(&self.log);
-        let reading = Arc::clone(&self.entry_reads).acquire_owned().await.map_err(stopped)?;
-        let read = move || {
-            let _reading = reading;
-            entry_repair::read_wanted(&log, &message.wanted)
-        };
-        let found = rt::spawn_blocking(read).await?;
-        Ok(Response::new(found))
-    }
-
-    async fn fetch_terms(
-        &self,
-        request: Request<peer::FetchTermsRequest>,
-    ) -> Result<Response<peer::FetchTermsResponse>, Status> {
-        let message = request.into_inner();
-        self.admit(message.envelope.as_ref())?;
-        Ok(Response::new(entry_repair::read_terms(&self.log, message.first, message.next)))
-    }
-
-    async fn find_entry(
-        &self,
-        request: Request<peer::FindEntryRequest>,
-    ) -> Result<Response<peer::FindEntryResponse>, Status> {
-        let message = request.into_inner();
-        let sender = self.admit(message.envelope.as_ref())?;
-        let applied = *self.applied.borrow_watched();
-        Ok(Response::new(entry_inquiry::answer(&self.raft, &self.log, applied, sender, message).await?))
-    }
-
-    async fn fetch_rows(
-        &self,
-        request: Request<peer::FetchRowsRequest>,
-    ) -> Result<Response<peer::FetchRowsResponse>, Status> {
-        let message = request.into_inner();
-        self.admit(message.envelope.as_ref())?;
-        if self.peers.is_witness() {
-            return Err(Status::failed_precondition("a witness has no data"));
-        }
-        let wanted = message.wanted.ok_or_else(|| Status::invalid_argument("request without the wanted rows"))?;
-        Ok(Response::new(state_merge::read_rows(self.checkpoints.store(), wanted).await?))
     }
 
     async fn fetch_snapshot(

@@ -7,7 +7,7 @@
 //!                                equal to a majority of the voters?  (compare.rs)
 //!     leases, users, alarms:     the same, as of a marker in the log (metadata.rs)
 //!     at the end:                result ---> every member; a different one marks its state as damaged
-//!                                            raft/repair/state_repair.rs replaces it by that of a verified member
+//!                                            repair/state/mod.rs replaces it by that of a verified member
 //! ```
 //!
 //! - The hash of keys at an agreed point is equal whenever it is computed, so nothing pauses.

@@ -3,7 +3,7 @@
 //! A hold is taken before the proposal, at the last compaction that GC has seen. The transaction reads nothing older.
 //! Later holds are taken at later compactions, so a stream of transactions does not stop GC.
 //!
-//! A backup on a short disk holds GC too (`disk_space/history_rewrite.rs`).
+//! A backup on a short disk holds GC too (`control/space/history_rewrite.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

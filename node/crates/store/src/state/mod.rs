@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A put, for example: `api/` validates it ([`validate`]) and adds a checksum ([`command::put`]); the log replicates
-//! it; `machine.rs` checks permissions, alarms and the checksum; `command_context.rs` updates the lease;
+//! it; `machine.rs` checks permissions, alarms and the checksum; `command/context.rs` updates the lease;
 //! [`crate::mvcc::RevisionWriter`] adds the rows. The caller writes `effects.batch`, publishes the events, then
 //! responds.
 //!

@@ -122,9 +122,10 @@ impl Session {
                 Err(status) => return Err(status),
             };
             let alarm = sleep_or_pending(wake_at.map(|at| at.saturating_sub(rt::elapsed_since(self.epoch))));
+            let leader_lost = self.context.health().wait_for(Condition::LeaderLost);
             let request = tokio::select! {
                 biased;
-                () = self.context.health().wait_for(Condition::LeaderLost), if self.requires_leader => return Err(grpc_status::no_leader()),
+                () = leader_lost, if self.requires_leader => return Err(grpc_status::no_leader()),
                 request = self.requests.next() => request?,
                 () = self.woken.notified() => continue,
                 _ = &mut interrupt => return Ok(SessionStep::Interrupted),
@@ -179,10 +180,11 @@ impl Session {
             rt::sleep(STALLED_STEP_TIMEOUT).await;
             context.health().wait_until_stalled().await;
         };
+        let leader_lost = self.context.health().wait_for(Condition::LeaderLost);
         tokio::select! {
             biased;
             step = context.reads().step_watchers(&mut self.watchers, Priority::P1, now) => Ok(step?),
-            () = self.context.health().wait_for(Condition::LeaderLost), if self.requires_leader => Err(grpc_status::no_leader()),
+            () = leader_lost, if self.requires_leader => Err(grpc_status::no_leader()),
             () = stalled => Err(grpc_status::lagging()),
         }
     }

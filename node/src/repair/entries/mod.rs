@@ -3,7 +3,12 @@
 //! Needs no leader, because term and index identify the content of an entry, committed or not. So members whose logs
 //! are corrupt in different places repair one another, and can then elect a leader.
 
+pub(super) mod copies;
+pub(super) mod inquiry;
+pub(super) mod witness;
+
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +23,7 @@ use holdfast_store::wal::{self, RawEntry, RestoreEntryError, SalvagedEntries, Wa
 use tonic::Status;
 
 use crate::apply::CorruptEntries;
-use crate::raft::convert;
-use crate::raft::transport::peers::{PeerPool, Purpose};
+use crate::raft::{PeerPool, Purpose};
 
 /// Entries in one request.
 const ENTRIES_MAX: usize = 256;
@@ -77,7 +81,7 @@ async fn restore_counting(
 }
 
 async fn fetch(peers: &PeerPool, member: u64, wanted: &[LogId]) -> Result<SalvagedEntries, Status> {
-    let mut client = peers.raft(member, Purpose::Snapshot)?;
+    let mut client = peers.repair_client(member, Purpose::Snapshot)?;
     let request = peer::FetchEntriesRequest {
         envelope: Some(peers.envelope(member)),
         wanted: wanted.iter().map(|log_id| peer::LogId { term: log_id.term, index: log_id.index }).collect(),
@@ -97,9 +101,9 @@ fn from_wire(entry: peer::StoredEntry) -> Result<RawEntry, Status> {
     if entry.checksum != crc32fast::hash(&entry.payload) {
         return Err(Status::data_loss("log entry damaged in transit"));
     }
-    let log_id = convert::log_id(&convert::log_id_from_wire(entry.id.unwrap_or_default()));
+    let peer::LogId { term, index } = entry.id.unwrap_or_default();
     let kind = u8::try_from(entry.kind).map_err(|_| Status::internal("log entry of unknown kind"))?;
-    Ok(RawEntry { log_id, kind, payload: entry.payload })
+    Ok(RawEntry { log_id: LogId { term, index }, kind, payload: entry.payload })
 }
 
 /// An entry that cannot be restored stays on the list, and another member is tried.
@@ -170,6 +174,19 @@ pub fn read_terms(log: &Wal, first: u64, next: Option<peer::LogId>) -> peer::Fet
 
 fn to_wire(id: peer::LogId, kind: u8, payload: Bytes) -> peer::StoredEntry {
     peer::StoredEntry { id: Some(id), kind: u32::from(kind), checksum: crc32fast::hash(&payload), payload }
+}
+
+/// The terms of the entries `lost`, if the member has the entry `next`, which follows them.
+pub async fn fetch_terms(peers: &PeerPool, member: u64, lost: &Range<u64>, next: LogId) -> Option<Vec<u64>> {
+    let request = peer::FetchTermsRequest {
+        envelope: Some(peers.envelope(member)),
+        first: lost.start,
+        next: Some(peer::LogId { term: next.term, index: next.index }),
+    };
+    let mut client = peers.repair_client(member, Purpose::Snapshot).ok()?;
+    let answer = rt::timeout(TIMEOUT, Box::pin(client.fetch_terms(request))).await.ok()?.ok()?;
+    let terms = answer.into_inner().terms;
+    (terms.len() as u64 == lost.end - lost.start).then_some(terms)
 }
 
 #[cfg(test)]

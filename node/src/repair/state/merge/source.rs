@@ -35,7 +35,7 @@ pub async fn fetch_rows(
     wanted: Wanted,
     metrics: &RepairMetrics,
 ) -> Result<FetchRowsResponse, Status> {
-    let mut client = peers.raft(member, Purpose::Snapshot)?;
+    let mut client = peers.repair_client(member, Purpose::Snapshot)?;
     let request = FetchRowsRequest { envelope: Some(peers.envelope(member)), wanted: Some(wanted) };
     let response = tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! Tries one peer after the other for a snapshot, again and again, for `raft/repair/state_repair.rs` and
+//! Tries one peer after the other for a snapshot, again and again, for `repair/state/mod.rs` and
 //! `node/state_recovery.rs`.
 
 use std::future::Future;
@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use holdfast_base::rt;
 
-use super::FetchError;
-use crate::raft::transport::peers::PeerPool;
+use crate::raft::{FetchError, PeerPool};
 
 /// Before the peers are tried again. It grows, because they read all their data.
 const RETRY: rt::Backoff = rt::Backoff::new(Duration::from_millis(500), Duration::from_secs(10));

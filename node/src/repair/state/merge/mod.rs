@@ -30,7 +30,7 @@ use holdfast_store::{lease, state};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
-use crate::raft::transport::peers::PeerPool;
+use crate::raft::PeerPool;
 pub use source::read_rows;
 
 /// Attempts for one page. Meanwhile a peer may reach the revision, or start again.

@@ -1,9 +1,9 @@
 //! Repairs a damaged state, and a log with corrupt entries, while the member runs.
 //!
 //! ```text
-//!   corrupt log entries (wal/recovery) -----> entries from the logs of peers (entry_repair.rs)
+//!   corrupt log entries (wal/recovery) -----> entries from the logs of peers (entries/)
 //!                                       |     if they have purged them; dropped if they were never committed
-//!                                       |     (entry_inquiry.rs)
+//!                                       |     (entries/inquiry.rs)
 //!   damage found (storage/store/damage.rs) ---+--> the log has every entry: it is applied into an empty state
 //!                                       +--> else a snapshot from a peer that covers all that is missing here
 //!                                       '--> else the readable parts of all members' states (state_merge/)
@@ -15,6 +15,10 @@
 //! its own state before it sends a snapshot, so damage does not spread. If a part is whole on no member, this one
 //! stays as it is and tries again.
 
+pub(super) mod at_start;
+pub(super) mod attempts;
+pub(super) mod merge;
+
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
@@ -22,28 +26,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_base::env::{Disk, Halt, sometimes};
-use holdfast_base::metrics::RepairMetrics;
+use holdfast_base::env::sometimes;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::MemberId;
 use holdfast_store::storage::{Engine, Store};
-use holdfast_store::wal::Wal;
-use openraft::ServerState;
-use tokio::sync::mpsc;
 
-use super::entry_inquiry::EntryInquiry;
-use super::entry_repair::restore_from;
-use super::state_merge::{self, MergeError};
-use crate::apply::{Applier, CommitIndex};
-use crate::raft::Raft;
-use crate::raft::election::candidacy::Candidacy;
-use crate::raft::log::flusher::WalTask;
-use crate::raft::snapshot::checkpoints::Checkpoints;
-use crate::raft::snapshot::{
-    Attempts, FetchError, IncomingSnapshot, SnapshotFiles, SnapshotReceiver, fetch, try_each_peer,
-};
-use crate::raft::transport::peers::PeerPool;
+use super::entries::inquiry::EntryInquiry;
+use super::entries::restore_from;
+use crate::member::Member;
+use crate::raft::{FetchError, IncomingSnapshot, Replica, SnapshotFiles, fetch_snapshot};
+use crate::repair::state::attempts::{Attempts, try_each_peer};
+use merge::MergeError;
 
 /// Time for the others to elect a leader, whose log then decides about corrupt entries.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
@@ -54,19 +48,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MERGE_BACKOFF_FACTOR: u32 = 4;
 
 pub struct StateRepair {
-    /// Weak, because the flusher ends with openraft.
-    pub(crate) flusher: mpsc::WeakSender<WalTask>,
-    pub applier: Arc<Applier>,
-    pub log: Arc<Wal>,
-    pub raft: Raft,
-    pub disk: Arc<dyn Disk>,
-    pub checkpoints: Checkpoints,
-    pub committed: CommitIndex,
-    pub candidacy: Candidacy,
-    pub peers: PeerPool,
-    pub snapshot_receiver: SnapshotReceiver,
-    pub halt: Halt,
-    pub metrics: RepairMetrics,
+    member: Arc<Member>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -94,13 +76,21 @@ async fn wait_damaged(store: &Store) {
 }
 
 impl StateRepair {
+    pub fn new(member: Arc<Member>) -> Self {
+        Self { member }
+    }
+
+    fn replica(&self) -> &Replica {
+        self.member.replica()
+    }
+
     /// Runs as long as the node.
     pub async fn run(self) {
         loop {
             if !self.is_needed() {
                 self.wait_needed().await;
             }
-            self.candidacy.update();
+            self.replica().candidacy().update();
             let started = rt::now();
             let (mut attempts, mut failed_merge) = (Attempts::default(), None);
             while self.is_needed() {
@@ -110,14 +100,17 @@ impl StateRepair {
                     never = self.track_candidacy() => match never {},
                 };
                 // Apply was paused, or may continue now.
-                self.committed.recheck();
-                self.candidacy.update();
+                self.replica().committed().recheck();
+                self.replica().candidacy().update();
                 let Err(error) = repaired else { continue };
                 if self.must_halt(&error) {
-                    return self.halt.trigger("apply failed: state corrupt, and no other member to repair it from");
+                    return self
+                        .member
+                        .halt()
+                        .trigger("apply failed: state corrupt, and no other member to repair it from");
                 }
                 if self.has_only_copy() {
-                    return self.halt.restart(
+                    return self.member.halt().restart(
                         "raft log corrupt on the leader, and no other member has the entry",
                         "docs/runbooks/raft-log-corrupt.md",
                     );
@@ -131,14 +124,14 @@ impl StateRepair {
                 attempts.wait(error).await;
             }
             // Also if a snapshot of the leader has replaced the state.
-            self.candidacy.update();
+            self.replica().candidacy().update();
             tracing::info!(
                 event = "repair",
                 took_ms = rt::elapsed_since(started).as_millis(),
                 "state and raft log healthy again"
             );
-            if self.candidacy.needs_restart() {
-                return self.halt.restart(
+            if self.replica().candidacy().needs_restart() {
+                return self.member.halt().restart(
                     "a membership change in the raft log was corrupt at startup",
                     "docs/runbooks/raft-log-corrupt.md",
                 );
@@ -151,61 +144,62 @@ impl StateRepair {
     async fn track_candidacy(&self) -> Infallible {
         loop {
             rt::sleep(POLL_INTERVAL).await;
-            self.candidacy.update();
+            self.replica().candidacy().update();
         }
     }
 
     async fn wait_needed(&self) {
-        let mut corrupt_entries = self.applier.corrupt_entries.changes();
+        let mut corrupt_entries = self.member.applier().corrupt_entries.changes();
         if self.is_needed() {
             return;
         }
         tokio::select! {
             biased;
-            () = wait_damaged(&self.applier.store) => {}
+            () = wait_damaged(self.member.store()) => {}
             // Only fails if the list is gone, which this task holds.
             _changed = corrupt_entries.changed() => {}
         }
     }
 
     fn is_needed(&self) -> bool {
-        self.applier.store.damage().is_some() || !self.applier.corrupt_entries.is_empty()
+        self.member.store().damage().is_some() || !self.member.applier().corrupt_entries.is_empty()
     }
 
     /// A lone member whose state cannot take the next entry is of no use to clients, who would wait.
     fn must_halt(&self, error: &RepairError) -> bool {
-        matches!(error, RepairError::NoPeer) && self.applier.stops.is_blocked.load(Ordering::SeqCst)
+        matches!(error, RepairError::NoPeer) && self.member.applier().stops.is_blocked.load(Ordering::SeqCst)
     }
 
     /// A leader cannot replicate an entry that is corrupt here. If no other member has it, it is not committed, and the
     /// next leader discards it. This member does not lead after a restart.
     fn has_only_copy(&self) -> bool {
-        !self.applier.corrupt_entries.is_empty()
-            && self.raft.server_metrics().borrow_watched().state == ServerState::Leader
+        !self.member.applier().corrupt_entries.is_empty() && self.replica().is_leader()
     }
 
     async fn repair(&self, failed_merge: &mut Option<FailedMerge>) -> Result<(), RepairError> {
-        if !self.applier.corrupt_entries.is_empty() {
+        if !self.member.applier().corrupt_entries.is_empty() {
             self.restore_entries().await;
             if !self.is_needed() {
                 return Ok(());
             }
         }
         // After a comparison of members, only verified ones are sources.
-        let sources = self.applier.store.repair_sources();
-        if sources.is_none() && self.applier.can_replay(&self.log) {
+        let sources = self.member.store().repair_sources();
+        if sources.is_none() && self.member.applier().can_replay(self.replica().log()) {
             return self.rebuild("raft log", |_| async { Ok(()) }).await;
         }
-        let members = self.without_unreachable(possible_sources(self.peers.others(), sources.as_deref()));
+        let members = self.without_unreachable(possible_sources(self.member.peers().others(), sources.as_deref()));
         if members.is_empty() {
             return Err(RepairError::NoPeer);
         }
-        let Err(reasons) = try_each_peer(&self.peers, members, |member| self.repair_from_peer(member)).await else {
+        let Err(reasons) = try_each_peer(self.member.peers(), members, |member| self.repair_from_peer(member)).await
+        else {
             return Ok(());
         };
         // A state that differs from the majority's has no part that can be trusted.
-        let can_merge = sources.is_none() && self.applier.store.damage().is_some() && !self.peers.is_witness();
-        if !can_merge || self.snapshot_receiver.is_leader_sending() {
+        let can_merge =
+            sources.is_none() && self.member.store().damage().is_some() && !self.member.peers().is_witness();
+        if !can_merge || self.replica().snapshot_receiver().is_leader_sending() {
             return Err(RepairError::Peers(reasons));
         }
         if failed_merge.as_ref().is_none_or(|failed| rt::now() >= failed.retry_at) {
@@ -225,20 +219,20 @@ impl StateRepair {
 
     /// Each call to a frozen member would take a whole timeout. If all seem unreachable, all are tried.
     fn without_unreachable(&self, members: Vec<u64>) -> Vec<u64> {
-        let unreachable = self.peers.unreachable();
+        let unreachable = self.member.peers().unreachable();
         let reachable: Vec<u64> = members.iter().copied().filter(|member| !unreachable.contains(member)).collect();
         if reachable.is_empty() { members } else { reachable }
     }
 
     async fn repair_by_merge(&self, prefers_snapshot: bool) -> Result<(), RepairError> {
-        let store = &self.applier.store;
+        let store = self.member.store();
         // An earlier attempt may have failed to remove its state, which takes the space for this one.
         self.remove_rebuilt().await?;
-        let (engine, receiver) = (store.engine(), self.snapshot_receiver.clone());
+        let (engine, receiver) = (store.engine(), self.replica().snapshot_receiver().clone());
         let check_space = move || receiver.check_space_for(engine.usage().map_err(io::Error::other)?.total_bytes);
         rt::spawn_blocking(check_space).await??;
         let merge = |target| async move {
-            state_merge::merge(store, &self.peers, &self.metrics, &target, prefers_snapshot).await?;
+            merge::merge(store, self.member.peers(), &self.member.metrics().repair, &target, prefers_snapshot).await?;
             Ok(self.mark_unconfirmed().await?)
         };
         self.rebuild("merge", merge).await?;
@@ -247,18 +241,26 @@ impl StateRepair {
     }
 
     fn inquiry(&self) -> EntryInquiry<'_> {
-        let Self { raft, peers, applier, log, flusher, .. } = self;
-        EntryInquiry { raft, peers, applier, log, flusher }
+        let (replica, applier) = (self.replica(), self.member.applier());
+        EntryInquiry { replica, peers: replica.peers(), applier, log: replica.log() }
     }
 
     /// What no member has may be covered by a snapshot.
     async fn restore_entries(&self) {
-        for member in self.peers.others() {
-            let corrupt_entries = &self.applier.corrupt_entries;
+        for member in self.member.peers().others() {
+            let corrupt_entries = &self.member.applier().corrupt_entries;
             if corrupt_entries.is_empty() {
                 break;
             }
-            if let Err(error) = restore_from(&self.peers, member, &self.log, corrupt_entries, &self.metrics).await {
+            if let Err(error) = restore_from(
+                self.member.peers(),
+                member,
+                self.replica().log(),
+                corrupt_entries,
+                &self.member.metrics().repair,
+            )
+            .await
+            {
                 tracing::debug!(peer_id = %MemberId(member), %error, "log entries not fetched");
             }
         }
@@ -287,14 +289,15 @@ impl StateRepair {
     where
         F: Future<Output = Result<(), MergeError>>,
     {
-        let (dir, _kept_log) = (self.snapshot_receiver.rebuilt_dir(), self.checkpoints.keep_log());
-        let (store, to) = (Arc::clone(&self.applier.store), dir.clone());
+        let (dir, _kept_log) =
+            (self.replica().snapshot_receiver().rebuilt_dir(), self.replica().checkpoints().keep_log());
+        let (store, to) = (Arc::clone(self.member.store()), dir.clone());
         let engine = rt::spawn_blocking(move || store.create_empty(&to)).await?.map_err(io::Error::other)?;
         let build = async {
             fill(Arc::clone(&engine)).await?;
             // Twice, so that apply pauses only for the entries that arrived during the first time.
             self.replay_into(&engine).await?;
-            let pause = self.applier.pause().await?;
+            let pause = self.member.applier().pause().await?;
             self.replay_into(&engine).await?;
             Ok::<_, RepairError>(pause)
         };
@@ -306,7 +309,8 @@ impl StateRepair {
     }
 
     async fn replay_into(&self, engine: &Arc<dyn Engine>) -> io::Result<()> {
-        let (applier, log, engine) = (Arc::clone(&self.applier), Arc::clone(&self.log), Arc::clone(engine));
+        let (applier, log, engine) =
+            (Arc::clone(self.member.applier()), Arc::clone(self.replica().log()), Arc::clone(engine));
         let replay = move || {
             applier.replay(&log, engine.as_ref())?;
             engine.flush().map_err(io::Error::other)
@@ -315,56 +319,63 @@ impl StateRepair {
     }
 
     async fn remove_rebuilt(&self) -> io::Result<()> {
-        let (disk, dir) = (Arc::clone(&self.disk), self.snapshot_receiver.rebuilt_dir());
+        let (disk, dir) = (Arc::clone(self.member.disk()), self.replica().snapshot_receiver().rebuilt_dir());
         rt::spawn_blocking(move || if disk.exists(&dir)? { disk.remove_dir_all(&dir) } else { Ok(()) }).await?
     }
 
     /// Fetches a snapshot while entries are applied, and then, with apply paused, only what has changed since.
     async fn repair_from_peer(&self, member: u64) -> Result<(), FetchError> {
         let mut transfer = self.fetch(member).await?;
-        if !self.applier.store.is_different() {
+        if !self.member.store().is_different() {
             self.mark_unconfirmed().await?;
         }
-        let _pause = self.applier.pause().await?;
+        let _pause = self.member.applier().pause().await?;
         if transfer.meta.last_log_id.as_ref().is_none_or(|last| last.index < self.needed_index()) {
             transfer = self.fetch(member).await?;
         }
-        let (receiver, complete) = (self.snapshot_receiver.clone(), transfer.clone());
+        let (receiver, complete) = (self.replica().snapshot_receiver().clone(), transfer.clone());
         let files = rt::spawn_blocking(move || receiver.finish(&complete)).await??;
-        let replaced = self.replace_state(files.dir.clone(), &self.peers.name_or_id(member)).await;
-        let (receiver, done) = (self.snapshot_receiver.clone(), transfer);
+        let replaced = self.replace_state(files.dir.clone(), &self.member.peers().name_or_id(member)).await;
+        let (receiver, done) = (self.replica().snapshot_receiver().clone(), transfer);
         // Left to the next start if that fails.
         let _removed = rt::spawn_blocking(move || receiver.discard(&done)).await;
         replaced.map_err(|error| FetchError::Disk(io::Error::other(error.to_string())))
     }
 
     async fn mark_unconfirmed(&self) -> io::Result<()> {
-        let store = Arc::clone(&self.applier.store);
+        let store = Arc::clone(self.member.store());
         rt::spawn_blocking(move || store.set_unconfirmed(true)).await?
     }
 
     async fn fetch(&self, member: u64) -> Result<IncomingSnapshot, FetchError> {
         // The leader's snapshot replaces the state too, and the two transfers would remove each other's files.
-        if self.snapshot_receiver.is_leader_sending() {
+        if self.replica().snapshot_receiver().is_leader_sending() {
             return Err(FetchError::LeaderSending);
         }
-        fetch(&self.peers, member, self.needed_index(), &self.snapshot_receiver, &self.metrics).await
+        fetch_snapshot(
+            self.member.peers(),
+            member,
+            self.needed_index(),
+            self.replica().snapshot_receiver(),
+            &self.member.metrics().repair,
+        )
+        .await
     }
 
     /// The new state must cover all entries that were applied, purged or are corrupt here.
     fn needed_index(&self) -> u64 {
-        let corrupt = self.applier.corrupt_entries.list().last().map(|log_id| log_id.index);
-        let purged = self.log.purged().map(|log_id| log_id.index);
-        self.applier.applied.borrow_watched().index.max(corrupt.unwrap_or(0)).max(purged.unwrap_or(0))
+        let corrupt = self.member.applier().corrupt_entries.list().last().map(|log_id| log_id.index);
+        let purged = self.replica().log().purged().map(|log_id| log_id.index);
+        self.member.applier().applied.borrow_watched().index.max(corrupt.unwrap_or(0)).max(purged.unwrap_or(0))
     }
 
     /// Apply is paused.
     async fn replace_state(&self, dir: PathBuf, source: &str) -> Result<(), RepairError> {
-        let files = SnapshotFiles::new(Arc::clone(&self.disk), dir, Vec::new());
-        self.checkpoints.replace_damaged(files, Arc::clone(&self.applier)).await?;
+        let files = SnapshotFiles::new(Arc::clone(self.member.disk()), dir, Vec::new());
+        self.replica().checkpoints().replace_damaged(files, Arc::clone(self.member.applier())).await?;
         sometimes!(StateRepaired);
-        self.metrics.states.inc();
-        let applied_index = self.applier.applied.borrow_watched().index;
+        self.member.metrics().repair.states.inc();
+        let applied_index = self.member.applier().applied.borrow_watched().index;
         tracing::warn!(
             event = "repair",
             source,
@@ -377,9 +388,12 @@ impl StateRepair {
 
     /// The last checkpoint shares files with the damaged state.
     fn replace_checkpoint(&self) {
-        let (checkpoints, committed, applier) =
-            (self.checkpoints.clone(), self.committed.clone(), Arc::clone(&self.applier));
-        self.halt.supervise_job("repaired-checkpoint", async move {
+        let (checkpoints, committed, applier) = (
+            self.replica().checkpoints().clone(),
+            self.replica().committed().clone(),
+            Arc::clone(self.member.applier()),
+        );
+        self.member.halt().supervise_job("repaired-checkpoint", async move {
             // openraft must not see a snapshot of entries that it does not know to be committed.
             while !committed.covers(&applier) {
                 rt::sleep(POLL_INTERVAL).await;

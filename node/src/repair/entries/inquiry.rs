@@ -1,46 +1,35 @@
 //! Drops a corrupt log entry that was certainly never committed, if there is no leader.
 //!
 //! With a leader, its log decides: it has the entry, or replaces it. Without one, the member queries all voters, by the
-//! rule in `entry_copies.rs`. Its first round saves no votes, so that a cluster that has to wait for a member keeps its
-//! term.
+//! rule in `entries/copies.rs`. Its first round saves no votes, so that a cluster that has to wait for a member keeps
+//! its term.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::rt::watch::WatchReceiver as _;
 use holdfast_base::types::{LogId, MemberId, Vote};
 use holdfast_proto::peer;
 use holdfast_store::wal::Wal;
-use openraft::ServerState;
-use openraft::raft::VoteRequest;
-use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::entry_copies::{EntryCopy, is_uncommitted};
+use super::copies::{EntryCopy, is_uncommitted};
 use crate::apply::Applier;
-use crate::raft::log::flusher::WalTask;
-use crate::raft::snapshot::checkpoints;
-use crate::raft::transport::peers::{PeerPool, Purpose};
-use crate::raft::{Raft, convert};
+use crate::raft::{Leadership, PeerPool, Purpose, Replica};
 
 /// A leader that was heard more recently may still be there.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest random delay between the rounds, so that members with different corrupt entries take turns.
 const DELAY_MS_MAX: u64 = 300;
-/// Higher than all others: the vote elects no leader, so the logs do not matter.
-const ANY_LOG: LogId = LogId { term: u64::MAX, index: u64::MAX };
 
 pub struct EntryInquiry<'a> {
-    pub raft: &'a Raft,
+    pub replica: &'a Replica,
     pub peers: &'a PeerPool,
     pub applier: &'a Arc<Applier>,
     pub log: &'a Arc<Wal>,
-    pub(crate) flusher: &'a mpsc::WeakSender<WalTask>,
 }
 
 /// The voters' answers.
@@ -59,8 +48,8 @@ impl EntryInquiry<'_> {
         if is_committed || self.has_leader() {
             return None;
         }
-        let (log, applier) = (Arc::clone(self.log), Arc::clone(self.applier));
-        let voters = rt::spawn_blocking(move || voters_of(entry, &log, &applier)).await.and_then(|read| read).ok()?;
+        let replica = self.replica.clone();
+        let voters = rt::spawn_blocking(move || replica.voters_before(entry)).await.and_then(|read| read).ok()?;
         let own_id = self.peers.member_id().0;
         if !voters.iter().any(|group| group.contains(&own_id)) {
             return None;
@@ -70,27 +59,21 @@ impl EntryInquiry<'_> {
             return Some(self.describe(entry, &voters, &answers));
         }
         rt::sleep(Duration::from_millis(rt::random_u64() % DELAY_MS_MAX)).await;
-        let own_term = self.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        let own_term = self.replica.term();
         let vote = Vote { term: own_term.max(answers.term_max) + 1, node: own_id, committed: false };
-        if self.has_leader() || !promise(self.raft, vote).await.ok()? {
+        if self.has_leader() || !self.replica.promise(vote).await.ok()? {
             return None;
         }
         let answers = self.query_all(&voters, entry, Some(vote.term)).await;
         if is_uncommitted(&voters, &answers.copies) {
-            // Fails if the node is stopping.
-            let _stopping = self.flusher.upgrade()?.send(WalTask::DropUncommitted(entry, vote)).await;
+            self.replica.drop_uncommitted(entry, vote).await;
         }
         None
     }
 
     fn has_leader(&self) -> bool {
-        let metrics = self.raft.server_metrics();
-        let (state, leader) = {
-            let metrics = metrics.borrow_watched();
-            (metrics.state, metrics.current_leader)
-        };
-        state == ServerState::Leader
-            || leader.is_some_and(|leader| self.peers.has_recent_leader_message(leader, LEADER_TIMEOUT))
+        let Leadership { leader, is_leader, .. } = self.replica.leadership();
+        is_leader || leader.is_some_and(|leader| self.peers.has_recent_leader_message(leader.0, LEADER_TIMEOUT))
     }
 
     /// `term` is absent in the first round.
@@ -114,7 +97,7 @@ impl EntryInquiry<'_> {
         entry: LogId,
         term: Option<u64>,
     ) -> Result<peer::FindEntryResponse, Status> {
-        let mut client = self.peers.raft(member, Purpose::Vote)?;
+        let mut client = self.peers.repair_client(member, Purpose::Vote)?;
         let request = peer::FindEntryRequest {
             envelope: Some(self.peers.envelope(member)),
             entry: Some(peer::LogId { term: entry.term, index: entry.index }),
@@ -138,45 +121,25 @@ impl EntryInquiry<'_> {
     }
 }
 
-/// The voters before the entry. Every leader that has the entry has the same, or later ones that still need a majority
-/// of one of these groups (`joint_consensus.rs`).
-fn voters_of(entry: LogId, log: &Wal, applier: &Applier) -> io::Result<Vec<BTreeSet<u64>>> {
-    let applied = checkpoints::position(applier.store.engine().view().as_ref())?.1;
-    let applied_at = applied.log_id().as_ref().map(convert::log_id);
-    match convert::newest_membership(log, entry.index).filter(|(at, _)| Some(*at) > applied_at) {
-        Some((_, membership)) => Ok(membership.get_joint_config().clone()),
-        None => Ok(applied.membership().get_joint_config().clone()),
-    }
-}
-
-/// Saves a vote for a member that will not lead with it. False if this member follows another or has a higher vote.
-async fn promise(raft: &Raft, vote: Vote) -> Result<bool, Status> {
-    let request = VoteRequest::new(convert::raft_vote(vote), Some(convert::raft_log_id(ANY_LOG)));
-    let response = raft.vote(request).await.map_err(crate::raft::transport::service::stopped)?;
-    Ok(response.vote_granted)
-}
-
 /// Answers another member. With a term, only after saving its vote.
 pub async fn answer(
-    raft: &Raft,
-    log: &Arc<Wal>,
-    applied: LogId,
+    replica: &Replica,
     sender: MemberId,
     request: peer::FindEntryRequest,
 ) -> Result<peer::FindEntryResponse, Status> {
     let entry = request.entry.unwrap_or_default();
     let entry = LogId { term: entry.term, index: entry.index };
     let is_promised = match request.term {
-        Some(term) => promise(raft, Vote { term, node: sender.0, committed: false }).await?,
+        Some(term) => replica.promise(Vote { term, node: sender.0, committed: false }).await?,
         None => true,
     };
     let copy = if is_promised {
-        let log = Arc::clone(log);
+        let (log, applied) = (Arc::clone(replica.log()), replica.applied());
         copy_to_wire(rt::spawn_blocking(move || copy_of(&log, applied, entry)).await?)
     } else {
         peer::EntryCopy::Unknown
     };
-    let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
+    let term = replica.term();
     Ok(peer::FindEntryResponse { copy: copy.into(), term })
 }
 
