@@ -30,7 +30,7 @@ pub enum Error {
         message: String,
     },
 
-    /// An audit or an operation on the archive has started, but sent no result. It may be partly done, and is safe to
+    /// A scrub or an operation on the archive has started, but sent no result. It may be partly done, and is safe to
     /// repeat.
     #[error("operation interrupted: {reason}; repeat the operation{}", advice(.reason))]
     Interrupted {

@@ -206,7 +206,7 @@ pub use admin::cluster::JoinAs;
 pub use admin::diagnosis::Diagnosis;
 pub use admin::policy::{Limit, Switch, Tenant};
 pub use admin::restore::{KeyDifference, KeyOutcome, PrefixRestore, RestoreEvent, RestoreSummary};
-pub use admin::scrub::AuditPace;
+pub use admin::scrub::ScrubPace;
 pub use admin::snapshot::{SavedSnapshot, SnapshotDownload};
 pub use auth::{Access, Login, PermittedKeys};
 pub use call::idempotency::Idempotency;

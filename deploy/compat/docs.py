@@ -37,7 +37,7 @@ SKIPPED = object()
 TLS_OPTION = r" --(?:cacert|cert|key) (\S+)"
 # Commands that end with another code than 0 here, and why.
 EXIT_CODES = {
-    "holdfastctl audit": (1, "the first one begins after ten minutes"),
+    "holdfastctl scrub": (1, "the first one begins after ten minutes"),
 }
 
 

@@ -48,7 +48,7 @@ initial-cluster-state: new
 # with a new ID and an empty data directory.
 # auto-rejoin: true
 # Time between the comparisons of all members' data; 0: only on request.
-# audit-interval: 24h
+# scrub-interval: 24h
 
 # In milliseconds. The heartbeat interval should be at least three times the slowest round trip between zones plus an
 # fsync. Without a heartbeat, a member starts an election after 1 to 1.5 times election-timeout, which must be at least

@@ -243,7 +243,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
-      - { series: 'holdfast_audit_unequal_members{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_scrub_unequal_members{job="holdfast", instance="n1"}', values: "1x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 90m
@@ -252,7 +252,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
-      - { series: 'holdfast_audit_completed_timestamp_seconds{job="holdfast", instance="n1"}', values: "-300000x99" }
+      - { series: 'holdfast_scrub_completed_timestamp_seconds{job="holdfast", instance="n1"}', values: "-300000x99" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 90m

@@ -247,20 +247,20 @@ groups:
           command: "journalctl -u holdfast -n 50"
           runbook: docs/runbooks/file-check-failed.md
       - alert: HoldfastMembersDiffer
-        expr: max by (job, cluster_id) (holdfast_audit_unequal_members * on (job, instance) group_left (cluster_id) holdfast:member) > 0
+        expr: max by (job, cluster_id) (holdfast_scrub_unequal_members * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 1h
         labels: { severity: page }
         annotations:
           summary: "members have different data, and did not repair it"
-          command: "holdfastctl audit"
+          command: "holdfastctl scrub"
           runbook: docs/runbooks/members-differ.md
       - alert: HoldfastNotCompared
-        expr: time() - max by (job, cluster_id) (holdfast_audit_completed_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 3 * 86400
+        expr: time() - max by (job, cluster_id) (holdfast_scrub_completed_timestamp_seconds * on (job, instance) group_left (cluster_id) holdfast:member) > 3 * 86400
         for: 1h
         labels: { severity: ticket }
         annotations:
           summary: "the data of the members was not compared on all of them for three days"
-          command: "holdfastctl audit"
+          command: "holdfastctl scrub"
           runbook: docs/runbooks/members-differ.md
       - alert: HoldfastQuorumCriticalZone
         expr: holdfast_quorum_critical_zones > 0 and holdfast_voters > 1

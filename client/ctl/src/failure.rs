@@ -1,4 +1,4 @@
-//! Error messages, hints and exit codes. The codes are etcdctl's, plus two each of `topology` and `audit`.
+//! Error messages, hints and exit codes. The codes are etcdctl's, plus two each of `topology` and `scrub`.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -23,9 +23,9 @@ const IO: u8 = 6;
 const AT_RISK: u8 = 10;
 /// `topology`: the cluster accepts no writes. `backup`: the newest state cannot be restored.
 const UNAVAILABLE: u8 = 11;
-/// `audit`: a member has damaged or different data.
+/// `scrub`: a member has damaged or different data.
 const MEMBERS_DIFFER: u8 = 10;
-/// `audit`: no difference was found, but a member was not compared.
+/// `scrub`: no difference was found, but a member was not compared.
 const NOT_COMPARED: u8 = 11;
 /// Invalid command line.
 const BAD_ARGS: u8 = 128;

@@ -1,4 +1,4 @@
-//! Operations that stream their progress and then their result: audits, and operations on the archive.
+//! Operations that stream their progress and then their result: scrubs, and operations on the archive.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
-//! Scrubbing: the data of all members is compared. The API and `holdfastctl` call it an audit. Holdfast only.
+//! Scrubbing: the data of all members is compared. The API and `holdfastctl` call it a scrub. Holdfast only.
 
 use std::time::Duration;
 
-use holdfast_proto::v1::audit_client::AuditClient;
-use holdfast_proto::v1::audit_update::Update;
-use holdfast_proto::v1::{AuditResult, AuditedRange, LastAuditRequest, LastAuditResponse, RunAuditRequest};
+use holdfast_proto::v1::scrub_client::ScrubClient;
+use holdfast_proto::v1::scrub_update::Update;
+use holdfast_proto::v1::{LastScrubRequest, LastScrubResponse, RunScrubRequest, ScrubResult, ScrubbedRange};
 
 use crate::admin::long_operation::{interrupted, next_message};
 use crate::call::Route;
@@ -12,15 +12,15 @@ use crate::connection::endpoints::Target;
 use crate::keys::kv::bytes;
 use crate::{Client, Error};
 
-/// Longest wait for the next range. The whole audit has no time limit.
+/// Longest wait for the next range. The whole scrub has no time limit.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// How much of the members' time an audit takes.
+/// How much of the members' time a scrub takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuditPace {
+pub enum ScrubPace {
     /// As fast as possible. Reads of clients become slower meanwhile.
     Full,
-    /// 2 % of a thread, like the regular audit.
+    /// 2 % of a thread, like the regular scrub.
     Background,
 }
 
@@ -29,15 +29,15 @@ impl Client {
     /// all keys; only then a member that differs from the majority is repaired at once.
     ///
     /// # Errors
-    /// [`Error::Interrupted`] if the audit has not finished: start it again.
-    pub async fn audit(
+    /// [`Error::Interrupted`] if the scrub has not finished: start it again.
+    pub async fn scrub(
         &self,
         prefix: impl Into<Vec<u8>>,
-        pace: AuditPace,
-        mut on_range: impl FnMut(AuditedRange),
-    ) -> Result<AuditResult, Error> {
-        let request = &RunAuditRequest { prefix: bytes(prefix), paced: pace == AuditPace::Background };
-        let send = |channel| async move { AuditClient::new(channel).run(request.clone()).await };
+        pace: ScrubPace,
+        mut on_range: impl FnMut(ScrubbedRange),
+    ) -> Result<ScrubResult, Error> {
+        let request = &RunScrubRequest { prefix: bytes(prefix), paced: pace == ScrubPace::Background };
+        let send = |channel| async move { ScrubClient::new(channel).run(request.clone()).await };
         let mut updates = self.open_stream(&Target::Leader, send).await?;
         loop {
             match next_message(&mut updates, RANGE_TIMEOUT).await?.update {
@@ -48,10 +48,10 @@ impl Client {
         }
     }
 
-    /// The last complete audit that any member knows of, except the `silent_members`. Members forget it at a restart.
-    pub async fn last_audit(&self) -> Result<LastAuditResponse, Error> {
-        let send = |channel, request| async move { AuditClient::new(channel).last(request).await };
+    /// The last complete scrub that any member knows of, except the `silent_members`. Members forget it at a restart.
+    pub async fn last_scrub(&self) -> Result<LastScrubResponse, Error> {
+        let send = |channel, request| async move { ScrubClient::new(channel).last(request).await };
         let route = Route { target: Target::Leader, ..Route::read() };
-        self.unary(route, LastAuditRequest {}, send).await
+        self.unary(route, LastScrubRequest {}, send).await
     }
 }

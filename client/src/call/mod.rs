@@ -25,7 +25,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use holdfast_proto::etcdserverpb::{self as pb, ResponseHeader};
-use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastAuditResponse};
+use holdfast_proto::v1::{self, BackupStatusResponse, FindRevisionResponse, FinishUpgradeResponse, LastScrubResponse};
 use tonic::{Response, Status};
 
 use attempts::Call;
@@ -91,7 +91,7 @@ answers!(
     pb::AuthRoleRevokePermissionResponse,
     FinishUpgradeResponse,
     v1::RotateTokensResponse,
-    LastAuditResponse,
+    LastScrubResponse,
     BackupStatusResponse,
     FindRevisionResponse,
     v1::EventsResponse,

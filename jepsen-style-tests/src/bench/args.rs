@@ -28,7 +28,7 @@ pub struct Cli {
 pub enum BenchCommand {
     /// The load of a Kubernetes control plane: at a fixed rate, then the highest rate that each server sustains
     Kubernetes(kubernetes::KubernetesArgs),
-    /// What the archive, the audit, idempotency keys or a large state cost clients: short runs with it and without
+    /// What the archive, the scrub, idempotency keys or a large state cost clients: short runs with it and without
     Overhead(overhead::OverheadArgs),
     /// Up to ten times the load that each server can serve: goodput, and the latency of locks and keep-alives
     Overload(super::overload::OverloadArgs),

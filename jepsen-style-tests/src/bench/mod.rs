@@ -17,7 +17,7 @@
 //!   document   the section of ledger/bench.md
 //!   machine    where it ran
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
-//!   overhead   another benchmark: Holdfast with and without its archive, a running audit, or a large state
+//!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
 //!   overload   another benchmark: open-loop load beyond capacity
 //! ```
 //!

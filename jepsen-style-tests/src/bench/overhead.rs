@@ -1,4 +1,4 @@
-//! What the archive, the audit, idempotency keys and a large state cost clients.
+//! What the archive, the scrub, idempotency keys and a large state cost clients.
 //!
 //! The cost is smaller than the difference between two equal runs. So this takes many short pairs of runs, one with the
 //! feature and one without, and reports the geometric mean of their ratios with its confidence interval.
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use clap::{ValueEnum, value_parser};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use holdfast_client::proto::v1::AuditResult;
-use holdfast_client::proto::v1::audited_member::Result as MemberResult;
-use holdfast_client::{AuditPace, Client, Options, Put, Txn};
+use holdfast_client::proto::v1::ScrubResult;
+use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
+use holdfast_client::{Client, Options, Put, ScrubPace, Txn};
 use serde::Serialize;
 
 use super::args::{BenchCase, BenchSetup, BenchWorkload};
@@ -36,7 +36,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const BALLAST_BYTES: usize = 8192;
 const BALLAST_PUTS: u64 = 128;
 const FILLERS: usize = 3;
-/// Each audit begins in another part of the keys.
+/// Each scrub begins in another part of the keys.
 const BALLAST_PARTS: u64 = 10;
 /// Of the normal distribution, for 95 %.
 const CONFIDENCE_QUANTILE: f64 = 1.96;
@@ -50,10 +50,10 @@ pub struct OverheadArgs {
     /// Measured seconds of each run
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// For the audit: random data in the state
+    /// For the scrub: random data in the state
     #[arg(long, default_value_t = 10_240, value_name = "MIB", value_parser = value_parser!(u64).range(BALLAST_PARTS..))]
     state_mib: u64,
-    /// For the audit: at the end, time a whole one at the pace of the daily one; 10 GiB take hours
+    /// For the scrub: at the end, time a whole one at the pace of the daily one; 10 GiB take hours
     #[arg(long)]
     whole: bool,
     /// For growth: keys in the large state
@@ -74,7 +74,7 @@ enum Feature {
     /// In a directory on the same disk
     Archive,
     /// At the pace of the daily one
-    Audit,
+    Scrub,
     /// Each client numbers its writes in a session of its own
     IdempotencyKeys,
     /// A state with many keys, against one with 10,000
@@ -118,7 +118,7 @@ fn geometric_mean(ratios: &[f64]) -> [f64; 3] {
 pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let section = match args.feature {
         Feature::Archive => "archive-overhead",
-        Feature::Audit => "audit-overhead",
+        Feature::Scrub => "scrub-overhead",
         Feature::IdempotencyKeys => "keys-overhead",
         Feature::Growth => "growth-overhead",
     };
@@ -128,7 +128,7 @@ pub async fn measure(args: OverheadArgs) -> Result<u64, BenchError> {
     let mut bench = Overhead { args, dataset, folder: folder.path(), ports: Ports::new() };
     let (all, text) = match bench.args.feature {
         Feature::Archive => bench.archive().await?,
-        Feature::Audit => bench.audit().await?,
+        Feature::Scrub => bench.scrub().await?,
         Feature::IdempotencyKeys => bench.idempotency_keys().await?,
         Feature::Growth => bench.growth().await?,
     };
@@ -174,13 +174,13 @@ impl Overhead<'_> {
         Ok((all, text))
     }
 
-    /// One cluster, on which an audit is started and canceled in turns.
-    async fn audit(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
+    /// One cluster, on which a scrub is started and canceled in turns.
+    async fn scrub(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", &large_state_flags(self.args.state_mib)).await?;
         let (client, url) = connect(&cluster).await?;
         fill(&client, ballast(self.args.state_mib)).await.map_err(|error| failed("fill", &url, error))?;
         let mut summary = String::new();
-        audit_all(&client, &url, AuditPace::Full, &mut summary).await?;
+        scrub_all(&client, &url, ScrubPace::Full, &mut summary).await?;
         let mut all = vec![Pairs::new(GETS), Pairs::new(PUTS)];
         for pairs in &mut all {
             for round in 0..self.args.pairs {
@@ -188,13 +188,13 @@ impl Overhead<'_> {
                     let run = self.run(&cluster, pairs.case, round);
                     match at {
                         0 => pairs.without.push(run.await?),
-                        _ => pairs.with.push(while_auditing(&client, &url, round, run).await?),
+                        _ => pairs.with.push(while_scrubbing(&client, &url, round, run).await?),
                     }
                 }
             }
         }
         if self.args.whole {
-            audit_all(&client, &url, AuditPace::Background, &mut summary).await?;
+            scrub_all(&client, &url, ScrubPace::Background, &mut summary).await?;
         }
         let text = format!("{}\n{summary}", render(&all));
         Ok((all, text))
@@ -274,10 +274,10 @@ impl Overhead<'_> {
         created.map_err(|source| BenchError::File { path, source })
     }
 
-    /// Without the regular audit, which would run during both halves of the pairs.
+    /// Without the regular scrub, which would run during both halves of the pairs.
     async fn start(&mut self, name: &str, flags: &str) -> Result<BenchCluster, BenchError> {
         let mut holdfast = target::holdfast(&self.args.setup)?;
-        holdfast.flags = flags.split(' ').chain(["--audit-interval=0"]).map(str::to_owned).collect();
+        holdfast.flags = flags.split(' ').chain(["--scrub-interval=0"]).map(str::to_owned).collect();
         let cluster = BenchCluster::start(&holdfast, &self.create_folder(name)?, &mut self.ports).await?;
         cluster.fill(&self.dataset).await?;
         Ok(cluster)
@@ -339,38 +339,38 @@ async fn fill(client: &Client, puts: impl Iterator<Item = Put>) -> Result<(), ho
     txns.map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
 }
 
-/// Audits at the background pace for as long as `run` takes.
-async fn while_auditing(
+/// Scrubs at the background pace for as long as `run` takes.
+async fn while_scrubbing(
     client: &Client,
     url: &str,
     round: u32,
     run: impl Future<Output = Result<Measured, BenchError>>,
 ) -> Result<Measured, BenchError> {
     let prefix = format!("ballast/{}/", u64::from(round) % BALLAST_PARTS);
-    let audits = async {
+    let scrubs = async {
         loop {
-            if let Err(error) = client.audit(prefix.as_str(), AuditPace::Background, drop).await {
-                return failed("audit", url, error);
+            if let Err(error) = client.scrub(prefix.as_str(), ScrubPace::Background, drop).await {
+                return failed("scrub", url, error);
             }
         }
     };
     tokio::select! {
         biased;
-        error = audits => Err(error),
+        error = scrubs => Err(error),
         measured = run => measured,
     }
 }
 
 /// Adds a line to `summary`. Fails unless all members are equal.
-async fn audit_all(client: &Client, url: &str, pace: AuditPace, summary: &mut String) -> Result<(), BenchError> {
+async fn scrub_all(client: &Client, url: &str, pace: ScrubPace, summary: &mut String) -> Result<(), BenchError> {
     let begun = Instant::now();
-    let AuditResult { bytes, members, .. } =
-        client.audit("", pace, drop).await.map_err(|error| failed("audit", url, error))?;
+    let ScrubResult { bytes, members, .. } =
+        client.scrub("", pace, drop).await.map_err(|error| failed("scrub", url, error))?;
     if members.iter().any(|member| member.result() != MemberResult::Equal) {
-        return Err(failed("audit", url, format!("{members:?}")));
+        return Err(failed("scrub", url, format!("{members:?}")));
     }
-    let speed = if pace == AuditPace::Full { "at full speed" } else { "at the pace of the daily one" };
-    let line = format!("An audit of {:.1} GB {speed} took {:.0} s.", bytes as f64 / 1e9, begun.elapsed().as_secs_f64());
+    let speed = if pace == ScrubPace::Full { "at full speed" } else { "at the pace of the daily one" };
+    let line = format!("A scrub of {:.1} GB {speed} took {:.0} s.", bytes as f64 / 1e9, begun.elapsed().as_secs_f64());
     eprintln!("bench: {line}");
     // Writing to a String cannot fail.
     let _written = writeln!(summary, "{line}");

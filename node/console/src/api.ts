@@ -75,7 +75,7 @@ export interface Events {
     silent_members?: string[];
 }
 
-export interface Audit {
+export interface Scrub {
     result?: { finished_unix_s: Int64; bytes?: Int64; members?: { name?: string; result?: string }[] };
     silent_members?: string[];
 }

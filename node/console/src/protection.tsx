@@ -1,27 +1,27 @@
-// The last audit, the archive, and the last restore drill.
+// The last scrub, the archive, and the last restore drill.
 
 import type { ComponentChildren } from "preact";
-import type { Audit, Backup } from "./api";
+import type { Scrub, Backup } from "./api";
 import { ago, count, duration, number, size, words } from "./format";
 import { Answer, Badge, Facts } from "./parts";
 import { usePoll } from "./poll";
 
 const INTERVAL_MS = 5000;
 
-function audit({ result, silent_members }: Audit) {
+function scrub({ result, silent_members }: Scrub) {
     return (
         <>
-            {auditResult(result)}
+            {scrubResult(result)}
             {silent_members && <p class="note">{silent_members.join(", ")} may have a newer result.</p>}
         </>
     );
 }
 
-function auditResult(result: Audit["result"]) {
+function scrubResult(result: Scrub["result"]) {
     if (!result)
         return (
             <p class="note">
-                None has been completed yet. To start one: <code>holdfastctl audit --now</code>
+                None has been completed yet. To start one: <code>holdfastctl scrub --now</code>
             </p>
         );
     const others = result.members?.filter((member) => member.result !== "EQUAL") ?? [];
@@ -75,14 +75,14 @@ const Card = ({ title, children }: { title: string; children: ComponentChildren 
 );
 
 export function Protection() {
-    const lastAudit = usePoll<Audit>("holdfast/audit", INTERVAL_MS);
+    const lastScrub = usePoll<Scrub>("holdfast/scrub", INTERVAL_MS);
     const backup = usePoll<Backup>("holdfast/backup", INTERVAL_MS);
     return (
         <section id="protection">
             <h2>Data protection</h2>
             <div class="grid">
-                <Card title="Audit">
-                    <Answer of={lastAudit}>{audit}</Answer>
+                <Card title="Scrub">
+                    <Answer of={lastScrub}>{scrub}</Answer>
                 </Card>
                 <Card title="Archive">
                     <Answer of={backup}>{archive}</Answer>

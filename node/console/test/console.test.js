@@ -49,10 +49,10 @@ async function logIn(page, name, password) {
     await page.getByRole("button", { name: "Log in" }).click();
 }
 
-test("healthy cluster shows its leader, traffic, audit, archive, drill and events", async (context) => {
+test("healthy cluster shows its leader, traffic, scrub, archive, drill and events", async (context) => {
     const page = await open(context);
     await shows(page, "#protection", /Archive.*State\s*restorable/);
-    await cluster.ctl("audit", "--now");
+    await cluster.ctl("scrub", "--now");
     await cluster.ctl("backup", "drill");
     await shows(page, "#verdict", /Healthy.*3 of 3 up/);
     await shows(page, "#protection", /all equal.*passed/);

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   client port                                             peer port
-//!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  auditor (+ raft::RaftService)
-//!   upgrade, tokens, policy, state_audit, backup, operations; lock, election and guarded_kv: over kv and lease
+//!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  peer_scrub (+ raft::RaftService)
+//!   upgrade, tokens, policy, scrub, backup, operations; lock, election and guarded_kv: over kv and lease
 //!      \    \     |      |        |          |      /      /                |
 //!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
 //!                        |
@@ -40,17 +40,17 @@ use holdfast_proto::etcdserverpb::lease_server::LeaseServer;
 use holdfast_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use holdfast_proto::etcdserverpb::watch_server::WatchServer;
 use holdfast_proto::health::health_server::HealthServer;
-use holdfast_proto::peer::auditor_server::AuditorServer;
 use holdfast_proto::peer::monitor_server::MonitorServer;
+use holdfast_proto::peer::peer_scrub_server::PeerScrubServer;
 use holdfast_proto::peer::peer_server::PeerServer;
 use holdfast_proto::peer::proxy_server::ProxyServer;
 use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::peer::repair_server::RepairServer;
-use holdfast_proto::v1::audit_server::AuditServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
+use holdfast_proto::v1::scrub_server::ScrubServer;
 use holdfast_proto::v1::tokens_server::TokensServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
 use holdfast_proto::v1::upgrade_server::UpgradeServer;
@@ -170,7 +170,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
     let topology = TopologyServer::new(holdfast::topology::TopologyService::new(&context, options));
     let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context, options));
     let policy = PolicyServer::new(holdfast::policy::PolicyService::new(&context));
-    let state_audit = AuditServer::new(holdfast::scrub::StateAuditService::new(&context, options));
+    let scrub = ScrubServer::new(holdfast::scrub::ScrubService::new(&context, options));
     let backup = BackupServer::new(holdfast::backup::BackupService::new(&context, options));
     let health = HealthServer::new(etcd::health::HealthService::new(&context, options));
     let operations = OperationsServer::new(holdfast::operations::OperationsService::new(&context, options));
@@ -197,7 +197,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(topology))
         .add_service(configured!(upgrade))
         .add_service(configured!(policy))
-        .add_service(configured!(state_audit))
+        .add_service(configured!(scrub))
         .add_service(configured!(backup))
         .add_service(configured!(operations))
         .add_service(configured!(health));
@@ -232,7 +232,7 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
     let raft = RaftServer::new(raft).max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
     let peer = PeerServer::new(peer::PeerService::new(components));
     let peer = peer.max_decoding_message_size(bytes_max).max_encoding_message_size(bytes_max);
-    let auditor = AuditorServer::new(peer::scrub::AuditorService::new(components));
+    let peer_scrub = PeerScrubServer::new(peer::scrub::PeerScrubService::new(components));
     let archiver = ArchiverServer::new(holdfast::backup::ArchiverService {
         member: Arc::clone(&components.member),
         archiver: clients.archiver.clone(),
@@ -242,7 +242,7 @@ pub fn peer_routes(clients: &ClientServices, raft: RaftService, http: axum::Rout
     let services = Routes::new(raft)
         .add_service(repair.max_decoding_message_size(bytes_max))
         .add_service(peer)
-        .add_service(auditor)
+        .add_service(peer_scrub)
         .add_service(archiver)
         .add_service(monitor);
     let services = with_unknown_methods(services);

@@ -112,7 +112,7 @@ pub const SETTINGS: &[FlagSpec] = &[
     ),
     duration(
         CLUSTER,
-        "audit-interval",
+        "scrub-interval",
         "Time between the comparisons of all members' data that this member starts as leader; 0: never [default: 24h]",
     ),
     value(CLUSTER, "preferred-leader-zones", "ZONES", "Zones for the leader, best first [default: any]"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_base::memory::{MemoryBudget, Share};
 use holdfast_base::metrics::memory_limit_bytes;
-use holdfast_base::types::{AuditLimits, ByteSize, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole};
+use holdfast_base::types::{ByteSize, DELETED_KEY_MEMORY_BYTES, FeatureLevel, Limits, MemberRole, ScrubLimits};
 use holdfast_store::auth::{AuthSettings, TokenSettings};
 use holdfast_store::wal::WalOptions;
 
@@ -323,7 +323,7 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
         client_connections_max,
         proposals_waiting_bytes_max: memory.share(Share::WaitingWrites).bytes_max() / 2,
         memory,
-        audit: audit_limits(reader)?,
+        scrub: scrub_limits(reader)?,
         ..default
     })
 }
@@ -336,11 +336,11 @@ fn memory_warning(limits: &Limits) -> Option<String> {
     (limits.memory.reserve_bytes() < limits.memory.limit_bytes() / 4).then_some(text)
 }
 
-fn audit_limits(reader: &FlagReader<'_>) -> Result<AuditLimits, ConfigError> {
-    let default = AuditLimits::default();
-    let Some(given) = reader.sources.get("audit-interval") else { return Ok(default) };
-    let interval = reader.parse("audit-interval", given, values::duration)?;
-    Ok(AuditLimits { interval, first_delay: default.first_delay.min(interval), ..default })
+fn scrub_limits(reader: &FlagReader<'_>) -> Result<ScrubLimits, ConfigError> {
+    let default = ScrubLimits::default();
+    let Some(given) = reader.sources.get("scrub-interval") else { return Ok(default) };
+    let interval = reader.parse("scrub-interval", given, values::duration)?;
+    Ok(ScrubLimits { interval, first_delay: default.first_delay.min(interval), ..default })
 }
 
 /// As in etcd, 0 for either disables pings to clients.

@@ -74,7 +74,7 @@ const ROWS: &[Row] = &[
     ("/v3/holdfast/topology", "holdfast.v1.Topology", "Topology"),
     ("/v3/holdfast/events", "holdfast.v1.Operations", "Events"),
     ("/v3/holdfast/traffic", "holdfast.v1.Operations", "Traffic"),
-    ("/v3/holdfast/audit", "holdfast.v1.Audit", "Last"),
+    ("/v3/holdfast/scrub", "holdfast.v1.Scrub", "Last"),
     ("/v3/holdfast/backup", "holdfast.v1.Backup", "Status"),
 ];
 

@@ -101,8 +101,8 @@ fn start_repair(components: &Components, identity: NodeIdentity) {
     let check = FileCheck::new(member.clone(), health.clone(), scrubber.clone(), verify_node_files);
     halt.supervise("quick-file-check", check.clone().run_quick_checks());
     halt.supervise("file-check", check.run());
-    halt.supervise("audit-markers", scrub::run_metadata_hashes(scrubber.clone()));
+    halt.supervise("scrub-markers", scrub::run_metadata_hashes(scrubber.clone()));
     if !member.is_witness() {
-        halt.supervise("audit", scrub::run(scrubber.clone()));
+        halt.supervise("scrub", scrub::run(scrubber.clone()));
     }
 }

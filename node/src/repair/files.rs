@@ -1,6 +1,6 @@
 //! Verifies all files of a running member, so that damage is found and repaired before the data is needed.
 //!
-//! After each start, because disks are damaged while a machine is down; then after each complete audit, or once a day.
+//! After each start, because disks are damaged while a machine is down; then after each complete scrub, or once a day.
 //!
 //! ```text
 //!   page cache           compared with the disk, because a cached copy hides damage until the next reboot
@@ -30,7 +30,7 @@ use crate::repair::Scrubber;
 /// Delay after a start, when members catch up and clients reconnect.
 const FIRST_DELAY: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// However frequent audits are, a pass is followed by a pause this many times as long.
+/// However frequent scrubs are, a pass is followed by a pause this many times as long.
 const IDLE_FACTOR: u32 = 10;
 /// Delay after a pass that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -86,7 +86,7 @@ impl FileCheck {
                     rt::sleep((rt::elapsed_since(started) * IDLE_FACTOR).min(INTERVAL / 2)).await;
                     let _daily = rt::timeout(
                         INTERVAL.saturating_sub(rt::elapsed_since(started)),
-                        Box::pin(self.scrubber.wait_for_audit()),
+                        Box::pin(self.scrubber.wait_for_scrub()),
                     )
                     .await;
                     scope = Scope::Everything;

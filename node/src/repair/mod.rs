@@ -25,7 +25,7 @@ pub use entries::copies::{EntryCopy, is_uncommitted};
 pub use entries::witness::restore_or_keep;
 pub use entries::{fetch_terms, salvage_wanted};
 pub use files::FileCheck;
-pub use scrub::{AuditPass, Pace, Scrubber, answer_to_wire, request_from_wire};
+pub use scrub::{Pace, ScrubPass, Scrubber, answer_to_wire, request_from_wire};
 pub use service::RepairService;
 pub use state::StateRepair;
 pub use state::at_start::{fetch_at_start, install_at_start};

@@ -59,7 +59,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Gameday(_)
         | Command::Completion { .. }
         | Command::Man { .. }
-        | Command::Audit(_)
+        | Command::Scrub(_)
         | Command::Alarm(AlarmCommand::List)
         | Command::Snapshot(_)
         | Command::Backup(_)

@@ -53,7 +53,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "events --from 2h --kind leader",
             "incident --from 2026-12-24T14:20:00Z --to 2026-12-24T15:00:00Z",
             "probe --once",
-            "audit --now",
+            "scrub --now",
             "alarm list",
             "alarm disarm",
         ],

@@ -22,7 +22,7 @@ use clap::Subcommand;
 
 use self::access::{auth, policy};
 use self::coordination::{lease, lock};
-use self::health::{alarm, audit, endpoint, events, probe, status, topology};
+use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
 use self::members::{gameday, member, move_leader, upgrade};
 use self::storage::{backup, compaction, defrag, restore, snapshot};
@@ -74,7 +74,8 @@ pub(crate) enum Command {
     /// Shows members by zone, the leader, replication lag, and whether the cluster survives the loss of any zone
     Topology,
     /// Compares the data of all members, value by value; exit code 10 if any differs
-    Audit(audit::AuditArgs),
+    #[command(alias = "audit")]
+    Scrub(scrub::ScrubArgs),
     /// Limits of tenants: set, get, list, remove
     #[command(subcommand)]
     Limits(policy::LimitsCommand),
@@ -139,7 +140,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Role(command) => auth::role(session, command).await,
         Command::Status(args) => status::status(session, args).await,
         Command::Topology => topology::topology(session).await,
-        Command::Audit(args) => audit::audit(session, args).await,
+        Command::Scrub(args) => scrub::scrub(session, args).await,
         Command::Limits(command) => policy::limits(session, command).await,
         Command::Switch(command) => policy::switch(session, command).await,
         Command::Outbox(args) => outbox::outbox(session, args).await,

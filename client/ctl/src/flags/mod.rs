@@ -33,7 +33,7 @@ pub(crate) struct Globals {
     /// Timeout for setting up a connection
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration)]
     dial_timeout: Duration,
-    /// Timeout for a command, except watches, keep-alives, locks, elections, snapshots, backups, audits and defrag
+    /// Timeout for a command, except watches, keep-alives, locks, elections, snapshots, backups, scrubs and defrag
     #[arg(long, global = true, default_value = "5s", value_parser = go::parse_duration)]
     command_timeout: Duration,
     /// User, as user or user:password [env: also ETCDCTL_USER]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_base::types::{AuditLimits, Limits};
+use holdfast_base::types::{Limits, ScrubLimits};
 
 /// Memtables are flushed during a campaign.
 pub const MEMTABLE_BYTES_MAX: usize = 64 * 1024;
@@ -14,7 +14,7 @@ pub fn limits() -> Limits {
         // Writes wait for their turn with a few clients.
         writes_running_max: 4,
         // Members are compared often, which finds bugs.
-        audit: AuditLimits {
+        scrub: ScrubLimits {
             first_delay: Duration::from_secs(3),
             interval: Duration::from_secs(3),
             chunk_bytes: 2 * 1024,

@@ -25,7 +25,7 @@ async fn witness_joins_without_keys_and_brings_a_data_member_up_to_date() {
     expect_status(&endpoints(&cluster, &[witness]), 0, &["3 of 3 up", "Roles:     witness n3"]).await;
     let read = cluster.client_of(witness, std::time::Duration::from_secs(1)).get("secret/1").serializable().await;
     expect_in_order(&read.expect_err("it has no keys").to_string(), &["witness"]);
-    ctl(&cluster, &["audit", "--now"], 0).await;
+    ctl(&cluster, &["scrub", "--now"], 0).await;
     expect_in_order(&ctl(&cluster, &["endpoint", "health", "--cluster"], 0).await, &["witness n3 is skipped"]);
 
     cluster.kill9(1);

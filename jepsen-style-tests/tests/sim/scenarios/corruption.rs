@@ -7,8 +7,8 @@ use holdfast_base::rt;
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::flip;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, LOG_SLOTS, SimCluster, Trace};
-use holdfast_proto::v1::audited_member::Result as MemberResult;
-use holdfast_proto::v1::{AuditResult, AuditedMember};
+use holdfast_proto::v1::scrubbed_member::Result as MemberResult;
+use holdfast_proto::v1::{ScrubResult, ScrubbedMember};
 use holdfast_store::storage::{Batch, Column, Scan, ScanStep, Store};
 use holdfast_store::wal::WalOptions;
 
@@ -100,9 +100,9 @@ pub async fn applied_entry_corrupt_at_start(trace: Trace) {
     }
 }
 
-/// The report of an earlier audit arrives last. It must not replace the newer one, and starts a repair only if the
+/// The report of an earlier scrub arrives last. It must not replace the newer one, and starts a repair only if the
 /// newer one has not compared the member.
-pub async fn late_audit_report(trace: Trace) {
+pub async fn late_scrub_report(trace: Trace) {
     use MemberResult::{Different, Equal, NotCompared};
     let cluster = SimCluster::start(&ClusterOptions::default(), trace);
     let leader = cluster.wait_leader(None).await;
@@ -120,12 +120,12 @@ pub async fn late_audit_report(trace: Trace) {
         let kept = cluster.on_node(leader, Duration::from_secs(1), move |node| async move {
             let server = node.components();
             let members =
-                vec![AuditedMember { id: server.member.member_id().0, result: result.into(), ..Default::default() }];
+                vec![ScrubbedMember { id: server.member.member_id().0, result: result.into(), ..Default::default() }];
             server
                 .scrubber
-                .accept_audit_report(AuditResult { commit_index, members, ..Default::default() }, vec![source])
+                .accept_scrub_report(ScrubResult { commit_index, members, ..Default::default() }, vec![source])
                 .await;
-            (server.scrubber.last_audit().expect("a result").commit_index, server.member.store().is_different())
+            (server.scrubber.last_scrub().expect("a result").commit_index, server.member.store().is_different())
         });
         assert_eq!(kept.await, Some(expected), "after the report at {commit_index}");
     }
@@ -220,8 +220,8 @@ fn applied_entry_corrupt_at_start_under_many_seeds() {
 }
 
 #[test]
-fn late_audit_report_under_many_seeds() {
-    under_many_seeds(late_audit_report);
+fn late_scrub_report_under_many_seeds() {
+    under_many_seeds(late_scrub_report);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Audit: compares the data of all members, for `holdfastctl audit`. (`audit.rs` is the log of administrative actions.)
+//! Scrub: compares the data of all members, for `holdfastctl scrub`. (`scrub.rs` is the log of administrative actions.)
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use bytes::Bytes;
 use futures::Stream;
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
 use holdfast_base::types::{KeyRange, RangeEnd};
-use holdfast_proto::v1::audit_server::Audit;
-use holdfast_proto::v1::audit_update::Update;
-use holdfast_proto::v1::{AuditUpdate, LastAuditRequest, LastAuditResponse, RunAuditRequest};
+use holdfast_proto::v1::scrub_server::Scrub;
+use holdfast_proto::v1::scrub_update::Update;
+use holdfast_proto::v1::{LastScrubRequest, LastScrubResponse, RunScrubRequest, ScrubUpdate};
 use tonic::{Request, Response, Status};
 
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RpcMethod};
 use crate::api::wire::response_stream::streamed;
-use crate::repair::{AuditPass, Pace, Scrubber};
+use crate::repair::{Pace, ScrubPass, Scrubber};
 
-const SERVICE: &str = "holdfast.v1.Audit";
+const SERVICE: &str = "holdfast.v1.Scrub";
 
-pub struct StateAuditService {
+pub struct ScrubService {
     context: ApiContext,
     scrubber: Arc<Scrubber>,
     stopping: TerminationSignal,
@@ -28,7 +28,7 @@ pub struct StateAuditService {
     last: RpcMethod,
 }
 
-impl StateAuditService {
+impl ScrubService {
     pub fn new(context: &ApiContext, options: &ApiOptions) -> Self {
         Self {
             context: context.clone(),
@@ -39,9 +39,9 @@ impl StateAuditService {
         }
     }
 
-    async fn answer_last(&self) -> Result<LastAuditResponse, Status> {
+    async fn answer_last(&self) -> Result<LastScrubResponse, Status> {
         let member = self.context.member();
-        Ok(LastAuditResponse { header: Some(member.header()?), ..self.scrubber.newest_audit().await })
+        Ok(LastScrubResponse { header: Some(member.header()?), ..self.scrubber.newest_scrub().await })
     }
 }
 
@@ -61,34 +61,34 @@ fn updates(
     context: ApiContext,
     scrubber: Arc<Scrubber>,
     call: CallContext,
-    request: RunAuditRequest,
-) -> impl Stream<Item = Result<AuditUpdate, Status>> + Send {
+    request: RunScrubRequest,
+) -> impl Stream<Item = Result<ScrubUpdate, Status>> + Send {
     async_stream::try_stream! {
-        let _permit = scrubber.audit_permit()?;
-        // The audit covers all writes acknowledged before it. A damaged member may not apply them, and audits its own.
+        let _permit = scrubber.scrub_permit()?;
+        // The scrub covers all writes acknowledged before it. A damaged member may not apply them, and scrubs its own.
         if context.member().damage().is_none() {
             context.read_barrier(&call).await?;
         }
         let pace = if request.paced { Pace::Background } else { Pace::Full };
-        let mut pass = AuditPass::new(Arc::clone(&scrubber), &keys_with_prefix(&request.prefix), pace);
+        let mut pass = ScrubPass::new(Arc::clone(&scrubber), &keys_with_prefix(&request.prefix), pace);
         while let Some(range) = pass.next().await? {
-            yield AuditUpdate { update: Some(Update::Range(range)) };
+            yield ScrubUpdate { update: Some(Update::Range(range)) };
         }
         let result = pass.finish();
         // Only a pass at full speed decides about repairs, because the ranges of a paced one may be hours old.
         if request.prefix.is_empty() && (!request.paced || result.differences.is_empty()) {
-            scrubber.conclude_audit(result.clone()).await;
+            scrubber.conclude_scrub(result.clone()).await;
         } else if !result.differences.is_empty() {
-            scrubber.request_full_audit();
+            scrubber.request_full_scrub();
         }
-        yield AuditUpdate { update: Some(Update::Result(result)) };
+        yield ScrubUpdate { update: Some(Update::Result(result)) };
     }
 }
 
-impl Audit for StateAuditService {
-    type RunStream = Pin<Box<dyn Stream<Item = Result<AuditUpdate, Status>> + Send>>;
+impl Scrub for ScrubService {
+    type RunStream = Pin<Box<dyn Stream<Item = Result<ScrubUpdate, Status>> + Send>>;
 
-    async fn run(&self, request: Request<RunAuditRequest>) -> Result<Response<Self::RunStream>, Status> {
+    async fn run(&self, request: Request<RunScrubRequest>) -> Result<Response<Self::RunStream>, Status> {
         let (call_record, request, call) = self.run.open_response_stream(LearnerPolicy::Rejected, request).await?;
         let (context, rpc, mut stopping) = (self.context.clone(), self.run.clone(), self.stopping.clone());
         let scrubber = Arc::clone(&self.scrubber);
@@ -118,8 +118,8 @@ impl Audit for StateAuditService {
         Ok(streamed(stream))
     }
 
-    async fn last(&self, request: Request<LastAuditRequest>) -> Result<Response<LastAuditResponse>, Status> {
-        self.last.unary(request, |LastAuditRequest {}, _call| self.answer_last()).await
+    async fn last(&self, request: Request<LastScrubRequest>) -> Result<Response<LastScrubResponse>, Status> {
+        self.last.unary(request, |LastScrubRequest {}, _call| self.answer_last()).await
     }
 }
 

@@ -1,21 +1,21 @@
-//! Auditor: hashes of this member's data for comparison, requested by another member, and the results.
+//! PeerScrub: hashes of this member's data for comparison, requested by another member, and the results.
 
 use std::sync::Arc;
 
 use holdfast_proto::peer;
-use holdfast_proto::peer::auditor_server::Auditor;
+use holdfast_proto::peer::peer_scrub_server::PeerScrub;
 use tonic::{Request, Response, Status};
 
 use crate::api::Components;
 use crate::member::Member;
 use crate::repair::{Scrubber, answer_to_wire, request_from_wire};
 
-pub struct AuditorService {
+pub struct PeerScrubService {
     member: Arc<Member>,
     scrubber: Arc<Scrubber>,
 }
 
-impl AuditorService {
+impl PeerScrubService {
     pub fn new(components: &Components) -> Self {
         let Components { member, scrubber, .. } = components.clone();
         Self { member, scrubber }
@@ -27,7 +27,7 @@ impl AuditorService {
     }
 }
 
-impl Auditor for AuditorService {
+impl PeerScrub for PeerScrubService {
     async fn hash_chunk(
         &self,
         request: Request<peer::HashChunkRequest>,
@@ -50,11 +50,11 @@ impl Auditor for AuditorService {
         Ok(self.respond(answer_to_wire(self.scrubber.metadata_hash(request.index).await)))
     }
 
-    async fn report(&self, request: Request<peer::AuditReport>) -> Result<Response<peer::Blank>, Status> {
+    async fn report(&self, request: Request<peer::ScrubReport>) -> Result<Response<peer::Blank>, Status> {
         let report = request.into_inner();
         self.member.peers().check(report.envelope.as_ref())?;
-        let result = report.result.ok_or_else(|| Status::invalid_argument("audit report without a result"))?;
-        self.scrubber.accept_audit_report(result, report.verified_members).await;
+        let result = report.result.ok_or_else(|| Status::invalid_argument("scrub report without a result"))?;
+        self.scrubber.accept_scrub_report(result, report.verified_members).await;
         Ok(Response::new(peer::Blank {}))
     }
 
@@ -63,6 +63,6 @@ impl Auditor for AuditorService {
         request: Request<peer::LastReportRequest>,
     ) -> Result<Response<peer::LastReportResponse>, Status> {
         self.member.peers().check(request.get_ref().envelope.as_ref())?;
-        Ok(Response::new(peer::LastReportResponse { result: self.scrubber.last_audit() }))
+        Ok(Response::new(peer::LastReportResponse { result: self.scrubber.last_scrub() }))
     }
 }

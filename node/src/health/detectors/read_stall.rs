@@ -1,4 +1,4 @@
-//! Detects that the state's disk does not answer the reads of clients and audits.
+//! Detects that the state's disk does not answer the reads of clients and scrubs.
 //!
 //! Apply may need no disk for a long time, so the member would seem healthy. While its reads are stalled, it passes
 //! calls on (`upstreams.rs`). If a read hangs, it also gives up leadership (`control/leadership/`) and its waiters.

@@ -26,7 +26,7 @@ remedies! {
     ARCHIVE_NOT_SHARED "holdfastctl backup doctor" "docs/runbooks/archive-not-shared.md"
     CATCHING_UP "holdfastctl events --kind repair" "docs/runbooks/member-lagging.md"
     CLOCK "timedatectl" "docs/runbooks/clock-differs.md"
-    CORRUPT_ALARM "holdfastctl audit --now" "docs/runbooks/corrupt-alarm.md"
+    CORRUPT_ALARM "holdfastctl scrub --now" "docs/runbooks/corrupt-alarm.md"
     DISK_FULL "df -h <data directory>; df -i <data directory>" "docs/runbooks/disk-full.md"
     DISK_STALL "iostat -x 1" "docs/runbooks/disk-stall.md"
     FILE_CHECK "ls -lR <data directory>; dmesg | tail" "docs/runbooks/file-check-failed.md"

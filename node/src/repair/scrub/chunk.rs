@@ -20,7 +20,7 @@ const PACED_IDLE_FACTOR: u32 = 49;
 pub(super) const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const LAG_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How much of a member's time an audit takes.
+/// How much of a member's time a scrub takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     /// At most 2 % of a thread.
@@ -45,7 +45,7 @@ impl Scrubber {
         if self.member.is_witness() {
             return ChunkAnswer::Unavailable("a witness has no data".to_owned());
         }
-        if mutant_active!(AuditAtWrongRevision) {
+        if mutant_active!(ScrubAtWrongRevision) {
             request.at.revision = self.member.revision().unwrap_or(request.at.revision);
         }
         let started = rt::now();
@@ -59,7 +59,7 @@ impl Scrubber {
             }
             match self.hash_in_steps(&request).await {
                 Ok(answer) => {
-                    self.audit_metrics().chunks.inc();
+                    self.scrub_metrics().chunks.inc();
                     return answer;
                 }
                 Err(RequestError::Read(ReadError::FutureRevision { .. }))
@@ -87,7 +87,7 @@ impl Scrubber {
     }
 
     async fn hash_in_steps(&self, request: &ChunkRequest) -> Result<ChunkAnswer, RequestError> {
-        let rows = self.member.limits().audit.step_rows;
+        let rows = self.member.limits().scrub.step_rows;
         let mut pass = ChunkPass::new(request.at, &request.chunk, request.bytes_max);
         loop {
             // Continues in the new state if a snapshot replaced the old one.
@@ -111,7 +111,7 @@ impl Scrubber {
 
     /// Checks the columns that follow from the history.
     async fn check_columns(&self, chunk: Chunk, pace: Pace) -> Result<(), RequestError> {
-        let rows = self.member.limits().audit.step_rows;
+        let rows = self.member.limits().scrub.step_rows;
         let mut check = CurrentCheck::new(chunk);
         loop {
             let store = Arc::clone(self.member.store());

@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_base::types::{MemberId, Revision};
-use holdfast_proto::v1::audited_member::Result as MemberResult;
-use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use holdfast_proto::v1::scrubbed_member::Result as MemberResult;
+use holdfast_proto::v1::{ScrubResult, ScrubbedMember, ScrubbedRange};
 use holdfast_store::mvcc::ChunkHash;
 
 use crate::raft::is_quorum;
@@ -59,24 +59,24 @@ pub fn compare(
             None => (MemberResult::NotCompared, "no majority of the voters answered".to_owned()),
         },
         ChunkAnswer::Compacted(at) => (MemberResult::NotCompared, format!("compacted at {at}")),
-        ChunkAnswer::MarkerMissed => (MemberResult::NotCompared, "busy with another audit or a snapshot".to_owned()),
+        ChunkAnswer::MarkerMissed => (MemberResult::NotCompared, "busy with another scrub or a snapshot".to_owned()),
         ChunkAnswer::Damaged(detail) => (MemberResult::Unreadable, detail.clone()),
         ChunkAnswer::Unavailable(reason) => (MemberResult::NotCompared, reason.clone()),
     };
     answers.iter().map(|(member, answer)| (*member, member_result(answer))).collect()
 }
 
-pub fn has_difference(members: &[AuditedMember]) -> bool {
+pub fn has_difference(members: &[ScrubbedMember]) -> bool {
     members.iter().any(|member| matches!(member.result(), MemberResult::Different | MemberResult::Disputed))
 }
 
 /// Members with damaged or different data.
-pub fn unequal_members(result: &AuditResult) -> usize {
+pub fn unequal_members(result: &ScrubResult) -> usize {
     result.members.iter().filter(|member| member.result() > MemberResult::NotCompared).count()
 }
 
 /// Adds a range to the result.
-pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
+pub fn add_range(result: &mut ScrubResult, range: &ScrubbedRange) {
     if !range.is_metadata {
         result.ranges += 1;
         result.rows += range.rows;
@@ -105,13 +105,13 @@ pub fn add_range(result: &mut AuditResult, range: &AuditedRange) {
 
 /// The members that were equal to the majority in all ranges. Only they may repair others: what differs in one range
 /// may be damaged in another.
-pub fn verified_members(result: &AuditResult) -> Vec<u64> {
+pub fn verified_members(result: &ScrubResult) -> Vec<u64> {
     result.members.iter().filter(|member| member.result() == MemberResult::Equal).map(|member| member.id).collect()
 }
 
 /// By commit index, and then by the clocks. Only by the clocks if an earlier version, which sets no index, led one of
-/// the audits. On a tie, the worse result counts.
-pub fn newest_result(results: Vec<AuditResult>) -> Option<AuditResult> {
+/// the scrubs. On a tie, the worse result counts.
+pub fn newest_result(results: Vec<ScrubResult>) -> Option<ScrubResult> {
     let has_indexes = results.iter().all(|result| result.commit_index > 0);
     results.into_iter().max_by_key(|result| {
         let worst = result.members.iter().map(|member| member.result()).max();
@@ -202,13 +202,14 @@ mod tests {
 
     #[test]
     fn only_members_without_any_difference_may_repair_others() {
-        let member = |id, member_result| AuditedMember { id, result: member_result as i32, ..AuditedMember::default() };
-        let range = |member_results: [MemberResult; 3]| AuditedRange {
+        let member =
+            |id, member_result| ScrubbedMember { id, result: member_result as i32, ..ScrubbedMember::default() };
+        let range = |member_results: [MemberResult; 3]| ScrubbedRange {
             members: (1..).zip(member_results).map(|(id, member_result)| member(id, member_result)).collect(),
             rows: 5,
-            ..AuditedRange::default()
+            ..ScrubbedRange::default()
         };
-        let mut result = AuditResult::default();
+        let mut result = ScrubResult::default();
         add_range(&mut result, &range([MemberResult::Equal; 3]));
         add_range(&mut result, &range([MemberResult::Different, MemberResult::Equal, MemberResult::Equal]));
         assert_eq!(verified_members(&result), [2, 3]);
@@ -224,10 +225,10 @@ mod tests {
     #[test]
     fn uncompared_metadata_leaves_a_member_verified() {
         let range = |is_metadata, result: MemberResult| {
-            let member = AuditedMember { id: 1, result: result as i32, ..AuditedMember::default() };
-            AuditedRange { is_metadata, members: vec![member], ..AuditedRange::default() }
+            let member = ScrubbedMember { id: 1, result: result as i32, ..ScrubbedMember::default() };
+            ScrubbedRange { is_metadata, members: vec![member], ..ScrubbedRange::default() }
         };
-        let mut result = AuditResult::default();
+        let mut result = ScrubResult::default();
         add_range(&mut result, &range(false, MemberResult::Equal));
         add_range(&mut result, &range(true, MemberResult::NotCompared));
         assert_eq!(verified_members(&result), [1]);
@@ -239,7 +240,7 @@ mod tests {
     #[test]
     fn results_are_ordered_by_the_log_before_the_clocks() {
         let result =
-            |commit_index, finished_unix_s| AuditResult { commit_index, finished_unix_s, ..Default::default() };
+            |commit_index, finished_unix_s| ScrubResult { commit_index, finished_unix_s, ..Default::default() };
         assert_eq!(newest_result(vec![result(9, 200), result(9, 100), result(7, 5000)]), Some(result(9, 200)));
         assert_eq!(newest_result(vec![result(0, 200), result(9, 100)]), Some(result(0, 200)), "an earlier version");
     }

@@ -1,6 +1,6 @@
 //! Hashes the rows without revisions: leases, users, roles, alarms and the membership.
 //!
-//! These rows keep no history, so members can compare them only at the same log index. The auditing member proposes a
+//! These rows keep no history, so members can compare them only at the same log index. The scrubbing member proposes a
 //! marker (`apply/markers.rs`). Every member hashes its rows as of that entry, and keeps the result for a query.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::compare::ChunkAnswer;
 use crate::apply::{MarkerPause, Markers};
 use crate::repair::Scrubber;
 
-/// Results kept for concurrent audits.
+/// Results kept for concurrent scrubs.
 const RESULTS_MAX: usize = 16;
 /// Millions of keys with leases take seconds.
 const HASH_TIMEOUT: Duration = Duration::from_secs(120);

@@ -10,7 +10,7 @@ use holdfast_base::env::safety_events::{self, SafetyEvent};
 use holdfast_base::rt;
 use holdfast_base::types::{KeyRange, MemberId, Revision};
 use holdfast_proto::peer;
-use holdfast_proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use holdfast_proto::v1::{ScrubResult, ScrubbedMember, ScrubbedRange};
 use holdfast_store::mvcc::{Chunk, ChunkHash, HistoryPoint, RevisionBounds};
 use holdfast_store::state;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A paced member takes seconds for a chunk; one with a slow disk, minutes. Lost connections end a call sooner.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Markers in one pass. A member misses one while it hashes for another audit.
+/// Markers in one pass. A member misses one while it hashes for another scrub.
 const MARKERS_MAX: usize = 3;
 
 type Answers = BTreeMap<MemberId, ChunkAnswer>;
@@ -37,7 +37,7 @@ enum HashRequest {
     Metadata { index: u64 },
 }
 
-pub struct AuditPass {
+pub struct ScrubPass {
     scrubber: Arc<Scrubber>,
     pace: Pace,
     /// What is left. `None` at the end.
@@ -48,19 +48,19 @@ pub struct AuditPass {
     absent: BTreeMap<MemberId, String>,
     /// See [`holdfast_store::storage::Store::is_unconfirmed`].
     unconfirmed: Mutex<BTreeSet<MemberId>>,
-    result: AuditResult,
+    result: ScrubResult,
 }
 
-impl AuditPass {
+impl ScrubPass {
     pub fn new(scrubber: Arc<Scrubber>, keys: &KeyRange, pace: Pace) -> Self {
-        let result = AuditResult { started_unix_s: unix_s(), ..AuditResult::default() };
+        let result = ScrubResult { started_unix_s: unix_s(), ..ScrubResult::default() };
         let is_metadata_left = *keys == super::all_keys();
         let (absent, unconfirmed) = Default::default();
         Self { scrubber, pace, rest: Some(Chunk::of_keys(keys)), is_metadata_left, absent, unconfirmed, result }
     }
 
     /// Compares the next range. `None` at the end.
-    pub async fn next(&mut self) -> Result<Option<AuditedRange>, RequestError> {
+    pub async fn next(&mut self) -> Result<Option<ScrubbedRange>, RequestError> {
         let members = self.scrubber.member.members().with_data();
         let range = match self.rest.take() {
             Some(chunk) => self.compare_keys(&members, chunk).await?,
@@ -71,25 +71,25 @@ impl AuditPass {
             report_difference(&range);
             let revision = Revision(range.revision);
             safety_events::emit(self.scrubber.member.member_id(), || SafetyEvent::HistoryDiffers { revision });
-            self.scrubber.audit_metrics().differences.inc();
+            self.scrubber.scrub_metrics().differences.inc();
         }
         add_range(&mut self.result, &range);
         Ok(Some(range))
     }
 
-    /// Complete once [`AuditPass::next`] has returned `None`.
-    pub fn finish(self) -> AuditResult {
+    /// Complete once [`ScrubPass::next`] has returned `None`.
+    pub fn finish(self) -> ScrubResult {
         let status = self.scrubber.member.status();
         let commit_index = status.committed_index.max(status.leader_committed_index);
-        AuditResult { finished_unix_s: unix_s(), commit_index, ..self.result }
+        ScrubResult { finished_unix_s: unix_s(), commit_index, ..self.result }
     }
 
     /// Compares the first part of `chunk`, and keeps the rest.
-    async fn compare_keys(&mut self, members: &MemberList, chunk: Chunk) -> Result<AuditedRange, RequestError> {
+    async fn compare_keys(&mut self, members: &MemberList, chunk: Chunk) -> Result<ScrubbedRange, RequestError> {
         let (at, answers) = self.hash_on_all(members, &chunk).await?;
         // Without any hash, the rest cannot be divided into ranges.
         let end = first_hash(&answers).map_or_else(|| chunk.end.clone(), |hash| hash.end.clone());
-        let range = AuditedRange {
+        let range = ScrubbedRange {
             start: Chunk::key_at(&chunk.start)?,
             end: Chunk::key_at(&end)?,
             revision: at.revision.0,
@@ -102,7 +102,7 @@ impl AuditPass {
         Ok(range)
     }
 
-    async fn compare_metadata(&self, members: &MemberList) -> AuditedRange {
+    async fn compare_metadata(&self, members: &MemberList) -> ScrubbedRange {
         let ids: Vec<_> = members.members.iter().map(|entry| entry.id).collect();
         let mut answers = Answers::new();
         for _ in 0..MARKERS_MAX {
@@ -121,21 +121,21 @@ impl AuditPass {
                 break;
             }
         }
-        AuditedRange { is_metadata: true, ..self.compare_answers(members, &answers) }
+        ScrubbedRange { is_metadata: true, ..self.compare_answers(members, &answers) }
     }
 
     /// Sets the size of the range and the result of each member.
-    fn compare_answers(&self, members: &MemberList, answers: &Answers) -> AuditedRange {
+    fn compare_answers(&self, members: &MemberList, answers: &Answers) -> ScrubbedRange {
         let (rows, bytes) = first_hash(answers).map_or((0, 0), |hash| (hash.rows, hash.bytes));
         let mut unconfirmed = self.unconfirmed.lock().clone();
         unconfirmed.extend(self.scrubber.member.store().is_unconfirmed().then(|| self.scrubber.member.member_id()));
         let results = compare(answers, &self.scrubber.member.replica().voter_sets(), &unconfirmed).into_iter().map(
             |(id, (result, detail))| {
                 let name = members.get(id).map_or_else(String::new, |found| found.member.name.clone());
-                AuditedMember { id: id.0, name, result: result as i32, detail }
+                ScrubbedMember { id: id.0, name, result: result as i32, detail }
             },
         );
-        AuditedRange { rows, bytes, members: results.collect(), ..AuditedRange::default() }
+        ScrubbedRange { rows, bytes, members: results.collect(), ..ScrubbedRange::default() }
     }
 
     /// Repeated if a member has compacted its history further than this one.
@@ -147,7 +147,7 @@ impl AuditPass {
         let (mut compacted, mut pace) = (Revision(0), self.pace);
         loop {
             let ((at, applied_index), bytes_max) =
-                (self.newest_point(compacted)?, self.scrubber.member.limits().audit.chunk_bytes);
+                (self.newest_point(compacted)?, self.scrubber.member.limits().scrub.chunk_bytes);
             let request = ChunkRequest { at, chunk: chunk.clone(), bytes_max, pace, applied_index };
             let answers = self.hash_at(members, &request).await;
             let further = answers.values().filter_map(|answer| match answer {
@@ -241,7 +241,7 @@ impl AuditPass {
         deadline: Deadline,
     ) -> Result<peer::HashChunkResponse, tonic::Status> {
         let (mut client, envelope) =
-            (self.scrubber.auditor_of(member)?, self.scrubber.member.peers().envelope(member.0));
+            (self.scrubber.scrub_client(member)?, self.scrubber.member.peers().envelope(member.0));
         let response = match request {
             HashRequest::Chunk(chunk) => {
                 client.hash_chunk(with_timeout(request_to_wire(envelope, chunk), deadline)).await
@@ -263,14 +263,14 @@ fn unix_s() -> i64 {
     i64::try_from(rt::wall_unix_ms() / 1000).unwrap_or(i64::MAX)
 }
 
-fn report_difference(range: &AuditedRange) {
+fn report_difference(range: &ScrubbedRange) {
     let names = |member_result| {
         let found = range.members.iter().filter(|member| member.result() == member_result);
         found.map(|member| member.name.as_str()).collect::<Vec<_>>().join(",")
     };
     let (different, disputed) = (
-        names(holdfast_proto::v1::audited_member::Result::Different),
-        names(holdfast_proto::v1::audited_member::Result::Disputed),
+        names(holdfast_proto::v1::scrubbed_member::Result::Different),
+        names(holdfast_proto::v1::scrubbed_member::Result::Disputed),
     );
     tracing::error!(
         event = "damage",

@@ -27,7 +27,7 @@ struct Fixture {
 impl Fixture {
     async fn start(members: usize) -> Option<Self> {
         let disk = SmallDisk::mount_or_skip(DISK_MB)?;
-        let spec = ProcessClusterSpec::holdfast(members).flag("--audit-interval", 0).flag("--request-timeout", "60s");
+        let spec = ProcessClusterSpec::holdfast(members).flag("--scrub-interval", 0).flag("--request-timeout", "60s");
         let spec = spec.flag("--snapshot-count", 50).flag("--snapshot-catchup-entries", 10);
         let mut cluster = ProcessCluster::prepare(&spec);
         cluster.set_data_dir(0, disk.root().join("data"));

@@ -19,8 +19,8 @@ pub const DIFFERENT: i32 = 10;
 /// A member that is down is not compared.
 const INCOMPLETE: i32 = 11;
 
-fn audit(cluster: &ProcessCluster, flags: &[&str]) -> CommandOutput {
-    let mut args = vec![format!("--endpoints={}", cluster.endpoints().join(",")), "audit".to_owned()];
+fn scrub(cluster: &ProcessCluster, flags: &[&str]) -> CommandOutput {
+    let mut args = vec![format!("--endpoints={}", cluster.endpoints().join(",")), "scrub".to_owned()];
     args.extend(flags.iter().map(|flag| (*flag).to_owned()));
     tokio::task::block_in_place(|| run(&holdfastctl_bin(), &args, "", LIMIT))
 }
@@ -64,8 +64,8 @@ pub fn replace_value(data_dir: &Path, old: &str, new: &str) {
 }
 
 pub async fn expect_code(cluster: &ProcessCluster, flags: &[&str], code: i32) -> CommandOutput {
-    until(WAIT_TIMEOUT, &format!("audit {flags:?} with exit code {code}"), || async {
-        let ran = audit(cluster, flags);
+    until(WAIT_TIMEOUT, &format!("scrub {flags:?} with exit code {code}"), || async {
+        let ran = scrub(cluster, flags);
         if ran.code == Some(code) { Ok(ran) } else { Err(ran.combined_output()) }
     })
     .await
@@ -118,7 +118,7 @@ async fn lost_lease_and_role_are_found_by_comparison_and_repaired() {
         }
     });
     for _ in 0..5 {
-        let ran = audit(&cluster, &["--now"]);
+        let ran = scrub(&cluster, &["--now"]);
         assert_ne!(ran.code, Some(DIFFERENT), "{}", ran.combined_output());
     }
     for (node, column, key) in [(1, Column::Lease, &7_u64.to_be_bytes()[..]), (2, Column::Auth, b"role/reader")] {
@@ -142,7 +142,7 @@ async fn lost_lease_and_role_are_found_by_comparison_and_repaired() {
 
 /// Behind a tunnel, an advertised URL may lead to another cluster, which must not get the operator's password.
 #[tokio::test(flavor = "multi_thread")]
-async fn last_audit_is_collected_without_the_advertised_urls() {
+async fn last_scrub_is_collected_without_the_advertised_urls() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     cluster.terminate(1).await;
     expect_code(&cluster, &["--now"], INCOMPLETE).await;
@@ -161,12 +161,12 @@ async fn last_audit_is_collected_without_the_advertised_urls() {
         .await
     };
     wait_for_output(&cluster, &["member", "list"], &url).await;
-    wait_for_output(&cluster, &["audit"], "`audit --now` compares").await;
+    wait_for_output(&cluster, &["scrub"], "`scrub --now` compares").await;
     assert!(stranger.accept().is_err(), "connected to an advertised URL");
-    let last = cluster.client().last_audit().await.expect("an answer").result;
+    let last = cluster.client().last_scrub().await.expect("an answer").result;
     assert!(last.is_some_and(|last| last.commit_index > 0));
 
     cluster.pause(2);
-    let ran = wait_for_output(&cluster, &["audit"], &format!("no result from {}, which", cluster.name(2))).await;
+    let ran = wait_for_output(&cluster, &["scrub"], &format!("no result from {}, which", cluster.name(2))).await;
     assert_eq!(ran.code, Some(INCOMPLETE), "the result from before its start: {}", ran.combined_output());
 }

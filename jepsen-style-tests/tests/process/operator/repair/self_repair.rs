@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_client::AuditPace;
+use holdfast_client::ScrubPace;
 use holdfast_jepsen::testbed::process::{
     JoinMode, ProcessCluster, ProcessClusterSpec, SmallDisk, WAIT_TIMEOUT, expect_first_alert, expect_status,
     holdfast_bin, http_get, run, server_behind, until,
@@ -67,7 +67,7 @@ async fn write_that_finds_damage_on_the_leader_is_answered() {
     let put = cluster.client_of(0, LIMIT).put("key/07", "value-07").await.expect("the outcome of the write");
     assert_eq!(put.header.expect("a header").revision, 22);
     cluster.wait_for_log(0, "state corrupt, apply waiting").await;
-    cluster.wait_for_log(0, "copied state confirmed by audit").await;
+    cluster.wait_for_log(0, "copied state confirmed by scrub").await;
     expect_values(&cluster, 0).await;
 }
 
@@ -206,7 +206,7 @@ async fn damaged_manifest_of_a_running_member_is_found() {
     cluster.wait_for_log(0, "manifest rewritten from memory").await;
 }
 
-/// Without an audit, and after the logs were purged, so that no member could start again.
+/// Without a scrub, and after the logs were purged, so that no member could start again.
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_that_are_cut_on_all_members_are_repaired() {
     let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 5).flag("--snapshot-catchup-entries", 1);
@@ -262,7 +262,7 @@ async fn damage_below_the_page_cache_is_found() {
     let found = String::from_utf8(found.expect("grep").stdout).expect("text");
     overwrite(&disk.image(), b"V", found.split(':').next().and_then(|at| at.parse().ok()).expect("an offset"));
     find(&cluster.data_dir(0).join(FIRST_SEGMENT), b"value-10");
-    cluster.client().audit("", AuditPace::Full, drop).await.expect("an audit");
+    cluster.client().scrub("", ScrubPace::Full, drop).await.expect("a scrub");
     cluster.wait_for_log(0, "raft log file rewritten").await;
 
     // The cached copy of a table file is the only whole one.
@@ -272,7 +272,7 @@ async fn damage_below_the_page_cache_is_found() {
     let table = files.filter(|path| path.extension() == Some("sst".as_ref())).min().expect("a table file");
     let cached = std::fs::read(&table).expect("a file");
     overwrite(&disk.image(), &[!cached[0]], first_block_offset(&table));
-    cluster.client().audit("", AuditPace::Full, drop).await.expect("an audit");
+    cluster.client().scrub("", ScrubPace::Full, drop).await.expect("a scrub");
     cluster.wait_for_log(0, "state file rewritten from the page cache").await;
     assert_eq!(std::fs::read(&table).expect("a file"), cached);
 }
@@ -317,8 +317,8 @@ async fn copy_of_a_wrong_state_does_not_overrule_the_right_one() {
     (0..2).for_each(|index| cluster.spawn(index));
     cluster.wait_caught_up(1).await;
     cluster.restart(2).await;
-    let audited = expect_code(&cluster, &["--now"], DIFFERENT).await;
-    assert!(audited.out().contains("DISPUTED") && !audited.out().contains("DIFFERENT"), "{}", audited.out());
+    let scrubbed = expect_code(&cluster, &["--now"], DIFFERENT).await;
+    assert!(scrubbed.out().contains("DISPUTED") && !scrubbed.out().contains("DIFFERENT"), "{}", scrubbed.out());
     expect_values(&cluster, 2).await;
 }
 

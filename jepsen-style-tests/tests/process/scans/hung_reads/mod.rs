@@ -59,7 +59,7 @@ impl HungDisk {
         let compiled = Command::new("cc").args(["-shared", "-fPIC", source, "-o"]).arg(&library).status();
         assert!(compiled.expect("cc is installed").success());
         let command = format!("exec env TOKIO_WORKER_THREADS=2 LD_PRELOAD={library:?} HANG_MARKER={marker:?}");
-        let spec = ProcessClusterSpec::holdfast(3).flag("--audit-interval", 0);
+        let spec = ProcessClusterSpec::holdfast(3).flag("--scrub-interval", 0);
         let program = Some(server_behind(folder.path(), &command));
         let cluster = ProcessCluster::start(&ProcessClusterSpec { program, ..spec }).await;
         cluster.wait_feature_level().await;

@@ -87,7 +87,7 @@ mutants! {
     CompactedReadsAnswered "compacted-reads-answered"
         "a read at a compacted revision returns the remaining keys" "compaction"
     // ---- comparison of members ----
-    AuditAtWrongRevision "audit-at-wrong-revision"
+    ScrubAtWrongRevision "scrub-at-wrong-revision"
         "a member hashes its newest history instead of the requested one" "histories"
     MergeUnverified "merge-unverified"
         "a merge of damaged states takes a copy of a value without verifying it" "scenario"

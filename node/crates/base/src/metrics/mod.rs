@@ -14,7 +14,6 @@
 
 mod admission;
 mod archive;
-mod audit;
 mod connections;
 mod disk;
 mod gateway;
@@ -26,6 +25,7 @@ mod raft;
 #[cfg(test)]
 mod reference;
 mod repair;
+mod scrub;
 mod space;
 mod state;
 mod tls;
@@ -36,7 +36,6 @@ use prometheus::{Registry, TextEncoder};
 
 pub use admission::{AdmissionMetrics, RejectionReason};
 pub use archive::ArchiveMetrics;
-pub use audit::AuditMetrics;
 pub use connections::{ConnectionMetrics, PortMetrics};
 pub use disk::DiskMetrics;
 pub use gateway::GatewayMetrics;
@@ -46,6 +45,7 @@ pub use peer::{OnePeerMetrics, PeerMetrics};
 pub use process::{ProcessUsage, memory_limit_bytes, process_read_bytes};
 pub use raft::ReplicationMetrics;
 pub use repair::RepairMetrics;
+pub use scrub::ScrubMetrics;
 pub use space::SpaceMetrics;
 pub use state::StateMetrics;
 pub use tls::TlsMetrics;

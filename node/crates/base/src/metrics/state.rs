@@ -4,7 +4,7 @@ use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, exponential_buckets,
 };
 
-use super::{AdmissionMetrics, AuditMetrics, register};
+use super::{AdmissionMetrics, ScrubMetrics, register};
 
 #[derive(Clone, Debug)]
 pub struct StateMetrics {
@@ -27,7 +27,7 @@ pub struct StateMetrics {
     pub apply: Histogram,
     /// Unix time of the last pass over the whole state that found no damage, in seconds.
     pub verified_at: IntGauge,
-    pub audit: AuditMetrics,
+    pub scrub: ScrubMetrics,
     pub admission: AdmissionMetrics,
     /// Duration of client requests for the whole state, in seconds: defragmentation, hash, snapshot.
     pub defragmentation: Histogram,
@@ -91,7 +91,7 @@ impl StateMetrics {
                 ),
             ),
             admission: AdmissionMetrics::register(registry),
-            audit: AuditMetrics::register(registry),
+            scrub: ScrubMetrics::register(registry),
             health_successes: counter("etcd_server_health_success", "Successful /health checks."),
             health_failures: counter("etcd_server_health_failures", "Failed /health checks."),
             health_check: register(

@@ -54,7 +54,7 @@ pub struct Limits {
     /// `None`: as many as the limit of open files allows.
     pub client_connections_max: Option<usize>,
     pub memory: MemoryBudget,
-    pub audit: AuditLimits,
+    pub scrub: ScrubLimits,
 }
 
 impl Limits {
@@ -67,7 +67,7 @@ impl Limits {
 
 /// How the data of all members is compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuditLimits {
+pub struct ScrubLimits {
     /// Delay after a start, when members catch up and clients reconnect.
     pub first_delay: Duration,
     /// From the end of a comparison to the next one. Zero: only on request.
@@ -78,7 +78,7 @@ pub struct AuditLimits {
     pub step_rows: usize,
 }
 
-impl Default for AuditLimits {
+impl Default for ScrubLimits {
     fn default() -> Self {
         Self {
             first_delay: Duration::from_secs(600),
@@ -111,7 +111,7 @@ impl Default for Limits {
             streams_max: None,
             client_connections_max: None,
             memory: MemoryBudget::default(),
-            audit: AuditLimits::default(),
+            scrub: ScrubLimits::default(),
         }
     }
 }

@@ -21,7 +21,7 @@ pub use derive_id::{derive_cluster_id, derive_member_id};
 pub use feature_level::{FeatureLevel, UnsupportedLevel};
 pub use holdfast_proto::v1::MemberRole;
 pub use ids::{ClusterId, LeaseId, LogId, MemberId, Revision, Vote};
-pub use limits::{AuditLimits, DELETED_KEY_MEMORY_BYTES, DELETED_KEY_PART_BYTES, Limits, deletion_weight};
+pub use limits::{DELETED_KEY_MEMORY_BYTES, DELETED_KEY_PART_BYTES, Limits, ScrubLimits, deletion_weight};
 pub use priority::{Priority, RequestClass};
 pub use range::{KeyRange, RangeEnd, key_after};
 pub use rfc3339::Rfc3339;

@@ -21,7 +21,7 @@ const SAME_EVENT_MS: u64 = 5000;
 const KINDS: [&str; 17] = [
     "alarm",
     "archive",
-    "audit",
+    "scrub",
     "configuration",
     "crash",
     "damage",

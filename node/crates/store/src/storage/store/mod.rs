@@ -4,7 +4,7 @@
 //! <dir>/state/CURRENT-GENERATION           names the current generation; generation.rs
 //! <dir>/state/<generation, 20 digits>/     a state: the engine's files
 //! <dir>/state/<generation>.damaged         exists if an error showed that this state is damaged; damage.rs
-//! <dir>/state.unconfirmed                  exists while the state is a copy of one that no audit has confirmed
+//! <dir>/state.unconfirmed                  exists while the state is a copy of one that no scrub has confirmed
 //! <dir>/state.tmp/                         the first state, unfinished; removed at open
 //! <dir>/state.damaged/                     a state that could not be opened, while it is replaced
 //! <dir>/snapshots/<name>/                  a checkpoint: the engine's files, MANIFEST.holdfast (manifest.rs)
@@ -159,7 +159,7 @@ impl Store {
         self.current.read().path().to_owned()
     }
 
-    /// Whether the state was copied from a member that no audit had compared with the others. It may share that one's
+    /// Whether the state was copied from a member that no scrub had compared with the others. It may share that one's
     /// wrong rows, so the two are no majority.
     pub fn is_unconfirmed(&self) -> bool {
         self.is_unconfirmed.load(Ordering::SeqCst)

@@ -1,15 +1,15 @@
-//! Output of `audit`: the result by member and by range.
+//! Output of `scrub`: the result by member and by range.
 
-use holdfast_client::proto::v1::audited_member::Result as MemberResult;
-use holdfast_client::proto::v1::{AuditResult, AuditedMember, AuditedRange};
+use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
+use holdfast_client::proto::v1::{ScrubResult, ScrubbedMember, ScrubbedRange};
 
 use crate::output::age::when;
 use crate::output::{ByteStyle, Json, Object, Simple, Table, Tabular, ToJson, go};
 
 pub(super) struct ScrubOutcome {
-    pub(super) result: AuditResult,
-    /// After a new audit all ranges, else those with differences.
-    pub(super) ranges: Vec<AuditedRange>,
+    pub(super) result: ScrubResult,
+    /// After a new scrub all ranges, else those with differences.
+    pub(super) ranges: Vec<ScrubbedRange>,
 }
 
 fn result_text(member_result: MemberResult) -> &'static str {
@@ -24,7 +24,7 @@ fn result_text(member_result: MemberResult) -> &'static str {
 }
 
 /// The members that are not equal.
-fn range_text(range: &AuditedRange) -> String {
+fn range_text(range: &ScrubbedRange) -> String {
     let others = range.members.iter().filter(|member| member.result() != MemberResult::Equal);
     let others: Vec<_> = others.map(|one| format!("{} {}", one.name, result_text(one.result()))).collect();
     if others.is_empty() { "equal".to_owned() } else { others.join(", ") }
@@ -55,7 +55,7 @@ impl Tabular for ScrubOutcome {
 
 impl Simple for ScrubOutcome {
     fn simple(&self, bytes: ByteStyle) -> Vec<u8> {
-        let AuditResult { rows, bytes: size, started_unix_s, finished_unix_s, .. } = &self.result;
+        let ScrubResult { rows, bytes: size, started_unix_s, finished_unix_s, .. } = &self.result;
         let took = finished_unix_s - started_unix_s;
         let end = when(u64::try_from(*finished_unix_s).unwrap_or(0).saturating_mul(1000));
         let mut text = format!("Compared {rows} versions of keys, {}, in {took} s. Finished {end}.\n", go::size(*size));
@@ -81,7 +81,7 @@ fn list<T>(items: &[T], to_json: impl Fn(&T) -> Object) -> Vec<Json> {
     items.iter().map(|item| to_json(item).into()).collect()
 }
 
-fn member(member: &AuditedMember) -> Object {
+fn member(member: &ScrubbedMember) -> Object {
     Object::default()
         .always("id", member.id)
         .always("name", &member.name)
@@ -89,7 +89,7 @@ fn member(member: &AuditedMember) -> Object {
         .always("detail", &member.detail)
 }
 
-fn range(range: &AuditedRange) -> Object {
+fn range(range: &ScrubbedRange) -> Object {
     Object::default()
         .always("is_metadata", range.is_metadata)
         .bytes("start", &range.start)
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn old_result_has_its_date_and_age() {
-        let result = AuditResult { finished_unix_s: 86_400, ..AuditResult::default() };
+        let result = ScrubResult { finished_unix_s: 86_400, ..ScrubResult::default() };
         let text = String::from_utf8(ScrubOutcome { result, ranges: Vec::new() }.simple(ByteStyle::Raw)).unwrap();
         assert!(text.contains("Finished 1970-01-02") && text.contains("days ago"), "{text}");
     }

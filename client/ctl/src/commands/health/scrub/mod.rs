@@ -1,4 +1,4 @@
-//! `audit`: compares the data of all members.
+//! `scrub`: compares the data of all members.
 //!
 //! Exit codes: 0 all members are equal; 10 a member has damaged or different data; 11 none has, but a member was not
 //! compared; 2 no member answered.
@@ -9,9 +9,9 @@ use std::ffi::OsString;
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
-use holdfast_client::AuditPace;
-use holdfast_client::proto::v1::audited_member::Result as MemberResult;
-use holdfast_client::proto::v1::{AuditResult, AuditedRange, LastAuditResponse};
+use holdfast_client::ScrubPace;
+use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
+use holdfast_client::proto::v1::{LastScrubResponse, ScrubResult, ScrubbedRange};
 
 use self::output::ScrubOutcome;
 use crate::failure::{Failure, warn};
@@ -20,25 +20,25 @@ use crate::output::go;
 use crate::session::Session;
 
 #[derive(Debug, Args)]
-pub(crate) struct AuditArgs {
-    /// Compare now, instead of showing the result of the last daily audit
+pub(crate) struct ScrubArgs {
+    /// Compare now, instead of showing the result of the last daily scrub
     #[arg(long)]
     now: bool,
     /// With --now: only keys with this prefix
     #[arg(long, value_name = "PREFIX", requires = "now")]
     prefix: Option<OsString>,
-    /// With --now: as slowly as the daily audit, so that clients do not notice it
+    /// With --now: as slowly as the daily scrub, so that clients do not notice it
     #[arg(long, requires = "now")]
     paced: bool,
 }
 
-pub(crate) async fn audit(session: &Session, args: AuditArgs) -> Result<(), Failure> {
+pub(crate) async fn scrub(session: &Session, args: ScrubArgs) -> Result<(), Failure> {
     let is_new = args.now;
     let outcome = if is_new { run(session, args).await? } else { last(session).await? };
     session.printer.show(&outcome)?;
     let worst = worst(&outcome.result);
     if !is_new && worst != Some(MemberResult::Equal) {
-        warn("Note: members may have been repaired or have returned since then; `audit --now` compares them again");
+        warn("Note: members may have been repaired or have returned since then; `scrub --now` compares them again");
     }
     match worst {
         Some(MemberResult::Equal) => Ok(()),
@@ -49,12 +49,12 @@ pub(crate) async fn audit(session: &Session, args: AuditArgs) -> Result<(), Fail
     }
 }
 
-async fn run(session: &Session, args: AuditArgs) -> Result<ScrubOutcome, Failure> {
+async fn run(session: &Session, args: ScrubArgs) -> Result<ScrubOutcome, Failure> {
     let has_terminal = std::io::stderr().is_terminal();
     let (mut ranges, mut bytes) = (Vec::new(), 0);
     let prefix = args.prefix.map(values::bytes).unwrap_or_default();
-    let pace = if args.paced { AuditPace::Background } else { AuditPace::Full };
-    let audited = session.client.audit(prefix, pace, |range| {
+    let pace = if args.paced { ScrubPace::Background } else { ScrubPace::Full };
+    let scrubbed = session.client.scrub(prefix, pace, |range| {
         bytes += range.bytes;
         if has_terminal {
             // Replaces the line. A closed terminal is ignored.
@@ -62,31 +62,31 @@ async fn run(session: &Session, args: AuditArgs) -> Result<ScrubOutcome, Failure
         }
         merge(&mut ranges, range);
     });
-    let audited = audited.await;
+    let scrubbed = scrubbed.await;
     if has_terminal {
         warn("");
     }
-    Ok(ScrubOutcome { result: audited?, ranges })
+    Ok(ScrubOutcome { result: scrubbed?, ranges })
 }
 
-fn worst(result: &AuditResult) -> Option<MemberResult> {
+fn worst(result: &ScrubResult) -> Option<MemberResult> {
     result.members.iter().map(|member| member.result()).max()
 }
 
 async fn last(session: &Session) -> Result<ScrubOutcome, Failure> {
-    let LastAuditResponse { result, silent_members, .. } = session.client.last_audit().await?;
+    let LastScrubResponse { result, silent_members, .. } = session.client.last_scrub().await?;
     if !silent_members.is_empty() {
         warn(&format!("Note: no result from {}, which may have a newer one", silent_members.join(", ")));
     }
     let Some(result) = result else {
-        return Err(Failure::error("no audit yet since the members started: one begins after 10 minutes; use --now"));
+        return Err(Failure::error("no scrub yet since the members started: one begins after 10 minutes; use --now"));
     };
-    let AuditResult { differences, .. } = &result;
+    let ScrubResult { differences, .. } = &result;
     Ok(ScrubOutcome { ranges: differences.clone(), result })
 }
 
 /// Joins adjacent ranges with the same result.
-fn merge(ranges: &mut Vec<AuditedRange>, next: AuditedRange) {
+fn merge(ranges: &mut Vec<ScrubbedRange>, next: ScrubbedRange) {
     match ranges.last_mut() {
         Some(last) if last.members == next.members && !next.is_metadata => {
             last.end = next.end;
