@@ -1,20 +1,20 @@
 //! The Holdfast server: a replicated key-value store with automatic failover and the etcd v3 API.
 //!
 //! ```text
-//!   8  admin        health, metrics
-//!      gateway      the same API as JSON over HTTP
-//!   7  api          gRPC: one file per service, one common entry point, one table of errors
-//!   6  ops backup   proposals, reads, leases, membership; import and export of etcd's snapshots
-//!      archive      the log and copies of the state in an object store; restores from it
-//!   5  raft         openraft with our log, state machine and network
-//!      apply        committed entries: effects, one engine write, then watchers and callers
-//!   4  state watch  commands become effects; effects become events
-//!   3  mvcc lock lease auth   keys with their history; lock queues; leases; users, roles, tokens
-//!   2  storage wal  the storage engine; the Raft log
-//!   1  types codec env rt metrics tls   basic types, encoding, disk, runtime, metrics, certificates
+//!   node config cli         builds, starts and stops a member; settings; the command line
+//!   gateway admin           the API as JSON over HTTP; health checks, metrics and the console
+//!   api                     gRPC: one module for each service, one entry point, one table of errors
+//!   control repair          loops for leadership, members, space and compaction; finds and repairs damage
+//!   archive etcd_snapshot   in the same layer: the backup in an object store; etcd's snapshot files
+//!   requests                admission, writes, reads, leases and locks, independent of the protocol
+//!   health journal          this member's conditions and its view of the others; the timeline of events
+//!   member                  the handle that every component has
+//!   raft apply              openraft with our log, state and network; the effects of committed entries
+//!   net                     connections, their limits, and HTTP/2
 //! ```
 //!
-//! A module uses only the layers below it. [`node`] is the composition root and builds them bottom-up.
+//! Below these are the crates [`holdfast_store`] and [`holdfast_base`]. A module uses only the layers below it, which
+//! `node/tests/tidy/layers.rs` enforces. [`node`] is the composition root and builds them bottom-up.
 //! `docs/internals/architecture.md` follows a put through all layers.
 
 pub mod admin;

@@ -1,4 +1,4 @@
-//! Scrubbing: the data of all members is compared. The API and `holdfastctl` call it a scrub. Holdfast only.
+//! Scrubs, which compare the data of all members. Holdfast only.
 
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
-//! The gRPC API: one file per service. Every call goes through `rpc.rs`.
+//! The gRPC API, with one module for each service.
 //!
 //! ```text
-//!   client port                                             peer port
-//!   kv  watch  lease  cluster  maintenance  auth  topology  health       peer  peer_scrub (+ raft::RaftService)
-//!   upgrade, tokens, policy, scrub, backup, operations; lock, election and guarded_kv: over kv and lease
-//!      \    \     |      |        |          |      /      /                |
-//!       `----`----`-- rpc: deadline, learner, leader, caller, metrics, request id, audit
-//!                        |
-//!                     the components: requests/, control/, health/, repair/
+//!   etcd/       the services that etcd has               client port
+//!   holdfast/   the services of holdfast.v1              client port
+//!   peer/       forwarded requests, probes and scrubs    peer port, beside the services of raft/ and repair/
+//!
+//!   call/       around each call of a client: deadline, caller, metrics, audit log
+//!   write/      proposes a command, after the checks of its permissions, limits and cost
+//!   wire/       requests and responses as bytes
+//!   proxy/      passes calls to a healthy member
 //! ```
 //!
 //! - Handlers validate the request (`state::validate`) and build a command or read a view. Decisions that depend on the
@@ -17,7 +18,7 @@
 //! - No view of the engine is held across an await. Reads of many rows run in a pool (`Reads::read`), and their
 //!   responses are encoded there.
 //! - A member that is damaged or behind passes calls to a healthy one (`proxy/`). One that cannot serve rejects them
-//!   so that the client repeats them elsewhere (`client_kind.rs`).
+//!   so that the client repeats them elsewhere (`call/client_kind.rs`).
 //! - Responses of streams are built when the client reads them, so slow clients use bounded memory.
 
 mod call;

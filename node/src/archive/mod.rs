@@ -10,7 +10,7 @@
 //! - Objects never change. Each key contains the digest of its content (`objects.rs`), which every read verifies.
 //! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
 //!   do so at once. A hash chain over the entries proves that segments belong together.
-//! - Nothing here needs a running member. `archive/archiver/` decides who uploads what, and when.
+//! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
 //! See decisions/0022, and docs/internals/formats.md for the objects.
 

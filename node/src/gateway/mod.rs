@@ -5,7 +5,7 @@
 //!        |
 //!     access    CORS, host whitelist                          (for all HTTP routes)
 //!     methods   /v3/kv/put -> etcdserverpb.KV/Put, its message types and streaming kind
-//!     inbound   the body: one message, or a stream of them, with size limits
+//!     body      one message, or a stream of them, with size limits (request_body.rs)
 //!     json      {"key":"Zm9v"} -> PutRequest, by its descriptor
 //!     call      ------ gRPC call within the process ------> api/: the same services and checks
 //!     json      PutResponse -> {"header":{"revision":"2",...}}

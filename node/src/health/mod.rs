@@ -1,4 +1,16 @@
 //! What is wrong with this member and with the cluster.
+//!
+//! ```text
+//!   conditions.rs   which conditions this member is in; types/conditions.rs has the table of their effects
+//!   detectors/      the conditions that take time to show
+//!   hello.rs        what this member reports to the others
+//!   view/           what the others have last reported
+//!   upstreams.rs    the members that serve this member's clients while it cannot
+//!   diagnosis/      availability, problems and remedies, for an operator
+//! ```
+//!
+//! - `status`, health checks, metrics and `control/` read the same conditions.
+//! - Nothing here proposes a command or transfers leadership. `control/` and `repair/` act on what is found.
 
 mod conditions;
 mod detectors;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   log line with the field `event` (cli/logging.rs) --record--> memory: the newest EVENTS_MAX --> events.log
-//!   events of other members (ops/monitor/)           --merge---^           halts and panics also --> crashes.log
+//!   events of other members (monitor/)               --merge---^           halts and panics also --> crashes.log
 //! ```
 //!
 //! The journal is not replicated through Raft, because it matters most when there is no quorum. Recording never blocks.

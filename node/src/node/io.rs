@@ -12,7 +12,7 @@ use holdfast_store::storage::EngineFactory;
 use crate::archive::ObjectStoreFactory;
 use crate::journal::Journal;
 
-/// The disk, storage engine and halt of one node. Time, tasks and connections come from [`holdfast_base::rt`].
+/// The disk, storage engine and halt of one node. Time and tasks come from [`holdfast_base::rt`].
 #[derive(Clone, Debug)]
 pub struct Io {
     pub disk: Arc<dyn Disk>,

@@ -10,6 +10,9 @@
 //!   gateway  -> JSON over HTTP                             <- client port
 //! ```
 //!
+//! A new member starts with `bootstrap/`, and a restarted one with `rejoin.rs`. `startup/` answers on the ports
+//! meanwhile. `restore/` and `offline/` work on the directory of a member that does not run.
+//!
 //! A node that cannot start safely does not start: the error contains the file, what is wrong, and what to do.
 
 mod bootstrap;

@@ -1,16 +1,16 @@
-//! Replication: openraft over our log, our state and our wire.
+//! Replication: openraft over our log, our state and our wire. The layers above use it through [`Replica`].
 //!
 //! ```text
-//!   ops/ ---- Replica: write, read_index, change members, transfer
-//!                |
-//!             openraft core (elections, replication, commit)
-//!              |            |                 |
-//!         log_store      machine           network  <--->  service
-//!         wal/ files     applier           peers: one connection per purpose
-//!                        state/, storage/, lease/, watch/
+//!   log/               openraft's log storage, on wal/
+//!   state_machine.rs   announces committed entries to apply/
+//!   transport/         messages between members, and their connections
+//!   election/          who leads, and whether this member may campaign
+//!   membership/        the members, and the rules for changing them
+//!   snapshot/          checkpoints, the purge of the log, and snapshots between members
+//!   timing.rs          the times of failure detection
 //! ```
 //!
-//! Only this folder uses openraft. `start.rs` explains the settings.
+//! Only this folder and `rt/` use openraft. `start.rs` explains the settings.
 
 mod convert;
 mod core_monitor;

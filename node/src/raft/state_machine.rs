@@ -1,4 +1,4 @@
-//! openraft's state machine: announces committed entries to `apply/`. `checkpoints.rs` makes and installs snapshots.
+//! openraft's state machine: announces committed entries to `apply/`. `snapshot/` makes and installs snapshots.
 
 use std::io;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! What every part of the server builds on. Nothing here knows of keys, Raft or clients.
 //!
 //! ```text
-//!   types    identifiers, key ranges, limits
+//!   types    identifiers, key ranges, limits, conditions
 //!   memory   one budget for all memory that load can fill
 //!   codec    encodings of keys, records and messages
 //!   rt       tasks, clocks and random numbers, real or simulated

@@ -8,6 +8,7 @@
 //!
 //! The code is synchronous, uses no network, and gets the time from its caller. So the same entries give the same state
 //! on every member and in every restore, and tests need no running member.
+//! Only the counts of keys, the flush of the write buffer and the marker of damage run in the background.
 
 pub mod auth;
 pub mod lease;

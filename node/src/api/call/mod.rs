@@ -2,6 +2,7 @@
 //!
 //! Every API call goes through [`RpcMethod::serve`], [`RpcMethod::open_response_stream`] or [`RpcMethod::open_stream`].
 //! Checks for all requests belong here only.
+//! A method needs the role root, and is not served by learners, unless it declares otherwise.
 
 pub(super) mod audit_log;
 pub(super) mod authenticator;

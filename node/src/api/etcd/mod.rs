@@ -1,4 +1,7 @@
 //! The services that etcd has, with one module for each. They answer as etcd does: see docs/reference/compatibility.md.
+//!
+//! `recipes/` has Lock and Election. `range_stream.rs` is a part of KV, and `snapshot_stream.rs` and
+//! `snapshot_resume.rs` are parts of Maintenance.
 
 pub(super) mod auth;
 pub(super) mod cluster;

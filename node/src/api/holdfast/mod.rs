@@ -1,4 +1,6 @@
 //! The services of `holdfast.v1`, with one module for each. `holdfastctl` and the Rust client use them.
+//!
+//! What etcd's API lacks goes here or into metadata, so that etcd's messages stay as they are.
 
 pub(super) mod backup;
 pub(super) mod guarded_kv;

@@ -1,4 +1,4 @@
-//! Scrub: compares the data of all members, for `holdfastctl scrub`. (`scrub.rs` is the log of administrative actions.)
+//! Scrub: compares the data of all members, for `holdfastctl scrub`.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
 //! Peer: requests forwarded to the leader, and the handshake between members.
 //!
 //! Requests take one hop at most: a member that is not the leader rejects them, and the sender retries.
+//!
+//! `scrub.rs` is the service that hashes this member's data for a scrub.
 
 pub(super) mod scrub;
 

@@ -14,7 +14,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// While its budget is used up, a client must read one piece in this time.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The source of the error for a response that does not fit. `rpc.rs` counts it, because encoders have no metrics.
+/// The source of the error for a response that does not fit. `call/` counts it, because encoders have no metrics.
 #[derive(Debug, thiserror::Error)]
 #[error("memory for responses is full")]
 pub struct BudgetUsedUp;

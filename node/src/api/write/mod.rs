@@ -1,4 +1,12 @@
 //! Proposes commands and converts their results to responses.
+//!
+//! ```text
+//!   permissions -> limits and switches of tenants -> cost.rs -> requests/writes/ -> deferred_ranges.rs
+//!                  (release.rs: what passes them)
+//! ```
+//!
+//! A limit that depends on this member's settings or load is checked before the proposal, because apply must give the
+//! same result on all members.
 
 mod cost;
 pub(super) mod deferred_ranges;

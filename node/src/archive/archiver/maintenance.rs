@@ -13,7 +13,7 @@ use super::{ArchiveSettings, Archiver};
 use crate::archive::{Archive, ArchiveError, BaseSource, Catalog, Progress, Verified, is_future};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Limits of a [`Backoff`]. A base reads the whole state, so it is not repeated often.
+/// Limits of a [`rt::Backoff`]. A base reads the whole state, so it is not repeated often.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// A failed drill is repeated after this time, if the schedule is longer.

@@ -1,4 +1,15 @@
-//! Membership changes, from any member.
+//! Changes the members of the cluster, from any member. `raft/membership/` has the rules of a change.
+//!
+//! ```text
+//!   standby.rs                     replaces a voter that stays down
+//!   learner_promotion.rs           promotes learners, with --auto-promote-learners
+//!   feature_level.rs               raises the feature level at the end of an upgrade
+//!   revision_jump.rs               agrees on the first revision of a restored cluster
+//!   status_log.rs, leader_log.rs   log changes of the members and of the leader
+//! ```
+//!
+//! There are two lists of members. Raft uses a change as soon as it is in the log, so quorums and connections follow
+//! that list. A new leader may still undo such a change, so clients get the applied list.
 
 mod feature_level;
 mod leader_log;

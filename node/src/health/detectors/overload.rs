@@ -19,7 +19,7 @@ pub struct Rejections {
 }
 
 impl Health {
-    /// For each call that ends with [`RequestError::Overloaded`], whichever queue or budget has rejected it.
+    /// For each call that ends with `RequestError::Overloaded`, whichever queue or budget has rejected it.
     pub fn record_overload(&self) {
         let (mut rejections, now) = (self.rejections.lock(), rt::now());
         *rejections = Some(match rejections.filter(|before| now - before.last < OVERLOAD_GAP) {

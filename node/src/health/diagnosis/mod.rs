@@ -1,4 +1,13 @@
-//! Members of the cluster with zones, roles and lag, and warnings for operators.
+//! The cluster as `status` and `topology` show it: members with zones, roles and lag, and their problems.
+//!
+//! ```text
+//!   availability.rs                                  whether writes work, now and without any one zone
+//!   catch_up.rs                                      what a member lacks before it acknowledges entries
+//!   problem.rs                                       a problem with its first command and its runbook
+//!   machine_problems.rs, quota.rs, zone_layout.rs    warnings
+//! ```
+//!
+//! The members are queried for each request, and no quorum is needed.
 
 pub(super) mod availability;
 mod catch_up;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   accept --> a slot in the connection limit --+-- plain -------------------------------> ServerConnection
-//!              (connections.rs)                 `-- TLS: a task for each handshake, 10 s --^
+//!              (limits/)                        `-- TLS: a task for each handshake, 10 s --^
 //! ```
 //!
 //! Accepting never waits for a client. Silent clients keep their slot until others need it; with TLS, for at most

@@ -2,7 +2,7 @@
 //!
 //! hyper starts its timeout when the previous response ends, and so closes idle connections. A client that sends its
 //! next request at that moment cannot know whether it was executed. Like those of HTTP/2, idle connections stay open
-//! until `connections.rs` needs their slot, or their client is unreachable.
+//! until `limits/connections/` needs their slot, or their client is unreachable.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,5 +1,11 @@
 //! Serves HTTP/2 and HTTP/1 on one listener.
 //!
+//! ```text
+//!   listener.rs -> accept.rs -> a connection -> calls.rs -> the handler of the port
+//!
+//!   a connection:  socket.rs, maybe_tls.rs, batched_writes.rs and connection.rs, run by connection_task.rs
+//! ```
+//!
 //! With hyper directly: tonic's server clones and boxes a stack of services for every request.
 
 #[cfg(test)]

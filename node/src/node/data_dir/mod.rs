@@ -1,4 +1,13 @@
 //! The directories of a node, and the small files that it keeps beside its log and its state.
+//!
+//! ```text
+//!   directories.rs      checks and locks the directories, before any data is opened
+//!   identity.rs         the ids of the cluster and the member: determined once, checked at every start
+//!   known_peers.rs      the peer URLs of the other members
+//!   peer_addresses.rs   the last IP addresses of their host names
+//! ```
+//!
+//! The last two are only hints, so invalid content is ignored.
 
 pub(super) mod directories;
 pub(crate) mod identity;

@@ -1,4 +1,14 @@
 //! Who leads, and whether this member may campaign. See decisions/0009 for the timing.
+//!
+//! ```text
+//!   leadership.rs        the leader, and whether it is in touch
+//!   candidacy.rs         the only place that turns this member's elections on and off
+//!   backoff.rs           gives elections more time when disks are slow
+//!   step_down.rs         ends this member's leadership without a successor
+//!   failed_transfer.rs   ends a transfer that did not happen
+//! ```
+//!
+//! `control/leadership/` decides when leadership is transferred.
 
 pub(crate) mod backoff;
 pub(crate) mod candidacy;

@@ -11,7 +11,7 @@
 //! A corrupt entry has a log id, but no data. openraft gets a blank entry instead, so that the member can vote and
 //! acknowledge. `apply/` reads the log itself, and stops there. Blanks must never reach other members: a follower that
 //! needs such an entry gets a snapshot if the state covers it ([`SnapshotFallback`]), otherwise it waits until the
-//! entry is restored (`repair/state/`).
+//! entry is restored (`repair/entries/`).
 
 pub(super) mod entry_gate;
 pub(super) mod flusher;

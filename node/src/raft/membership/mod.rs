@@ -6,6 +6,9 @@
 //! A new voter is added without a vote, though reported to clients as a voter. The leader promotes it once it has
 //! started and caught up (`reconciler.rs`). So adding returns at once, and no quorum depends on an empty
 //! disk (decisions/0013).
+//!
+//! A member that has lost data must not vote as if it had it. `bootstrap_record.rs`, `acknowledged.rs` and
+//! `second_bootstrap.rs` detect that, and `replacement.rs` gives its place to a new member.
 
 pub(super) mod acknowledged;
 pub(super) mod bootstrap_record;

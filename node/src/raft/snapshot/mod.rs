@@ -9,6 +9,8 @@
 //! ```
 //!
 //! A member whose state is damaged fetches a snapshot from any other member, with the same messages (fetch.rs).
+//!
+//! `checkpoints/` makes the snapshots, and purges the log that they cover.
 
 mod abandoned;
 pub(crate) mod checkpoints;

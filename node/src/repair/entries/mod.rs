@@ -2,6 +2,9 @@
 //!
 //! Needs no leader, because term and index identify the content of an entry, committed or not. So members whose logs
 //! are corrupt in different places repair one another, and can then elect a leader.
+//!
+//! An entry that no member can restore is dropped only if it was certainly never committed: `inquiry.rs` queries the
+//! voters, and `copies.rs` decides. A model checker tests this rule, in `node/tests/log_repair`.
 
 pub(super) mod copies;
 pub(super) mod inquiry;

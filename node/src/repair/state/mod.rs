@@ -1,12 +1,12 @@
 //! Repairs a damaged state, and a log with corrupt entries, while the member runs.
 //!
 //! ```text
-//!   corrupt log entries (wal/recovery) -----> entries from the logs of peers (entries/)
-//!                                       |     if they have purged them; dropped if they were never committed
-//!                                       |     (entries/inquiry.rs)
-//!   damage found (storage/store/damage.rs) ---+--> the log has every entry: it is applied into an empty state
-//!                                       +--> else a snapshot from a peer that covers all that is missing here
-//!                                       '--> else the readable parts of all members' states (state_merge/)
+//!   corrupt log entries (wal/recovery) --+--> entries from the logs of peers (entries/), or dropped if they were
+//!                                        |    never committed (entries/inquiry.rs)
+//!                                        | if the peers have purged them
+//!   damage (storage/store/damage.rs) ----+--> the log has every entry: it is applied into an empty state
+//!                                        +--> else a snapshot from a peer that covers all that is missing here
+//!                                        '--> else the readable parts of all members' states (merge/)
 //!
 //!   apply pauses --> the new state is verified and installed --> apply continues
 //! ```

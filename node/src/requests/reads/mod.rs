@@ -1,4 +1,14 @@
 //! Reads for clients. They run in pools of their own, see [`rt::reads`] and [`rt::lookups`].
+//!
+//! ```text
+//!   read_index.rs         waits until a local read is linearizable
+//!   proxied_revision.rs   keeps serializable reads in order while calls move to an upstream and back
+//!   cache_bypass.rs       detects that clients read far more keys than the caches hold
+//!   watch_steps.rs        chooses the thread for each step of a watch stream
+//!   internal_watch.rs     watches keys for locks and elections
+//! ```
+//!
+//! A read runs on an async thread only if it needs a few cached rows.
 
 mod cache_bypass;
 pub(super) mod internal_watch;

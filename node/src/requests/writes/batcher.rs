@@ -1,7 +1,7 @@
 //! Proposal pipeline: queue, batch, leader.
 //!
 //! ```text
-//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (`requests/admission/pacer.rs`)
+//!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (admission/pacer.rs)
 //!                                                               otherwise  forward to it (IN_FLIGHT_FORWARDS_MAX)
 //!   callers <------------------------- outcomes <-- this member's own apply
 //! ```

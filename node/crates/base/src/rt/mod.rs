@@ -1,4 +1,4 @@
-//! The runtime: tasks, time, randomness and connections, real or simulated.
+//! The runtime: tasks, time and randomness, real or simulated.
 //!
 //! ```text
 //!                     real                              simulated (cfg(madsim))
@@ -8,11 +8,12 @@
 //!   client work       a bounded pool (client_pool/)     inline, after a delay
 //!   worker            a thread of its own               a task
 //!   randomness        the thread's generator            madsim's seeded generator
-//!   Channel, serve    tonic over TCP                    tonic over madsim links: same bytes, same streams
 //! ```
 //!
 //! Clippy bans the underlying calls elsewhere. Channels between tasks are `tokio::sync::{mpsc, oneshot, Notify}`, which
 //! use no randomness. `tokio::sync::watch` does, so [`watch`] replaces it.
+//!
+//! Loops repeat their work with [`every`], and retry it with [`Backoff`]. Connections are in `net/` of the server.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   types::TlsSettings     files and rules, from the command line
 //!          |
-//!   cipher_suites.rs             versions and cipher suites
+//!   cipher_suites.rs       versions and cipher suites
 //!   files.rs               snapshot of the files of one port
 //!   certificate.rs         parses chains, keys, CAs and revocation lists; rejects expired certificates
 //!   self_signed.rs         generates a certificate for the node

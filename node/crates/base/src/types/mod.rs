@@ -1,4 +1,4 @@
-//! Basic types: identifiers, key ranges, log positions, limits, the value checksum.
+//! Basic types: identifiers, key ranges, log positions, limits, conditions, feature levels, the value checksum.
 //!
 //! Newtypes prevent confusion: a [`Revision`] is not a log index, a [`LeaseId`] is not a [`MemberId`].
 

@@ -5,7 +5,7 @@
 //!                                                  |
 //!   api/, watch/ -- range, history, hash_kv --> View         Current    key        -> Head (position of newest event)
 //!                                                            History    rev        -> event with its value
-//!   ops/ --------- GC, in steps --------------> Batch        Versions   key, rev   -> event without its value
+//!   control/ ----- GC, in steps --------------> Batch        Versions   key, rev   -> event without its value
 //! ```
 //!
 //! - Reads use a [`View`](crate::storage::View), writes an [`Overlay`], which is also a view, so commands see their own

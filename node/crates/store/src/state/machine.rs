@@ -1,7 +1,7 @@
 //! The state machine: computes the effects of log entries.
 //!
 //! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command/context.rs`,
-//! `txn.rs` or a function in this file.
+//! `txn/` or a function in this file.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The replicated state machine: applies log entries to the state.
 //!
 //! ```text
-//!   Entry, Entry, ...           Machine::apply(view, entries)       Effects
+//!   Entry, Entry, ...           StateMachine::apply                 Effects
 //!   one per log position  --->  a pure function without I/O   --->  batch       all rows, written at once
 //!                                                                   published   events for the watchers
 //!                                                                   outcomes    results for the callers

@@ -1,7 +1,7 @@
 //! Watch: delivers events to clients exactly once, in order and without gaps.
 //!
 //! ```text
-//!   apply/                                                              api/watch, one task for each stream
+//!   apply/                                                              api/etcd/watch/, a task per stream
 //!   ------                                                              -----------------------------------
 //!   engine.write(batch)                                                   handle(request) -> reply
 //!        |                                                                next(state, now) -> Step

@@ -2,6 +2,8 @@
 //!
 //! Entries are applied while a checkpoint is made. The engine copies the state as of one batch, and each batch has its
 //! applied index, so the position of a checkpoint is read from its own rows.
+//!
+//! `log_retention.rs` purges the entries that a checkpoint covers, by the rules in `purge_plan.rs`.
 
 mod log_retention;
 mod purge_plan;

@@ -1,4 +1,4 @@
-//! Measures the cost of publishing. Run with `cargo test --release -p holdfast-node watch::tests::cost -- --ignored
+//! Measures the cost of publishing. Run with `cargo test --release -p holdfast-store watch::tests::cost -- --ignored
 //! --nocapture`.
 #![allow(clippy::disallowed_methods, reason = "it measures real time")]
 
