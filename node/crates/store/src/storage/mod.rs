@@ -31,7 +31,6 @@ mod format;
 mod memory;
 pub(crate) mod merged_scan;
 mod non_blocking_view;
-mod prefetch;
 #[cfg(not(madsim))]
 mod rocks;
 mod row_cache;

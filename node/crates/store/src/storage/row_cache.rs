@@ -14,7 +14,6 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 
-use super::prefetch::prefetch;
 use super::{Batch, BatchOp, Column, EngineError, RowChange, Scan, ScanStep, View};
 
 /// The column that the applier caches.
@@ -79,18 +78,14 @@ impl RowCache {
         Self { generations: Mutex::default(), hasher: RandomState::new(), bytes_max: bytes_max / 2 }
     }
 
-    /// Makes the next lookups of these keys faster. Returns those that are not cached, sorted.
-    fn prefetch<'k>(&self, keys: Vec<&'k [u8]>) -> Vec<&'k [u8]> {
-        let hashes: Vec<_> = keys.iter().map(|key| self.hasher.hash_one(key)).collect();
+    /// The keys that are not cached, sorted.
+    fn missing<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<&'k [u8]> {
         let generations = self.generations.lock();
-        let generations = [&generations.current, &generations.previous];
-        for Generation { data, columns, .. } in generations {
-            let whole = |row: &Row| &data[row.key_start as usize..row.value_end.unwrap_or(row.key_end) as usize];
-            prefetch(&columns[COLUMN as usize], &hashes, whole);
-        }
-        let is_missing =
-            |(key, hash): &(&[u8], u64)| generations.iter().all(|it| it.find(COLUMN, *hash, key).is_none());
-        let mut missing: Vec<_> = keys.into_iter().zip(hashes).filter(is_missing).map(|(key, _)| key).collect();
+        let is_missing = |key: &&[u8]| {
+            let hash = self.hasher.hash_one(key);
+            [&generations.current, &generations.previous].iter().all(|it| it.find(COLUMN, hash, key).is_none())
+        };
+        let mut missing: Vec<_> = keys.filter(is_missing).collect();
         missing.sort_unstable();
         missing.dedup();
         missing
@@ -117,7 +112,7 @@ impl RowCache {
     /// The newest state, read from the cache first. Of the `expected` keys, it reads those together that the cache
     /// lacks.
     pub fn view<'a>(&'a self, base: &'a dyn View, expected: impl Iterator<Item = &'a [u8]>) -> impl View + 'a {
-        let missing = self.prefetch(expected.take(EXPECTED_KEYS_MAX).collect());
+        let missing = self.missing(expected.take(EXPECTED_KEYS_MAX));
         // After an error the rows are read one by one, because the caller may not need the one that fails.
         let rows = if missing.len() > 1 { base.multi_get(COLUMN, &missing).unwrap_or_default() } else { Vec::new() };
         CachedView { cache: self, fetched: missing.into_iter().zip(rows).collect(), base }

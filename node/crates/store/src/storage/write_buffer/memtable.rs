@@ -22,7 +22,6 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::storage::prefetch::prefetch;
 use crate::storage::{Batch, BatchOp, Column, EngineError, RowCache, RowChange, RowChangeCursor, Scan};
 
 /// Approximate memory of a row besides its key and value, with its share of the indexes.
@@ -181,10 +180,9 @@ impl ColumnRows {
 
     fn hash_some(&mut self) {
         let end = self.rows.len().min(self.hashed_rows + LOCKED_ROWS_MAX);
-        for hash in self.prefetch(&self.rows[self.hashed_rows..end]) {
-            let older = self.insert_by_hash(to_position(self.hashed_rows), hash);
-            self.link(self.hashed_rows, older);
-            self.hashed_rows += 1;
+        for newer in std::mem::replace(&mut self.hashed_rows, end)..end {
+            let older = self.insert_by_hash(to_position(newer), self.hasher.hash_one(self.rows[newer].key()));
+            self.link(newer, older);
         }
     }
 
@@ -203,13 +201,6 @@ impl ColumnRows {
             self.rows[newer].older = Some(older);
             self.rows[older as usize].is_replaced = true;
         }
-    }
-
-    /// Loads the older versions of these rows into the processor's cache. Returns the hashes of their keys.
-    fn prefetch(&self, rows: &[Row]) -> Vec<u64> {
-        let hashes: Vec<_> = rows.iter().map(|row| self.hasher.hash_one(row.key())).collect();
-        prefetch(&self.by_hash, &hashes, |&position| self.rows[position as usize].key());
-        hashes
     }
 
     /// Returns the position that the key had.
