@@ -1,8 +1,5 @@
 //! The checks behind `/health`, `/livez` and `/readyz`.
 
-use std::time::Duration;
-
-use holdfast_base::rt;
 use holdfast_base::types::Condition;
 use holdfast_proto::etcdserverpb::AlarmType;
 
@@ -12,8 +9,6 @@ use crate::member::{Deadline, RequestError};
 
 /// Timeout of a check, in milliseconds. Probes usually give up earlier.
 const CHECK_MS_MAX: u64 = 5_000;
-/// How often a read that waits checks whether there is still a leader.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const NO_FIRST_COMMIT: &str = "read timed out: no commit of the new leader has arrived; run `holdfastctl status`";
 const REPLAYING: &str = "this member is replaying its log; `holdfastctl topology` shows the progress";
@@ -106,18 +101,10 @@ fn describe(condition: Condition, space: &SpaceStatus, damage: Option<String>) -
 /// Fails soon without a leader. Requests of clients wait for the next one, but a probe must know the reason before it
 /// gives up.
 async fn confirm_linearizable_read(components: &Components) -> Result<(), RequestError> {
-    let leader_lost = async {
-        loop {
-            rt::sleep(LEADER_CHECK_INTERVAL).await;
-            if components.member.replica().live_leader().is_none() {
-                return;
-            }
-        }
-    };
     tokio::select! {
         biased;
         result = components.reads.read_barrier(Deadline::after_ms(CHECK_MS_MAX)) => result,
-        () = leader_lost => Err(RequestError::NoLeader),
+        () = components.health.wait_for(Condition::NoLeader) => Err(RequestError::NoLeader),
     }
 }
 

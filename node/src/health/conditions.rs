@@ -1,7 +1,7 @@
 //! Finds out which conditions this member is in. `types/conditions.rs` has the table of their effects.
 //!
-//! Each condition is read from its source when it is needed, so it is never outdated. The watch channel only
-//! wakes the tasks that wait for a change.
+//! Each condition is read from its source when it is needed, so it is never outdated. A watch channel for each
+//! condition wakes the tasks that wait for it, and no others: every open stream waits for one.
 
 use std::sync::atomic::Ordering;
 
@@ -44,13 +44,16 @@ impl Health {
     /// All of them, which takes a read of the state. A request should use [`Health::has`].
     pub fn conditions(&self) -> Conditions {
         let now: Conditions = Condition::all().filter(|condition| self.has(*condition)).collect();
-        self.conditions.send_if_modified(|known| std::mem::replace(known, now) != now);
+        for changed in Condition::all().filter(|condition| self.had_recently(*condition) != now.has(*condition)) {
+            let has = now.has(changed);
+            self.conditions[changed as usize].send_if_modified(|had| std::mem::replace(had, has) != has);
+        }
         now
     }
 
-    /// As of the last tick of the detectors at least.
-    pub fn recent_conditions(&self) -> Conditions {
-        *self.conditions.borrow_watched()
+    /// As of the last tick of the detectors or later. For conditions whose source is too slow for each request.
+    pub fn had_recently(&self, condition: Condition) -> bool {
+        *self.conditions[condition as usize].borrow_watched()
     }
 
     /// Whether answers from this member's state may fail, be wrong or be late.
@@ -59,21 +62,21 @@ impl Health {
     }
 
     pub async fn wait_for(&self, condition: Condition) {
-        self.wait_until(condition, |has| has).await;
+        self.wait_until(condition, true).await;
     }
 
     pub async fn wait_for_end(&self, condition: Condition) {
-        self.wait_until(condition, |has| !has).await;
+        self.wait_until(condition, false).await;
     }
 
-    async fn wait_until(&self, condition: Condition, is_wanted: fn(bool) -> bool) {
-        let mut changes = self.conditions.subscribe();
+    async fn wait_until(&self, condition: Condition, wanted: bool) {
+        let mut changes = self.conditions[condition as usize].subscribe();
         loop {
             let (known, has) = (*changes.borrow_and_update(), self.has(condition));
-            if is_wanted(has) {
+            if has == wanted {
                 return;
             }
-            if known.has(condition) == has {
+            if known == has {
                 // Fails only without a sender, which `self` has.
                 let _changed = changes.changed().await;
             } else {

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use holdfast_base::rt;
-use holdfast_base::types::Conditions;
+use holdfast_base::types::Condition;
 use parking_lot::Mutex;
 
 use self::detectors::{apply_lag, leader_loss, overload, read_stall, replaying, space};
@@ -42,8 +42,8 @@ pub const LAG_ENTRIES_MAX: u64 = 1000;
 
 pub struct Health {
     member: Arc<Member>,
-    /// As of the last [`Health::conditions`].
-    conditions: rt::watch::Sender<Conditions>,
+    /// By [`Condition`], as of the last [`Health::conditions`].
+    conditions: Vec<rt::watch::Sender<bool>>,
     apply_lag: apply_lag::ApplyLag,
     read_monitor: read_stall::ReadMonitor,
     log_replay: replaying::LogReplay,
@@ -67,13 +67,13 @@ pub struct Health {
 impl Health {
     /// `has_joined` is false if this member may have to catch up before it serves.
     pub fn new(member: Arc<Member>, has_joined: bool) -> Self {
-        Self {
+        let health = Self {
             apply_lag: apply_lag::ApplyLag::default(),
             read_monitor: read_stall::ReadMonitor::default(),
             log_replay: replaying::LogReplay::new(member.replica().log().last()),
             leader_loss: leader_loss::LeaderLoss::default(),
             is_removed: false.into(),
-            conditions: rt::watch::channel(Conditions::default()).0,
+            conditions: Condition::all().map(|_| rt::watch::channel(false).0).collect(),
             rejections: Mutex::default(),
             space: Mutex::default(),
             pause_permission: space::PausePermission::default(),
@@ -84,7 +84,9 @@ impl Health {
             view: ClusterView::new(member.timing().answer_timeout()),
             upstreams: upstreams::Upstreams::new(),
             member,
-        }
+        };
+        health.conditions();
+        health
     }
 
     pub fn view(&self) -> &ClusterView {

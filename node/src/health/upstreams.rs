@@ -4,18 +4,13 @@
 //! it probes the other voters more often. Those that are healthy and have a leader are its *upstreams*. Without one it
 //! serves what it can.
 
-use std::time::Duration;
-
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{Condition, Conditions, MemberId};
 use parking_lot::Mutex;
 
-use super::Report;
 use crate::health::Health;
-use crate::member::{ClockReading, Deadline};
-
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use crate::member::Deadline;
 
 /// The upstreams, oldest first, so that clients stay with one. `None` until the probes have a result.
 type KnownUpstreams = Option<Vec<MemberId>>;
@@ -71,11 +66,15 @@ impl Health {
     /// move to an upstream.
     pub async fn wait_until_stalled(&self) {
         loop {
+            tokio::select! {
+                biased;
+                () = self.wait_for(Condition::ApplyStalled) => {}
+                () = self.wait_for(Condition::ReadHung) => {}
+            }
             self.wait_for_upstream().await;
-            if self.apply_lag.is_stalled() || self.read_monitor.is_hung() {
+            if self.has(Condition::ApplyStalled) || self.has(Condition::ReadHung) {
                 return;
             }
-            rt::sleep(STALL_CHECK_INTERVAL).await;
         }
     }
 
@@ -86,15 +85,14 @@ impl Health {
 
     /// Converts a deadline to the clock of an upstream. `None` without a reading of it.
     pub fn to_upstream_ms(&self, upstream: MemberId, deadline: Deadline) -> Option<u64> {
-        let Report { status, received_at } = self.view.report(upstream)?;
-        Some(ClockReading::new(status.clock_ms, received_at)?.convert(deadline))
+        Some(self.view.clock(upstream)?.convert(deadline))
     }
 
     /// Called after each probe, so that a silent member delays no call, and after each tick of the detectors.
     pub(super) fn update_upstreams(&self) {
         let mut degraded_since = self.upstreams.degraded_since.lock();
         *degraded_since = self.is_degraded().then(|| degraded_since.unwrap_or_else(rt::now));
-        self.view.set_urgent(degraded_since.is_some());
+        self.view.set_urgent(degraded_since.is_some() && !self.is_outsider());
         let before = self.upstreams.known.borrow_watched().clone();
         let now = degraded_since.and_then(|since| self.choose_upstreams(before.clone(), since));
         if now == before {
@@ -114,12 +112,14 @@ impl Health {
         }
     }
 
+    /// Such a member has no upstreams, which would answer the calls that it must reject.
+    fn is_outsider(&self) -> bool {
+        let is_member = self.member.replica().has_member(self.member.member_id());
+        !is_member || self.has(Condition::Learner) || self.has(Condition::Removed)
+    }
+
     fn choose_upstreams(&self, before: KnownUpstreams, degraded_since: rt::Instant) -> KnownUpstreams {
-        // An upstream would answer what these members must reject.
-        let is_outsider = !self.member.replica().has_member(self.member.member_id())
-            || self.has(Condition::Learner)
-            || self.has(Condition::Removed);
-        let voters = if is_outsider { Vec::new() } else { self.member.other_voters() };
+        let voters = if self.is_outsider() { Vec::new() } else { self.member.other_voters() };
         let is_probed = |id: &MemberId| self.view.has_probed_since(*id, degraded_since);
         let healthy_status = |id: &MemberId| {
             let status = self.view.report(*id).filter(|_| voters.contains(id) && is_probed(id))?.status;

@@ -100,7 +100,7 @@ impl Member {
     }
 
     /// Whether apply may wait for a repair or for disk space.
-    pub fn is_apply_blocked(&self) -> bool {
+    pub fn may_apply_block(&self) -> bool {
         let is_damaged = !self.applier().corrupt_entries.is_empty() || self.store().damage().is_some();
         is_damaged || self.applier().stops.needs_space.load(Ordering::Relaxed)
     }

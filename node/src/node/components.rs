@@ -92,7 +92,7 @@ fn start_control(components: &Components, settings: &Settings) {
 fn start_repair(components: &Components, identity: NodeIdentity) {
     let Components { member, health, scrubber, .. } = components;
     let (halt, owner) = (member.halt(), member.clone());
-    halt.supervise("state-repair", StateRepair::new(member.clone()).run());
+    halt.supervise("state-repair", StateRepair::new(member.clone(), health.clone()).run());
     halt.supervise("unreadable-entries", async move {
         owner.replica().clone().run_snapshot_fallback(|| restore_or_keep(&owner)).await;
     });

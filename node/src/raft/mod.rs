@@ -330,11 +330,6 @@ impl Replica {
         Ok(())
     }
 
-    /// True while the log has corrupt entries, or a damaged state stops apply.
-    pub fn needs_repair_to_campaign(&self) -> bool {
-        self.candidacy.needs_repair()
-    }
-
     /// Makes a snapshot now, whatever the policy.
     pub async fn trigger_snapshot(&self) -> Result<(), RaftStopped> {
         self.raft.trigger().snapshot().await.map_err(|error| RaftStopped(error.to_string()))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use holdfast_base::env::Disk as _;
 use holdfast_base::rt::nemesis;
-use holdfast_base::types::LeaseId;
+use holdfast_base::types::{Condition, LeaseId};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::corruption::STATE_DIR;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
@@ -318,7 +318,7 @@ pub async fn blocked_leader_with_lagging_follower(trace: Trace) {
     batch.put(Column::Current, "damaged", "no row");
     server.member.store().engine().write(batch).expect("a write");
     let _any_outcome = put("damaged");
-    wait_for(&cluster, "damage", |_| server.member.replica().needs_repair_to_campaign()).await;
+    wait_for(&cluster, "damage", |_| server.health.has(Condition::ApplyBlocked)).await;
     let status = cluster.move_leader(leader, follower).await.expect_err("the target is behind");
     assert!(status.message().contains("bad leader transferee"), "{status}");
     sleep(Duration::from_secs(3)).await;

@@ -104,7 +104,7 @@ impl RpcMethod {
             grpc_status::replaying()
         } else if rt::injected_fault() == Some(InjectedFault::Isolation) && !is_for_operators() {
             Status::unavailable(CUT_OFF)
-        } else if learner_policy == LearnerPolicy::Rejected && health.has(Condition::Learner) {
+        } else if learner_policy == LearnerPolicy::Rejected && health.had_recently(Condition::Learner) {
             return Err(grpc_status::rejected_by_learner());
         } else if learner_policy == LearnerPolicy::Rejected && health.has(Condition::NoLeaderYet) && !is_for_operators()
         {

@@ -178,9 +178,9 @@ async fn try_write(
         if guards_memory {
             context.read_barrier(call).await?;
         }
-        Ok(context.reads().read_unswitched(None, class, call.deadline, measure).await?)
+        context.reads().read_unswitched(None, class, call.deadline, measure).await?
     };
-    reading.await.map_err(|status| if guards_memory { grpc_status::as_not_proposed(status) } else { status })?
+    reading.await.map_err(|status| if guards_memory { grpc_status::as_not_proposed(status) } else { status })
 }
 
 impl Footprint {

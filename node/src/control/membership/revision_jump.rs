@@ -11,7 +11,6 @@ use crate::control::Membership;
 use crate::member::Deadline;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const ANSWER_TIMEOUT_MS: u64 = 1_000;
 const PROPOSAL_TIMEOUT_MS: u64 = 5_000;
 /// After this time, the clocks of a quorum are enough.
 const ALL_CLOCKS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,7 +52,7 @@ impl Membership {
     /// which repeats no revision. `None` if too few have answered.
     async fn median_unix_ms(&self, started: rt::Instant) -> Option<u64> {
         let voters: Vec<_> = self.member.members().voters().map(|voter| voter.id).collect();
-        let deadline = Deadline::after_ms(ANSWER_TIMEOUT_MS);
+        let deadline = Deadline::after(self.member.timing().answer_timeout());
         let answers = join_all(voters.iter().map(|id| self.health.query_status(*id, deadline))).await;
         let mut clocks: Vec<u64> =
             answers.into_iter().flatten().map(|hello| hello.wall_unix_ms).filter(|unix_ms| *unix_ms > 0).collect();

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use holdfast_base::env::sometimes;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use holdfast_store::state::{self, RaisedBy, command};
@@ -252,7 +252,7 @@ pub async fn run(space: Arc<Space>) {
 
         let usage = match space.member.usage() {
             Ok(usage) => usage,
-            Err(_) if space.member.store().damage().is_some() => continue,
+            Err(_) if space.health.has(Condition::StateCorrupt) => continue,
             Err(error) => return space.member.halt().trigger(&format!("storage usage unavailable: {error}")),
         };
         let (disks, quota) = (decide_by_disks(&voters), decide_by_quota(&usage, space.member.limits().quota_bytes_max));

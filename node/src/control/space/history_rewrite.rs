@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::mvcc;
 use holdfast_store::storage::{EngineError, ReclaimOptions, RewriteStatus, Usage};
 
@@ -81,7 +82,7 @@ fn is_gc_behind(space: &Space) -> Result<bool, RequestError> {
 
 fn pause_reason(space: &Space) -> Option<&'static str> {
     // RocksDB stops all writes if a compaction reads a corrupt block.
-    if space.member.store().damage().is_some() {
+    if space.health.has(Condition::StateCorrupt) {
         return Some("state damaged");
     }
     // The receiver needs the old files.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_store::storage::{FLUSH_FREE_BYTES_MIN, is_no_space};
 
 use super::{DOC, RECLAIM_DOC, RECLAIM_RETRY_INTERVAL};
@@ -71,7 +72,7 @@ async fn check(space: &Space, changed_at: &mut rt::Instant, may_renew: bool) -> 
     // An interrupted transfer continues with the same files.
     let is_sent = replica.has_snapshot_receivers() && free_bytes >= ENOUGH_BYTES;
     // They may be the only ones without damage.
-    let is_last_copy = space.member.store().damage().is_some() && free_bytes >= FLUSH_FREE_BYTES_MIN;
+    let is_last_copy = space.health.has(Condition::StateCorrupt) && free_bytes >= FLUSH_FREE_BYTES_MIN;
     let action = if replica.is_checkpoint_released() && free_bytes >= FLUSH_FREE_BYTES_MIN {
         Action::Renew
     } else if is_sent || is_last_copy {

@@ -19,7 +19,6 @@ use crate::member::Deadline;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const ANSWER_TIMEOUT_MS: u64 = 1_000;
 
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
@@ -36,7 +35,7 @@ impl Health {
         // Without a log position: an outdated one would look like lost data to the receiver.
         let on_disk = Some(peer::Acknowledged { member: self.member.member_id().0, ..Default::default() });
         let question = peer::HelloRequest { on_disk, ..Default::default() };
-        let deadline = Deadline::after_ms(ANSWER_TIMEOUT_MS);
+        let deadline = Deadline::after(self.member.timing().answer_timeout());
         // Not the members in the log: a member that was removed before its first entry has none.
         let answers = self
             .member

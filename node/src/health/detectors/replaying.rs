@@ -45,7 +45,7 @@ impl Health {
         let awaits_leader = rt::elapsed_since(replay.started_at) < self.member.timing().leader_timeout();
         let status = self.member.status();
         // Operators need a member whose apply has stopped, to free space or to save its data.
-        (awaits_leader || status.applied_index < status.committed_index) && !self.member.is_apply_blocked()
+        (awaits_leader || status.applied_index < status.committed_index) && !self.member.may_apply_block()
     }
 
     /// Delays a request until the replay ends, by `hold_max` at most. One that `may_be_proxied` waits only until there

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::probes::run;
+use crate::member::ClockReading;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// While this member passes calls on, so that it soon notices an upstream that fails.
@@ -33,6 +34,8 @@ pub struct Report {
 struct LastProbe {
     sent_at: rt::Instant,
     result: Result<Report, String>,
+    /// From the last probe that had an answer.
+    clock: Option<ClockReading>,
 }
 
 pub struct ClusterView {
@@ -55,6 +58,11 @@ impl ClusterView {
     pub fn report(&self, member: MemberId) -> Option<Report> {
         let report = self.last_probes.lock().get(&member)?.result.clone().ok()?;
         (rt::elapsed_since(report.received_at) < self.interval() + self.answer_timeout).then_some(report)
+    }
+
+    /// The member's monotonic clock. It outlasts the report, because a write to a slow member needs its deadline most.
+    pub(super) fn clock(&self, member: MemberId) -> Option<ClockReading> {
+        self.last_probes.lock().get(&member)?.clock
     }
 
     /// Why the member's last probe has failed.
@@ -88,7 +96,12 @@ impl ClusterView {
 
     fn record(&self, member: MemberId, sent_at: rt::Instant, result: Result<HelloResponse, String>) {
         let result = result.map(|status| Report { status: Arc::new(status), received_at: rt::now() });
-        self.last_probes.lock().insert(member, LastProbe { sent_at, result });
+        let mut last_probes = self.last_probes.lock();
+        let clock = match &result {
+            Ok(report) => ClockReading::new(report.status.clock_ms, report.received_at),
+            Err(_) => last_probes.get(&member).and_then(|probe| probe.clock),
+        };
+        last_probes.insert(member, LastProbe { sent_at, result, clock });
     }
 }
 
@@ -106,9 +119,9 @@ mod tests {
         view.set_urgent(true);
         assert!(view.report(member).is_none());
 
-        view.record(member, rt::now(), Ok(HelloResponse::default()));
+        view.record(member, rt::now(), Ok(HelloResponse { clock_ms: 7, ..HelloResponse::default() }));
         view.record(member, rt::now(), Err("refused".to_owned()));
-        assert!(view.report(member).is_none());
+        assert!(view.report(member).is_none() && view.clock(member).is_some());
         assert_eq!(view.failure(member).as_deref(), Some("refused"));
     }
 }

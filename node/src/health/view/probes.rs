@@ -89,7 +89,7 @@ async fn probe_all(
             while let Some((sent_at, result, probe)) = results.next().await {
                 running.remove(&probe);
                 record_connection(peers, &probe, &result);
-                if probe.is_in_use && is_removal(&result) {
+                if probe.is_in_use && is_removal(&result) && !has_leader() {
                     peers.close(probe.member.0);
                     removed_at.insert(probe.member, rt::now());
                 }

@@ -56,10 +56,6 @@ impl Candidacy {
         self.corrupt_entries.is_empty() && (self.is_membership_outdated)()
     }
 
-    pub fn needs_repair(&self) -> bool {
-        !self.corrupt_entries.is_empty() || self.is_apply_blocked.load(Ordering::SeqCst)
-    }
-
     /// Call after each change of `corrupt_entries`, `is_apply_blocked` or `entry_gate`.
     pub fn update(&self) {
         let is_stopping = self.is_stopping.lock();

@@ -29,11 +29,12 @@ use std::time::Duration;
 use holdfast_base::env::sometimes;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_store::storage::{Engine, Store};
 
 use super::entries::inquiry::EntryInquiry;
 use super::entries::restore_from;
+use crate::health::Health;
 use crate::member::Member;
 use crate::raft::{FetchError, IncomingSnapshot, Replica, SnapshotFiles, fetch_snapshot};
 use crate::repair::state::attempts::{Attempts, try_each_peer};
@@ -49,6 +50,7 @@ const MERGE_BACKOFF_FACTOR: u32 = 4;
 
 pub struct StateRepair {
     member: Arc<Member>,
+    health: Arc<Health>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -68,16 +70,9 @@ struct FailedMerge {
     retry_at: rt::Instant,
 }
 
-/// Resolves when the current state is damaged. Reads of any thread find out, so this polls.
-async fn wait_damaged(store: &Store) {
-    while store.damage().is_none() {
-        rt::sleep(POLL_INTERVAL).await;
-    }
-}
-
 impl StateRepair {
-    pub fn new(member: Arc<Member>) -> Self {
-        Self { member }
+    pub fn new(member: Arc<Member>, health: Arc<Health>) -> Self {
+        Self { member, health }
     }
 
     fn replica(&self) -> &Replica {
@@ -155,19 +150,19 @@ impl StateRepair {
         }
         tokio::select! {
             biased;
-            () = wait_damaged(self.member.store()) => {}
+            () = self.health.wait_for(Condition::StateCorrupt) => {}
             // Only fails if the list is gone, which this task holds.
             _changed = corrupt_entries.changed() => {}
         }
     }
 
     fn is_needed(&self) -> bool {
-        self.member.store().damage().is_some() || !self.member.applier().corrupt_entries.is_empty()
+        self.health.has(Condition::StateCorrupt) || self.health.has(Condition::LogCorrupt)
     }
 
     /// A lone member whose state cannot take the next entry is of no use to clients, who would wait.
     fn must_halt(&self, error: &RepairError) -> bool {
-        matches!(error, RepairError::NoPeer) && self.member.applier().stops.is_blocked.load(Ordering::SeqCst)
+        matches!(error, RepairError::NoPeer) && self.health.has(Condition::ApplyBlocked)
     }
 
     /// A leader cannot replicate an entry that is corrupt here. If no other member has it, it is not committed, and the

@@ -142,7 +142,7 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
     if reads.health.has(Condition::Removed) {
         return Err(RequestError::Removed);
     }
-    if !reads.member.applier().corrupt_entries.is_empty() {
+    if reads.health.has(Condition::LogCorrupt) {
         return Err(RequestError::LogCorrupt);
     }
     let (started_at, deadline) = (rt::now(), Deadline::after_ms(ROUND_TIMEOUT_MS));
@@ -154,9 +154,7 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
         sometimes!(ReadOnFollower);
         index_from_leader(reads, deadline).await?
     };
-    if reads.member.replica().entry_gate().mode() == GateMode::Paused
-        && reads.member.replica().applied().index < position.index
-    {
+    if reads.health.has(Condition::SpacePaused) && reads.member.replica().applied().index < position.index {
         return Err(RequestError::Paused);
     }
     // Do not request a new index on timeout: it would only be higher.

@@ -332,13 +332,12 @@ pub(super) fn answer_of(outcome: PartOutcome) -> Answer {
 
 /// Whether this member applies entries, and so finds outcomes itself.
 pub(super) fn is_applying(writes: &Writes) -> bool {
-    writes.member.applier().corrupt_entries.is_empty()
-        && writes.member.replica().entry_gate().mode() != GateMode::Paused
+    !writes.health.has(Condition::LogCorrupt) && !writes.health.has(Condition::SpacePaused)
 }
 
 /// Whether apply also waits for neither a repair nor disk space.
 fn can_apply(writes: &Writes) -> bool {
-    is_applying(writes) && !writes.member.is_apply_blocked()
+    is_applying(writes) && !writes.member.may_apply_block()
 }
 
 impl Writes {

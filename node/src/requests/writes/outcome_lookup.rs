@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{FutureExt as _, select_ok};
 use holdfast_base::env::sometimes;
 use holdfast_base::rt;
-use holdfast_base::types::{LogId, MemberId};
+use holdfast_base::types::{Condition, LogId, MemberId};
 use holdfast_proto::log::Part;
 use holdfast_proto::peer;
 
@@ -30,8 +30,9 @@ impl Writes {
         loop {
             let own = rt::timeout(POLL_INTERVAL, Box::pin(pending.outcome())).await.ok();
             // A repair may have replaced the state by one that has the entry.
-            let is_lost =
-                own.as_ref().map_or_else(|| self.member.store().damage().is_some(), |own| *own == PartOutcome::Unknown);
+            let is_lost = own
+                .as_ref()
+                .map_or_else(|| self.health.has(Condition::StateCorrupt), |own| *own == PartOutcome::Unknown);
             let fetched = if is_lost && part.commands > 0 { Box::pin(self.fetch_outcomes(part)).await } else { None };
             if let Some(outcome) = fetched.or(own) {
                 return outcome;

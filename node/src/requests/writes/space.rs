@@ -50,7 +50,7 @@ impl Writes {
         command: &Command,
         deadline: Deadline,
     ) -> Result<Option<Rejection>, RequestError> {
-        if !self.health.recent_conditions().has(Condition::SpaceAlarm) {
+        if !self.health.had_recently(Condition::SpaceAlarm) {
             return Ok(None);
         }
         let rejection = || state::rejection_by_alarm(&*self.member.store().engine().view(), command).ok().flatten();

@@ -144,6 +144,8 @@ impl Condition {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Conditions(u32);
 
+const _: () = assert!(TABLE.len() <= u32::BITS as usize);
+
 impl Conditions {
     /// What another member's state shows: only its most urgent condition.
     pub fn from_state_name(name: &str) -> Self {

@@ -301,7 +301,8 @@ impl LeaseTable {
         self.leases.len()
     }
 
-    pub fn next_deadline(&self) -> Option<Duration> {
+    #[cfg(test)]
+    fn next_deadline(&self) -> Option<Duration> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
