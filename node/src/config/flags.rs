@@ -154,7 +154,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         "max-delete-keys",
         "N",
         "Maximum number of keys in a deletion or a lease; a key counts once for each 128 bytes [default, or with 0: \
-         262144 for each GiB of memory]",
+         131072 for each GiB of memory]",
     ),
     duration(LIMITS, "request-timeout", "Timeout of requests that set none [default: 5s]"),
     value(

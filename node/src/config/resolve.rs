@@ -27,8 +27,8 @@ const HEARTBEATS_PER_ELECTION: u64 = 3;
 const ELECTION_MS_MAX: u64 = 50_000;
 /// Larger requests would starve others. A request must also fit into a message between members, with its envelope.
 const REQUEST_BYTES_MAX: u64 = PEER_MESSAGE_BYTES_MAX as u64 * 3 / 4;
-/// Leaves half of the memory.
-const MEMORY_BYTES_PER_DELETED_KEY: u64 = 2 * DELETED_KEY_MEMORY_BYTES;
+/// A deletion may take a quarter of the memory, which fits into the reserve.
+const MEMORY_BYTES_PER_DELETED_KEY: u64 = 4 * DELETED_KEY_MEMORY_BYTES;
 /// Half of it is the program itself.
 const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
