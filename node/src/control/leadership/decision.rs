@@ -3,7 +3,8 @@
 //! ```text
 //!   the leader                               its successor can lead, has nearly all entries, and
 //!   log's disk stalls                        has a fast disk
-//!   is a witness, damaged, or reads hang     -
+//!   is a witness, its state is damaged,
+//!   or its reads hang                        -
 //!   apply stalls                             does not wait for the same entry
 //!   cannot be reached by a quorum            is one of that quorum, and reaches a quorum itself
 //!   is short of space                        has more space, and a fast disk
@@ -12,8 +13,8 @@
 //! ```
 //!
 //! Leadership cannot go in a circle. A leader in the first three rows cannot lead by its conditions, and one in the
-//! fourth does not answer its successor, so neither gets leadership back while that lasts. Each of the other rows moves
-//! it to more space, or to as much space in a better zone.
+//! fourth is no successor for the rows below it, so neither gets leadership back while that lasts. Each of the other
+//! rows moves it to more space, or to as much space in a better zone.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -187,6 +188,8 @@ impl Situation<'_> {
                 let reached = self.voter_sets.iter().flatten().copied().filter(|id| !voter.unreachable.contains(id));
                 self.is_cut_off(voter) && is_quorum(&reached.collect::<Vec<_>>(), &self.voter_sets)
             }
+            // It would give leadership up, perhaps to a member that returns it to this one.
+            TransferReason::DiskSpace | TransferReason::PreferredZone if !self.is_reachable(voter) => false,
             TransferReason::DiskSpace if leader.space == SpaceLevel::Critical => {
                 voter.space < leader.space && voter.disk_wait < self.timing.disk_stall()
             }
@@ -208,6 +211,12 @@ impl Situation<'_> {
             }
             _ => "no candidate",
         }
+    }
+
+    /// False if a quorum cannot connect to it.
+    fn is_reachable(&self, voter: &VoterStatus) -> bool {
+        let cut_off = self.voters.iter().chain([&self.leader]).filter(|other| other.unreachable.contains(&voter.id));
+        !is_quorum(&cut_off.map(|other| other.id).collect::<Vec<_>>(), &self.voter_sets)
     }
 
     fn is_slow(&self, voter: &VoterStatus) -> bool {

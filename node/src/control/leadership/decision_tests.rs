@@ -102,6 +102,7 @@ fn leader_transfers_only_to_a_member_that_would_do_better() {
         (&["short", "preferred short", "short"],                to(2, PreferredZone)),
         (&["", "preferred short", "preferred slow"],            stay),
         (&["", "preferred no-link-3", "preferred far"],         stay),
+        (&["", "preferred", "no-link-2", "no-link-2", "no-link-2"], stay),
         (&["no-link-3", "preferred no-link-3", "down"],         to(2, PreferredZone)),
     ];
     for (members, expected) in cases {

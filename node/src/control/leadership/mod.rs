@@ -36,6 +36,8 @@ const RETRY: rt::Backoff = rt::Backoff::new(Duration::from_secs(1), Duration::fr
 /// How long a voter must be better before it gets leadership from a leader that serves well. It grows with each
 /// such transfer, because a member that fails again and again would cost two elections each time.
 const PROBATION: rt::Backoff = rt::Backoff::new(Duration::from_secs(5), Duration::from_secs(640));
+/// The longest probation while the leader's disk is nearly full.
+const CRITICAL_PROBATION_MAX: Duration = Duration::from_secs(30);
 /// After this time without such a transfer, the probation is short again.
 const CALM_TIME: Duration = Duration::from_secs(1800);
 /// The first reports to a new leader may show an outage that is over.
@@ -50,13 +52,14 @@ pub struct LeadershipController {
 /// A reason for a transfer, for as long as it lasts.
 struct Episode {
     reason: TransferReason,
+    has_successor: bool,
+    /// Since when both are as they are.
     since: rt::Instant,
     retry: rt::Backoff,
     is_skip_logged: bool,
 }
 
-/// Delays the transfers that only improve on a leader that serves well: to a better zone, or away from a disk that
-/// still has some space.
+/// Delays the transfers that only improve on a leader that serves well: to a better zone, or to more space.
 struct Probation {
     backoff: rt::Backoff,
     /// The last such transfer, and the time that the next one needs.
@@ -91,8 +94,9 @@ impl LeadershipController {
 
     async fn step(&self, episode: &mut Option<Episode>, probation: &mut Probation) {
         let is_in_charge = self.member.replica().is_live_leader() && !self.member.halt().is_stopping();
-        let reason = match is_in_charge.then(|| decide(&self.situation_from_view())) {
-            Some(Decision::Transfer { reason, .. } | Decision::NoSuccessor { reason }) => reason,
+        let (reason, has_successor) = match is_in_charge.then(|| decide(&self.situation_from_view())) {
+            Some(Decision::Transfer { reason, .. }) => (reason, true),
+            Some(Decision::NoSuccessor { reason }) => (reason, false),
             // The backoff outlasts a transfer that fails, after which this member may be elected again.
             None | Some(Decision::Stay) => {
                 episode.take_if(|episode| episode.retry.is_due());
@@ -100,11 +104,16 @@ impl LeadershipController {
             }
         };
         episode.take_if(|episode| episode.reason != reason);
-        let episode =
-            episode.get_or_insert_with(|| Episode { reason, since: rt::now(), retry: RETRY, is_skip_logged: false });
-        let is_optional = reason == TransferReason::PreferredZone
-            || (reason == TransferReason::DiskSpace && self.health.space().level != SpaceLevel::Critical);
+        let first = || Episode { reason, has_successor, since: rt::now(), retry: RETRY, is_skip_logged: false };
+        let episode = episode.get_or_insert_with(first);
+        if episode.has_successor != has_successor {
+            *episode = Episode { is_skip_logged: episode.is_skip_logged, ..first() };
+        }
+        let is_optional = matches!(reason, TransferReason::PreferredZone | TransferReason::DiskSpace);
         let time_needed = match reason {
+            TransferReason::DiskSpace if self.health.space().level == SpaceLevel::Critical => {
+                probation.time_needed(reason).min(CRITICAL_PROBATION_MAX)
+            }
             _ if is_optional => probation.time_needed(reason),
             TransferReason::PeerPortUnreachable => UNREACHABLE_TIME_MIN,
             _ => Duration::ZERO,
@@ -112,8 +121,8 @@ impl LeadershipController {
         if rt::elapsed_since(episode.since) < time_needed || !episode.retry.is_due() {
             return;
         }
-        let has_successor = |situation: &Situation<'_>| matches!(decide(situation), Decision::Transfer { .. });
-        let situation = self.query_voters(&self.member.other_voters(), has_successor).await;
+        let suffices = |situation: &Situation<'_>| matches!(decide(situation), Decision::Transfer { .. });
+        let situation = self.query_voters(&self.member.other_voters(), suffices).await;
         match decide(&situation) {
             Decision::Transfer { to, reason: confirmed } if confirmed == reason => {
                 // A member that is deposed or stopping has no leadership left to transfer.
