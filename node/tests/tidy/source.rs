@@ -63,7 +63,7 @@ impl Source {
         SERVER_FOLDERS.iter().find_map(|folder| self.path.strip_prefix(folder))
     }
 
-    /// The module path: `["raft", "log_store"]` for `node/src/raft/log/mod.rs`, empty for the crate's root.
+    /// The module path: `["raft", "log"]` for `node/src/raft/log/mod.rs`, empty for the crate's root.
     pub fn module(&self) -> Vec<String> {
         let inside = self.path.split_once("/src/").map_or(self.path.as_str(), |(_, inside)| inside);
         let mut parts: Vec<String> = inside.trim_end_matches(".rs").split('/').map(String::from).collect();

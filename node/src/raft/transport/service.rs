@@ -12,7 +12,7 @@ use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::metrics::PeerMetrics;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
-use holdfast_base::types::{LogId, MemberId};
+use holdfast_base::types::MemberId;
 use holdfast_proto::peer;
 use holdfast_proto::peer::raft_server::Raft as RaftApi;
 use holdfast_proto::peer::snapshot_request::Step;

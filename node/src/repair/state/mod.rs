@@ -23,14 +23,13 @@ use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_base::env::sometimes;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{Condition, MemberId};
-use holdfast_store::storage::{Engine, Store};
+use holdfast_store::storage::Engine;
 
 use super::entries::inquiry::EntryInquiry;
 use super::entries::restore_from;

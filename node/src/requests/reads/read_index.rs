@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::member::{Deadline, RequestError, with_timeout};
-use crate::raft::{GateMode, PeerError};
+use crate::raft::PeerError;
 use crate::requests::Reads;
 
 const QUEUED_READS_MAX: usize = 65_536;

@@ -38,7 +38,7 @@ use super::queue::{
 };
 use crate::apply::{BATCHES_IN_FLIGHT_MIN, PartOutcome};
 use crate::member::{Deadline, LEADER_WAIT, RequestError, WriteDeadlines};
-use crate::raft::{EncodedBatch, GateMode, Leadership, WriteError};
+use crate::raft::{EncodedBatch, Leadership, WriteError};
 use crate::requests::Writes;
 
 /// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
