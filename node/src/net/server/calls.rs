@@ -197,6 +197,11 @@ impl http_body::Body for ResponseBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.call.must_yield() {
+            // The tasks of the closed connections are ready, and run before this one runs again.
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         let frame = Pin::new(&mut self.body).poll_frame(context);
         if frame.is_pending() {
             self.call.set_stream();

@@ -9,8 +9,8 @@
 //! | calls | the connection with the most bytes |
 //! | unsent | the one with the largest product of bytes and waiting time, so stalled clients go before slow ones |
 //!
-//! A closed connection frees its frames only when its tasks run, and thousands of other calls may respond before that.
-//! So while such frames take more than the share again, a large frame closes its own connection.
+//! A closed connection frees its memory only when its tasks run, and thousands of other calls may respond before that.
+//! So while such memory is more than its share again, all responses wait.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,8 +28,6 @@ use super::{Call, Connection, Table};
 const FREED_DIVISOR: usize = 64;
 /// What each frame counts besides its data: the state and the task of its stream.
 const FRAME_BYTES: usize = 2048;
-/// A smaller frame needs less than its call has counted for.
-const LARGE_FRAME_BYTES: usize = 16 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemoryUse {
@@ -173,15 +171,22 @@ impl Connection {
 }
 
 impl Call {
+    /// Whether the next frame of a response must wait, so that closed connections can free their memory first.
+    pub fn must_yield(&self) -> bool {
+        let mut accounts = self.connection.accounts.iter().flatten();
+        accounts.any(|it| it.closed_bytes().load(Ordering::Relaxed) > it.share.bytes_max()) && !self.is_closed()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.connection.must_close.load(Ordering::Relaxed)
+    }
+
     /// Counts the data of a response until the HTTP library drops the result. Fails on a closed connection.
     pub fn count_until_sent(&self, data: Bytes) -> Result<Bytes, Status> {
-        let Some(account) = self.connection.account(MemoryUse::Unsent) else { return Ok(data) };
-        let is_closed = || self.connection.must_close.load(Ordering::Relaxed);
-        let is_freed_late = || account.closed_bytes().load(Ordering::Relaxed) > account.share.bytes_max();
-        if data.len() > LARGE_FRAME_BYTES && is_freed_late() && !is_closed() {
-            account.disconnect(&self.connection);
+        if self.connection.accounts.is_none() {
+            return Ok(data);
         }
-        if is_closed() {
+        if self.is_closed() {
             return Err(Status::unavailable("holdfast: connection closed"));
         }
         let memory = self.connection.reserve(MemoryUse::Unsent, 0);
@@ -260,16 +265,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_frames_fail_while_closed_connections_have_not_freed_theirs() {
+    async fn responses_wait_until_closed_connections_have_freed_their_frames() {
         let (connections, _share) = connections(Share::Unsent, 100_000);
-        let respond = async |frames: usize, bytes: usize| {
+        let connect = async || {
             let slot = connections.admit(([127, 0, 0, 1], 1).into()).await.unwrap();
-            let call = Call::new(Arc::clone(slot.connection()), 0);
-            (0..frames).filter_map(|_| call.count_until_sent(vec![0; bytes].into()).ok()).collect::<Vec<_>>()
+            (Call::new(Arc::clone(slot.connection()), 0), slot)
         };
-        let stalled = respond(100, 20_000).await;
-        assert_eq!([stalled.len(), respond(1, 20_000).await.len(), respond(1, 100).await.len()], [5, 0, 1]);
-        drop(stalled);
-        assert_eq!(respond(1, 20_000).await.len(), 1);
+        let ((stalled, _stalled_slot), (healthy, _healthy_slot)) = (connect().await, connect().await);
+        let respond = |call: &Call| call.count_until_sent(vec![0; 20_000].into()).ok();
+        let frames: Vec<_> = (0..100).filter_map(|_| respond(&stalled)).collect();
+        assert_eq!((frames.len(), stalled.must_yield(), healthy.must_yield()), (5, false, true));
+        assert!(respond(&healthy).is_some() && !healthy.is_closed());
+        drop(frames);
+        assert!(!healthy.must_yield());
     }
 }
