@@ -151,6 +151,7 @@ fn floods() -> Vec<Flood> {
         ("v3/kv/put", json, NeverEnds, 50, 1),
         (PUT, frame(true, &gzip.finish().unwrap()), NeverEnds, 2, 100),
         (WATCH, watch(b"watched"), NeverReads, 20, 20),
+        ("v3/watch", br#"{"create_request":{"key":"d2F0Y2hlZA=="}}"#.to_vec(), Reads, 100, 10),
         (WATCH, watch(b"idle"), NeverEnds, 5, 1000),
         (WATCH, watch(b"idle").repeat(1000), NeverEnds, 5, 20),
         (WATCH, watch(&vec![b'k'; MIB]), NeverEnds, 10, 20),

@@ -346,10 +346,24 @@ async fn thread_survives_destructors_that_panic_after_their_callers_have_left() 
     let mut running = Box::pin(pool.run_step(move || (in_step.wait(), in_step.wait(), PanicOnDrop)));
     assert!(futures::poll!(&mut running).is_pending());
     barrier.wait();
-    assert!(pool.run_step(move || drop(queued)).now_or_never().is_none());
+    let read = move |_attempt: &ReadAttempt<'_>| size_of_val(&queued);
+    assert!(pool.read(info(None, Duration::from_secs(5)), read).now_or_never().is_none());
     drop(running);
     barrier.wait();
     drain(&pool).await;
+}
+
+#[tokio::test]
+async fn step_is_freed_with_its_caller() {
+    let (pool, barrier, data) = (pool(), Arc::new(std::sync::Barrier::new(2)), Arc::new(()));
+    let (in_step, queued) = (Arc::clone(&barrier), Arc::clone(&data));
+    let mut running = Box::pin(pool.run_step(move || (in_step.wait(), in_step.wait())));
+    assert!(futures::poll!(&mut running).is_pending());
+    barrier.wait();
+    assert!(pool.run_step(move || drop(queued)).now_or_never().is_none());
+    let owners = Arc::strong_count(&data);
+    barrier.wait();
+    assert_eq!(owners, 1);
 }
 
 #[tokio::test]

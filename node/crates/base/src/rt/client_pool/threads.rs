@@ -177,8 +177,13 @@ impl ClientPool {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        let mut step = Some(step);
-        let work = move |_attempt: &ReadAttempt<'_>| step.take().map(|step| step());
+        // The caller owns the step, so that its data is freed with the caller, and not only when its turn comes.
+        let step = Arc::new(Mutex::new(Some(step)));
+        let queued = Arc::downgrade(&step);
+        let work = move |_attempt: &ReadAttempt<'_>| {
+            let step = queued.upgrade()?.lock().take()?;
+            Some(step())
+        };
         let result = submit(self.shared.name, STEPS, None, work, |job| self.shared.push(job)).await?;
         result.ok_or(NotRun::Busy(Priority::P2))
     }
