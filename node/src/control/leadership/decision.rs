@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   the leader                               its successor can lead, has nearly all entries, and
-//!   log's disk stalls                        has a fast disk
+//!   log's disk stalls                        has a fast disk, and a quorum with faster disks can elect it
 //!   is a witness, its state is damaged,
 //!   or its reads hang                        -
 //!   apply stalls                             does not wait for the same entry
@@ -66,7 +66,7 @@ pub struct VoterStatus {
     pub name: String,
     pub conditions: Conditions,
     pub space: SpaceLevel,
-    /// The longest recent wait for its log's disk.
+    /// The longest recent wait for its log's disk. For the leader, the current wait.
     pub disk_wait: Duration,
     /// Higher for a better zone.
     pub priority: u32,
@@ -179,7 +179,7 @@ impl Situation<'_> {
             | TransferReason::ReadStall => true,
             // It would return leadership at once.
             TransferReason::Request => voter.space <= leader.space,
-            TransferReason::DiskStall => !self.is_slow(voter),
+            TransferReason::DiskStall => !self.is_slow(voter) && self.has_faster_quorum(),
             // It reports no lag in its first second after a pause or a start, but would be no faster.
             TransferReason::ApplyStalled => {
                 !(voter.applied_index..self.committed_index).contains(&leader.applied_index)
@@ -209,8 +209,19 @@ impl Situation<'_> {
             TransferReason::DiskStall | TransferReason::DiskSpace if all(&|voter| self.is_slow(voter)) => {
                 "all disks slow"
             }
+            TransferReason::DiskStall if !self.has_faster_quorum() => "no quorum with faster disks",
             _ => "no candidate",
         }
+    }
+
+    /// Whether the voters whose disks wait less than half as long as the leader's are a quorum. A vote needs a sync, so
+    /// with two slow disks of three, every election would time out, while a slow leader still commits. A voter that has
+    /// not answered counts as faster, because only its link to the leader may be down.
+    fn has_faster_quorum(&self) -> bool {
+        let all = self.voters.iter().chain([&self.leader]);
+        let slow: Vec<_> = all.filter(|voter| voter.disk_wait * 2 >= self.leader.disk_wait).map(|it| it.id).collect();
+        let faster: Vec<_> = self.voter_sets.iter().flatten().copied().filter(|id| !slow.contains(id)).collect();
+        is_quorum(&faster, &self.voter_sets)
     }
 
     /// False if a quorum cannot connect to it.

@@ -35,7 +35,10 @@ fn voter(id: u64, words: &str) -> VoterStatus {
             "close" => (voter.last_index, voter.applied_index) = (LAST_INDEX - 10, LAST_INDEX - 10),
             "far" => (voter.last_index, voter.applied_index) = (LAST_INDEX - 1001, LAST_INDEX - 1001),
             "unapplied" => voter.applied_index = LAST_INDEX - 5,
-            "stalled" => conditions.extend([Condition::DiskStalled, Condition::Lagging, Condition::ApplyStalled]),
+            "stalled" | "hung" => {
+                voter.disk_wait = Duration::from_secs(if word == "hung" { 10 } else { 1 });
+                conditions.extend([Condition::DiskStalled, Condition::Lagging, Condition::ApplyStalled]);
+            }
             "witness" => conditions.push(Condition::Witness),
             "damaged" => conditions.push(Condition::StateCorrupt),
             "blocked" => conditions.extend([Condition::StateCorrupt, Condition::ApplyBlocked]),
@@ -75,6 +78,10 @@ fn leader_transfers_only_to_a_member_that_would_do_better() {
         (&["stalled", "slow", "short close"],                   to(3, DiskStall)),
         (&["stalled", "slow", "critical"],                      to(3, DiskStall)),
         (&["stalled", "slow", "was-stalled"],                   stuck(DiskStall)),
+        (&["stalled", "was-stalled", ""],                       stuck(DiskStall)),
+        (&["stalled", "stalled", "", "close", "close"],         to(3, DiskStall)),
+        (&["hung", "was-stalled", ""],                          to(3, DiskStall)),
+        (&["stalled", "down", ""],                              to(3, DiskStall)),
         (&["stalled", "far", "paused"],                         stuck(DiskStall)),
         (&["witness", "close", "short"],                        to(3, Witness)),
         (&["witness", "close", "down"],                         stuck(Witness)),
@@ -134,8 +141,8 @@ fn impaired_members_do_not_pass_leadership_in_a_circle() {
     };
     let (kinds, timing) = (aspects.into_iter().fold(vec![String::new()], combine), Timing::default());
     for (first, second) in kinds.iter().flat_map(|first| kinds.iter().map(move |second| (first, second))) {
-        let transfers =
-            |leader| matches!(decide(&situation(&[first, second], leader, &timing)), Decision::Transfer { .. });
+        let members = [first, second, "down"];
+        let transfers = |leader| matches!(decide(&situation(&members, leader, &timing)), Decision::Transfer { .. });
         assert!(!(transfers(1) && transfers(2)), "{first} and {second}");
     }
 }

@@ -282,9 +282,9 @@ impl LeadershipController {
             last_index: own.last_log_index,
             applied_index: own.applied_index,
             unreachable: ids(&member.peers().unreachable()),
+            disk_wait: replica.fsync_monitor().current_wait(rt::now()),
             // No decision depends on these.
             name: String::new(),
-            disk_wait: Duration::ZERO,
             is_following: true,
         };
         let (voters, voter_sets) = (answers.iter().map(voter).collect(), replica.voter_sets());
