@@ -328,9 +328,12 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
     })
 }
 
-/// Shares grow into the reserve if they could not hold the largest request otherwise.
 fn memory_warning(limits: &Limits) -> Option<String> {
     let (memory, request) = (ByteSize(limits.memory.limit_bytes() as u64), ByteSize(limits.request_bytes_max as u64));
+    if let Some(available) = memory_limit_bytes().map(ByteSize).filter(|available| available.0 < memory.0) {
+        return Some(format!("--max-memory-bytes too high: the machine or cgroup has {available}; lower or remove it"));
+    }
+    // Shares grow into the reserve if they could not hold the largest request otherwise.
     let text =
         format!("memory too small: {memory} for requests of {request}; add memory, or lower --max-request-bytes");
     (limits.memory.reserve_bytes() < limits.memory.limit_bytes() / 4).then_some(text)

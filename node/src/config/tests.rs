@@ -380,8 +380,9 @@ fn snapshot_rate_is_unlimited_or_at_least_a_mebibyte() {
 }
 
 #[test]
-fn memory_that_is_too_small_for_the_largest_request_is_reported() {
+fn memory_that_is_too_small_for_a_request_or_larger_than_the_machine_is_reported() {
     let warnings = |memory| with(&[("max-memory-bytes", memory), ("max-request-bytes", "32MiB")]).warnings;
     assert!(warnings("1GiB")[0].starts_with("memory too small: 1.1 GB for requests of 34 MB"));
-    assert_eq!(warnings("4GiB"), Vec::<String>::new());
+    assert!(warnings("4GiB").iter().all(|warning| !warning.starts_with("memory too small")));
+    assert!(warnings("1000000GiB")[0].starts_with("--max-memory-bytes too high"));
 }
