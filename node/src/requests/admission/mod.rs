@@ -9,6 +9,8 @@
 //!
 //! All writes share one log and one apply thread, where none can pass another. So a lock is fast under overload only if
 //! the surplus waits before the log. Reads of many rows have queues of their own (`rt/client_pool/`).
+//!
+//! The proposal queue also has a limit, as a last resort for the batches that other members have admitted.
 
 mod pacer;
 mod release_allowance;
