@@ -35,7 +35,7 @@ pub const LATE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
 pub enum WhenReplaced {
     /// For idempotent operations: retry at the new leader.
     Retry,
-    /// Wait [`LATE_RESPONSE_TIMEOUT`] for the old leader. After that the outcome is unknown.
+    /// Wait `LATE_RESPONSE_TIMEOUT` for the old leader. After that the outcome is unknown.
     AwaitOutcome,
 }
 

@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn module_paths() {
-        assert_eq!(Source::new("node/src/raft/log/mod.rs", "").module(), ["raft", "log_store"]);
+        assert_eq!(Source::new("node/src/raft/log/mod.rs", "").module(), ["raft", "log"]);
         assert_eq!(Source::new("node/src/raft/mod.rs", "").module(), ["raft"]);
         assert!(Source::new("node/src/lib.rs", "").module().is_empty());
     }

@@ -12,7 +12,7 @@ pub fn pieces_of(bytes: &[u8]) -> VecDeque<Bytes> {
     bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect()
 }
 
-/// Like [`pieces_of`], without a second copy of the whole response.
+/// Like `pieces_of`, without a second copy of the whole response.
 #[derive(Default)]
 pub struct PieceWriter {
     full: VecDeque<Bytes>,

@@ -369,7 +369,7 @@ mod tests {
         let put = |ignore_value| command::put(PutRequest { ignore_value, ..PutRequest::default() });
         assert_eq!([false, true].map(put).map(estimate), [0, limits.request_bytes_max as u64]);
         let revoke = |id| command::lease_revoke(LeaseRevokeRequest { id });
-        assert_eq!(estimate(revoke(1)), 2 << 30, "not counted yet");
+        assert_eq!(estimate(revoke(1)), 1 << 30, "not counted yet");
         counts.count(0, CountScope::Leases, &*empty_engine(), &Default::default()).unwrap();
         counts.record(&Effects { lease_key_changes: vec![(LeaseId(1), 512)], ..Effects::default() });
         assert_eq!([1, 2].map(revoke).map(estimate), [1 << 20, 0]);

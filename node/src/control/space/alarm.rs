@@ -7,7 +7,7 @@
 //!   neither                 the alarm is unchanged
 //! ```
 //!
-//! A voter that is down keeps its last level for [`ABSENT_VOTER_TIMEOUT`], so that restarts raise no alarm, and then
+//! A voter that is down keeps its last level for `ABSENT_VOTER_TIMEOUT`, so that restarts raise no alarm, and then
 //! counts as full. Without a quorum the alarm cannot be written.
 
 use std::collections::{BTreeMap, BTreeSet};

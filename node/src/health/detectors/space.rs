@@ -18,7 +18,7 @@ const PAUSE_PERMISSION_TTL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1024 * 1024;
 /// Below this, a member gives up leadership. Enough for log segments, a compaction and a checkpoint.
 const SHORT_BYTES: u64 = 256 * MIB;
-/// At this, it may lead again. Higher than [`SHORT_BYTES`], to allow for the next checkpoint.
+/// At this, it may lead again. Higher than `SHORT_BYTES`, to allow for the next checkpoint.
 pub const ENOUGH_BYTES: u64 = SHORT_BYTES / 2 * 3;
 /// At this, a critical member becomes short.
 const RESUME_BYTES: u64 = FREE_BYTES_MIN / 2 * 3;

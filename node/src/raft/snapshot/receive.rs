@@ -123,7 +123,7 @@ impl SnapshotReceiver {
     }
 
     /// Accepts an offer. Keeps only those files of other transfers that are offered again, and any snapshot being
-    /// installed. `own_checkpoint` is this member's newest one. Fails with [`SpaceShortage`] if it does not fit.
+    /// installed. `own_checkpoint` is this member's newest one. Fails with `SpaceShortage` if it does not fit.
     pub fn accept_offer(
         &self,
         offer: peer::SnapshotOffer,
@@ -402,7 +402,7 @@ impl SnapshotReceiver {
     }
 
     /// Verifies the files that were here before this run. A complete snapshot moves to where later offers do not remove
-    /// it before it is installed. Fails with [`SpaceShortage`] and keeps the files if the install would not fit.
+    /// it before it is installed. Fails with `SpaceShortage` and keeps the files if the install would not fit.
     pub fn finish(&self, transfer: &IncomingSnapshot) -> io::Result<SnapshotFiles> {
         self.check_complete(transfer)?;
         for file in &transfer.files {

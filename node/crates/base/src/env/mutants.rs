@@ -1,8 +1,8 @@
 //! Mutation testing: typical bugs of replicated stores, to be activated in a simulated cluster.
 //!
 //! `make mutants` activates each mutant, which the simulator's checkers must detect. A mutant is a line or two where
-//! the bug would be, behind [`mutant_active!`]: a constant `false` without the feature `mutants`, which only the tests'
-//! crate enables.
+//! the bug would be, behind [`mutant_active!`](crate::mutant_active): a constant `false` without the feature
+//! `mutants`, which only the tests' crate enables.
 //!
 //! Mutants are activated for a thread (`activate`), which is one simulated cluster.
 
@@ -169,7 +169,7 @@ pub fn reached() -> u64 {
     REACHED.with(std::cell::Cell::get)
 }
 
-/// Used only by [`mutant_active!`].
+/// Used only by [`mutant_active!`](crate::mutant_active).
 #[cfg(feature = "mutants")]
 pub fn is_active(mutant: Mutant) -> bool {
     let is_active = ACTIVE.with(|planted| planted.get() == Some(mutant));
@@ -179,7 +179,7 @@ pub fn is_active(mutant: Mutant) -> bool {
     is_active
 }
 
-/// Used only by [`mutant_active!`].
+/// Used only by [`mutant_active!`](crate::mutant_active).
 #[cfg(not(feature = "mutants"))]
 #[inline(always)]
 pub const fn is_active(_: Mutant) -> bool {

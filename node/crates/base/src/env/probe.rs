@@ -1,5 +1,5 @@
-//! Marks rare paths with [`sometimes!`]. The simulator reports those that no seed has reached, because they are
-//! untested.
+//! Marks rare paths with [`sometimes!`](crate::sometimes). The simulator reports those that no seed has reached,
+//! because they are untested.
 //!
 //! Idea and name come from FoundationDB. Counts are per thread, which is one simulated cluster. No effect in release
 //! builds.
@@ -132,7 +132,7 @@ thread_local! {
     static REACHED: RefCell<BTreeMap<Probe, u64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Used only by [`sometimes!`].
+/// Used only by [`sometimes!`](crate::sometimes).
 #[inline]
 pub fn note(probe: Probe) {
     if cfg!(debug_assertions) {

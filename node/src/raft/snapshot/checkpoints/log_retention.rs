@@ -40,7 +40,7 @@ pub(super) struct RetentionState {
 impl Replica {
     /// Purges after each checkpoint, and when the log is too large. Runs as long as the node.
     ///
-    /// Also suspends the rate limit of snapshots: see [`SenderStatus::problem`].
+    /// Also suspends the rate limit of snapshots: see `SenderStatus::problem`.
     pub async fn run_log_retention(self, sender_problem: impl Fn() -> Option<&'static str>) {
         let (inner, mut checkpoint) = (&self.checkpoints.inner, self.raft.watch_snapshot_progress());
         let mut leader_since = None;
