@@ -114,6 +114,27 @@ pub async fn slow_followers(trace: Trace) {
     check_everything(&cluster, &trace, &acked).await;
 }
 
+/// The disks of the leader and of one follower are slow. The leader stays and commits, because an election would need a
+/// vote from one of the two.
+pub async fn slow_majority(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
+    let mut acked = Acked::new();
+    put_many(&cluster, 0..5, &mut acked).await;
+    cluster.converge().await;
+    let leader = cluster.wait_leader(None).await;
+    for (index, numbers) in [((leader + 1) % 3, 5..10), (leader, 10..25)] {
+        nemesis::set_disk_latency(cluster.machine_id(index), SLOW_DISK_LATENCY * 2);
+        for number in numbers {
+            put_with_timeout(&cluster, None, number, SLOW_PUT_TIMEOUT, &mut acked).await;
+            madsim::time::sleep(Duration::from_secs(1)).await;
+            assert_eq!(cluster.leader(), Some(leader));
+        }
+    }
+    assert!(trace.text().contains("no quorum with faster disks"));
+    (0..3).for_each(|index| heal_disk(&cluster, index));
+    check_everything(&cluster, &trace, &acked).await;
+}
+
 /// The leader and one follower are short of space, and the disk of the other follower stalls again and again. That one
 /// has more space, but would return leadership at its next stall.
 pub async fn impaired_members(trace: Trace) {
@@ -206,6 +227,11 @@ fn elections_with_slow_disks_under_many_seeds() {
 #[test]
 fn followers_with_slow_disks_under_many_seeds() {
     under_many_seeds(slow_followers);
+}
+
+#[test]
+fn majority_with_slow_disks_under_many_seeds() {
+    under_many_seeds(slow_majority);
 }
 
 #[test]
