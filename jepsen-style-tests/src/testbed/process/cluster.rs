@@ -37,7 +37,7 @@ pub struct ProcessCluster {
 }
 
 impl ProcessCluster {
-    /// Waits until each node has the leader and all members.
+    /// Waits until each node has the leader, all members and all features.
     ///
     /// # Panics
     /// If they do not start.
@@ -50,6 +50,9 @@ impl ProcessCluster {
             cluster = Self::spawn_all(spec);
         }
         cluster.wait_formed().await;
+        if cluster.server == Server::Holdfast {
+            cluster.wait_feature_level().await;
+        }
         cluster
     }
 

@@ -43,8 +43,8 @@ impl ProcessCluster {
         named.filter(|(_, status)| leads(status)).max_by_key(|(_, status)| status.raft_term).map(|(index, _)| index)
     }
 
-    /// Until all members of a new cluster support limits, switches and idempotency keys.
-    pub async fn wait_feature_level(&self) {
+    /// A new cluster raises its feature level a moment after its start. That ends the tokens that it has issued before.
+    pub(super) async fn wait_feature_level(&self) {
         for node in 0..self.len() {
             until(WAIT_TIMEOUT, "feature level", || async {
                 let supported = self.client_of(node, Duration::from_secs(5)).supports_idempotency_keys().await;

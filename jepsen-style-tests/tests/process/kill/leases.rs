@@ -77,7 +77,6 @@ pub async fn lease_does_not_expire_early(rounds: usize) {
 async fn remaining_time_of_a_lease_survives_changes_of_leader() {
     const LONG_TTL_S: i64 = 60;
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    cluster.wait_feature_level().await;
     let (client, begun) = (cluster.client().with_timeout(WAIT_TIMEOUT), Instant::now());
     let grant = async || client.lease_grant(LONG_TTL_S).await.expect("a lease is granted").id;
     let (idle, renewed) = (grant().await, grant().await);
@@ -104,7 +103,6 @@ async fn remaining_time_of_a_lease_survives_changes_of_leader() {
 async fn leases_that_are_renewed_one_by_one_do_not_expire() {
     const LONG_TTL_S: i64 = 20;
     let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
-    cluster.wait_feature_level().await;
     let client = cluster.client();
     let leases = futures::future::try_join_all((0..300).map(|_| client.lease_grant(LONG_TTL_S))).await.expect("leases");
     tokio::time::sleep(Duration::from_secs(2)).await;

@@ -61,7 +61,6 @@ async fn expect_watch_repeated(channel: Channel) {
 #[tokio::test(flavor = "multi_thread")]
 async fn go_client_is_sent_on_by_a_member_that_is_cut_off_or_removed() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied_peers(1)).await;
-    cluster.wait_feature_level().await;
     let leader = cluster.wait_leader(None).await;
     let node = (leader + 1) % 3;
     for other in [leader, (leader + 2) % 3] {
@@ -92,7 +91,6 @@ async fn go_client_is_sent_on_by_a_member_that_is_cut_off_or_removed() {
 async fn go_client_is_served_by_a_standby_and_sent_on_by_other_roles() {
     let spec = ProcessClusterSpec::holdfast(1).proxied_peers(1).flag("--max-learners", 3);
     let mut cluster = ProcessCluster::start(&spec).await;
-    cluster.wait_feature_level().await;
     for role in ["data", "standby", "witness"] {
         let node = cluster.add_machine("a");
         cluster.add_member(node, if role == "witness" { JoinAs::Voter } else { JoinAs::Learner }).await;

@@ -21,9 +21,7 @@ mod upgrade;
 
 use std::net::TcpListener;
 
-use holdfast_jepsen::testbed::process::{
-    ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run, until,
-};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfastctl_bin, run};
 use observe::log_output::OutputFault;
 
 /// Starts `holdfastctl` at once. The result is its output, and panics unless the exit code is `code`.
@@ -37,14 +35,6 @@ fn ctl(cluster: &ProcessCluster, args: &[&str], code: i32) -> impl Future<Output
         assert_eq!(ran.code, Some(code));
         ran.combined_output()
     }
-}
-
-/// A new cluster raises its feature level a moment after its start.
-async fn start_with_all_features(spec: &ProcessClusterSpec) -> ProcessCluster {
-    let cluster = ProcessCluster::start(spec).await;
-    let finish = || async { cluster.client().finish_upgrade().await.map_err(|error| error.to_string()) };
-    until(WAIT_TIMEOUT, "all features", finish).await;
-    cluster
 }
 
 #[track_caller]

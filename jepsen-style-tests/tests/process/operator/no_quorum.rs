@@ -86,7 +86,6 @@ async fn quorum_loss_and_silent_peer_are_logged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn former_leader_logs_the_return_of_a_peer() {
     let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
-    cluster.wait_feature_level().await;
     let leader = cluster.wait_leader(None).await;
     let (next, killed) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = format!("{:x}", cluster.member_id(killed).await);

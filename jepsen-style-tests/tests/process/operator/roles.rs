@@ -1,15 +1,15 @@
 //! Witnesses and standbys with real files. The simulator has their faults.
 
 use holdfast_client::JoinAs;
-use holdfast_jepsen::testbed::process::{ProcessClusterSpec, expect_status};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, expect_status};
 
 use super::observe::status::endpoints;
 use super::repair::corruption::{expect_values, wait_logs_purged, write_values};
-use super::{ctl, expect_in_order, start_with_all_features};
+use super::{ctl, expect_in_order};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn witness_joins_without_keys_and_brings_a_data_member_up_to_date() {
-    let mut cluster = start_with_all_features(
+    let mut cluster = ProcessCluster::start(
         &ProcessClusterSpec::holdfast(2).flag("--snapshot-count", 20).flag("--snapshot-catchup-entries", 5),
     )
     .await;
@@ -47,7 +47,7 @@ async fn witness_joins_without_keys_and_brings_a_data_member_up_to_date() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standby_replaces_a_dead_voter() {
     let spec = ProcessClusterSpec::holdfast(3).flag("--standby-delay", "5s").flag("--preferred-leader-zones", "b");
-    let mut cluster = start_with_all_features(&spec).await;
+    let mut cluster = ProcessCluster::start(&spec).await;
     let standby = cluster.add_machine("c");
     cluster.add_member(standby, JoinAs::Learner).await;
     cluster.add_flag(standby, "--role=standby");
@@ -65,7 +65,7 @@ async fn standby_replaces_a_dead_voter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_voter_with_data_is_not_removed() {
-    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let witness = cluster.add_machine("c");
     cluster.add_member(witness, JoinAs::Voter).await;
     cluster.add_flag(witness, "--role=witness");

@@ -1,10 +1,10 @@
 //! Commands that change more rows than they contain: deletions, and the end of leases.
 
 use holdfast_client::{Client, Delete, Put};
-use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
 use super::policy::{PASSWORD, login};
-use super::{expect_error, metric, started};
+use super::{expect_error, metric};
 
 const TOO_LARGE: &str = "deletion too large: more than 10 keys";
 
@@ -20,7 +20,7 @@ async fn put_eleven_keys(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_of_too_many_keys_is_rejected_and_works_in_parts() {
-    let mut cluster = started(&spec()).await;
+    let mut cluster = ProcessCluster::start(&spec()).await;
     let client = cluster.client();
     put_eleven_keys(&client).await;
     expect_error(client.delete("key/").prefix().await, TOO_LARGE);
@@ -34,7 +34,7 @@ async fn deletion_of_too_many_keys_is_rejected_and_works_in_parts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limit_neither_rejects_a_repetition_nor_reveals_the_size_of_a_forbidden_range() {
-    let cluster = started(&spec()).await;
+    let cluster = ProcessCluster::start(&spec()).await;
     let client = cluster.client();
     let delete = |key| client.with_idempotency_key(key, WAIT_TIMEOUT).delete("key/").prefix();
     assert_eq!(delete("first").await.unwrap().deleted, 0);
@@ -54,7 +54,7 @@ async fn limit_neither_rejects_a_repetition_nor_reveals_the_size_of_a_forbidden_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_lease_takes_no_further_key() {
-    let mut cluster = started(&spec()).await;
+    let mut cluster = ProcessCluster::start(&spec()).await;
     let client = cluster.client();
     let lease = client.lease_grant(3600).await.unwrap().id;
     let attach = |keys| (0..keys).fold(client.txn(), |txn, n| txn.then(Put::new(format!("key/{n}"), "").lease(lease)));
@@ -77,7 +77,7 @@ async fn full_lease_takes_no_further_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_keys_count_several_times() {
-    let cluster = started(&spec()).await;
+    let cluster = ProcessCluster::start(&spec()).await;
     let client = cluster.client();
     let lease = client.lease_grant(3600).await.unwrap().id;
     let [first, second] = ["a", "b"].map(|letter| letter.repeat(5 * 128 + 1));
@@ -91,7 +91,7 @@ async fn long_keys_count_several_times() {
 /// After a restart, all leases with the same TTL end at the same moment.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_leases_expire_one_after_another() {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(1).flag("--max-txn-ops", 3000)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-txn-ops", 3000)).await;
     let (client, mut renewals) = (cluster.client(), Vec::new());
     for (prefix, keys) in [("a", 3000), ("b", 3000), ("c", 3000), ("d", 1), ("e", 1)] {
         let lease = client.lease_grant(5).await.unwrap().id;
@@ -113,7 +113,7 @@ async fn large_leases_expire_one_after_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_transaction_cannot_write_too_many_values_again() {
-    let cluster = started(&spec()).await;
+    let cluster = ProcessCluster::start(&spec()).await;
     let client = cluster.client();
     for number in 0..50 {
         client.put(format!("key/{number}"), vec![0; 1_400_000]).await.unwrap();
@@ -128,7 +128,7 @@ async fn small_transaction_cannot_write_too_many_values_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deletion_cannot_return_too_many_values() {
-    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--max-delete-keys", 100)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-delete-keys", 100)).await;
     let client = cluster.client();
     for number in 0..60 {
         client.put(format!("key/{number:02}"), vec![0; 1_400_000]).await.unwrap();

@@ -8,7 +8,7 @@ use holdfast_client::{Client, Idempotency, Options};
 use holdfast_jepsen::testbed::process::{End, ProcessCluster, ProcessClusterSpec, Rule};
 use tokio::time::sleep;
 
-use super::{expect_error, started};
+use super::expect_error;
 
 const CLIENTS: usize = 50;
 const FAULT_TIME: Duration = Duration::from_millis(1500);
@@ -44,7 +44,7 @@ async fn fail_leader(cluster: &mut ProcessCluster, round: usize) {
 /// Each client puts one key, again and again until that is acknowledged. Goes on until `increments` are acknowledged,
 /// and each kind of fault has happened. Returns their number, the key's version, and the faults.
 async fn count(options: Options, increments: u64) -> (u64, i64, usize) {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(3).proxied(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied(1)).await;
     let connect = |_| Client::connect(cluster.endpoints(), options.clone()).expect("endpoints are well-formed");
     let clients: Vec<Client> = (0..CLIENTS).map(connect).collect();
     let (begun, faults) = (Cell::new(0), Cell::new(0));
@@ -92,7 +92,7 @@ async fn increments_without_keys_count_twice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_copes_with_a_slow_member_a_flapping_link_and_a_dead_zone() {
     const PHASE: Duration = Duration::from_secs(4);
-    let mut cluster = started(&ProcessClusterSpec::holdfast(3).proxied(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).proxied(1)).await;
     let (client, begun) = (cluster.client().with_timeout(Duration::from_secs(10)), Instant::now());
     let (is_over, failures) = (Cell::new(false), Cell::new(0));
     let work = async |number: usize| {
@@ -132,7 +132,7 @@ async fn client_copes_with_a_slow_member_a_flapping_link_and_a_dead_zone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bounded_staleness_needs_no_leader_within_its_bound() {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(3)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let client = cluster.client_of(0, Duration::from_secs(2));
     client.put("key", "value").await.expect("a write");
     let within = |seconds| client.get("key").max_staleness(Duration::from_secs(seconds));

@@ -9,11 +9,11 @@ use holdfast_client::proto::etcdserverpb::request_op::Request as Op;
 use holdfast_client::proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest};
 use holdfast_client::proto::v1::inject_fault_request::Fault;
 use holdfast_client::{Client, Put, Txn};
-use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
-use super::{channel, metric, started};
+use super::{channel, metric};
 
 const VALUE_BYTES: usize = 1024 * 1024;
 /// The budget for such responses, and twice as many reads.
@@ -23,7 +23,7 @@ const READS: usize = 2 * HELD_MAX;
 /// Sends reads of one large value, and never reads their responses.
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_holds_bounded_memory_and_is_named() {
-    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--max-memory-bytes", "8GiB")).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--max-memory-bytes", "8GiB")).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     client.put("large/a", vec![0; VALUE_BYTES]).await.expect("a write");
     let endpoint = Endpoint::from_shared(cluster.endpoint(0)).expect("an endpoint");
@@ -65,7 +65,7 @@ async fn stalled_client_holds_bounded_memory_and_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn short_timeouts_do_not_fill_the_log() {
     const COST: Duration = Duration::from_millis(300);
-    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     let txn = scanning_write(&client).await;
     let (mut kv, begun) = (KvClient::new(channel(&cluster)), Instant::now());
@@ -83,7 +83,7 @@ async fn short_timeouts_do_not_fill_the_log() {
 /// Each write waits for most of a second, for much longer than a burst may.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_with_a_far_deadline_wait_on_a_busy_member() {
-    let cluster = started(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1).flag("--allow-gameday", true)).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     let (txn, kv) = (scanning_write(&client).await, KvClient::new(channel(&cluster)));
     let end = Instant::now() + Duration::from_millis(2500);
@@ -102,7 +102,7 @@ async fn writes_with_a_far_deadline_wait_on_a_busy_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_waits_for_a_slower_follower() {
     const COST: Duration = Duration::from_millis(100);
-    let cluster = started(&ProcessClusterSpec::holdfast(3).flag("--allow-gameday", true)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--allow-gameday", true)).await;
     cluster.move_leader(0).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     let (txn, mut kv, mut lags) = (scanning_write(&client).await, KvClient::new(channel(&cluster)), Vec::new());

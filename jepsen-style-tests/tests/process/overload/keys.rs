@@ -9,13 +9,13 @@ use holdfast_jepsen::testbed::process::{
     ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, holdfast_bin, holdfastctl_bin, run,
 };
 
-use super::{expect_error, metric, started};
+use super::{expect_error, metric};
 
 const TTL: Duration = Duration::from_secs(3600);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outcomes_and_limits_survive_a_restart_and_a_restore() {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let put = |cluster: &ProcessCluster| cluster.client().with_idempotency_key("order-17", TTL).put("app/a", "1");
     let revision = async |cluster: &ProcessCluster| put(cluster).await.expect("a write").header.map(|it| it.revision);
     let first = revision(&cluster).await;
@@ -60,7 +60,7 @@ fn put_as_json(cluster: &ProcessCluster, node: usize, header: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_work_for_every_write_and_over_json() {
-    let cluster = started(&ProcessClusterSpec::holdfast(3)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let (mut outcomes, timeout) = (Vec::new(), Duration::from_secs(10));
     cluster.client().put("large", vec![0; 100_000]).await.expect("a write");
     for node in 0..cluster.len() {
@@ -87,7 +87,7 @@ async fn keys_work_for_every_write_and_over_json() {
 /// The large response is more than a message between members may have.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_response_leaves_forwarded_neighbours_their_outcomes() {
-    let cluster = started(&ProcessClusterSpec::holdfast(3)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let follower = (cluster.wait_leader(None).await + 1) % cluster.len();
     let options = Options { idempotency: Idempotency::Off, request_timeout: WAIT_TIMEOUT, ..Options::default() };
     let client = holdfast_client::Client::connect([cluster.endpoint(follower)], options).expect("an endpoint");

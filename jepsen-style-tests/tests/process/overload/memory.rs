@@ -16,11 +16,11 @@ use holdfast_client::proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
 use holdfast_client::{Client, Put, Txn};
-use holdfast_jepsen::testbed::process::{ProcessClusterSpec, WAIT_TIMEOUT, server_behind, skip, until};
+use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, server_behind, skip, until};
 use prost::Message;
 use tokio::task::JoinSet;
 
-use super::{metric, started};
+use super::metric;
 
 const MIB: usize = 1024 * 1024;
 const LIMIT_BYTES: usize = 1024 * MIB;
@@ -210,7 +210,7 @@ async fn member_with_one_gibibyte_survives_all_floods_at_once() {
             spec.flag("--max-memory-bytes", LIMIT_BYTES)
         }
     };
-    let mut cluster = started(&spec).await;
+    let mut cluster = ProcessCluster::start(&spec).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     fill(&client).await;
 

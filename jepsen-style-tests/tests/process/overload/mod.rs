@@ -11,15 +11,8 @@ mod memory;
 mod policy;
 
 use holdfast_client::Error;
-use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec, http_get, metric_value};
+use holdfast_jepsen::testbed::process::{ProcessCluster, http_get, metric_value};
 use tonic::transport::{Channel, Endpoint};
-
-/// Returns when every member accepts keys, limits and switches.
-async fn started(spec: &ProcessClusterSpec) -> ProcessCluster {
-    let cluster = ProcessCluster::start(spec).await;
-    cluster.wait_feature_level().await;
-    cluster
-}
 
 /// To the first member, without the retries of our client.
 fn channel(cluster: &ProcessCluster) -> Channel {

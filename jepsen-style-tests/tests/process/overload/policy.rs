@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use tonic::Request;
 use tonic_types::StatusExt as _;
 
-use super::{channel, expect_error, metric, started};
+use super::{channel, expect_error, metric};
 
 pub const PASSWORD: &str = "password";
 
@@ -37,7 +37,7 @@ pub fn login(cluster: &ProcessCluster, user: &str) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_are_held_to_their_limits() {
-    let cluster = started(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3).flag("--bcrypt-cost", 4)).await;
     let client = cluster.client();
     rates(&cluster).await;
     rates_of_running_reads(&cluster).await;
@@ -146,7 +146,7 @@ async fn rates_of_kept_values(cluster: &ProcessCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn switches_turn_features_off_and_on() {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client().with_timeout(WAIT_TIMEOUT);
     for first in (0..20_000).step_by(16) {
         let puts = (first..first + 16).map(|key| Put::new(format!("key/{key:05}"), ""));
@@ -222,7 +222,7 @@ fn unless_reused<T: Default>(error: Error) -> Result<T, Error> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_and_watches_reconnect_despite_a_limit_and_without_history() {
-    let mut cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let client = cluster.client();
     let holder = client.lock("lock", 60).await.expect("a lock");
     let waiting = client.clone();
@@ -250,7 +250,7 @@ async fn waiters_and_watches_reconnect_despite_a_limit_and_without_history() {
 #[tokio::test(flavor = "multi_thread")]
 async fn limit_delays_new_watchers_and_cancels_none() {
     const RATE: u64 = 20;
-    let cluster = started(&ProcessClusterSpec::holdfast(1)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let (client, limit) = (cluster.client(), Limit { requests_per_s: RATE, ..Limit::default() });
     client.set_limit(prefix("app/"), limit).await.expect("a limit");
     let create = |key: &'static str| WatchRequest {
@@ -277,7 +277,7 @@ async fn limit_delays_new_watchers_and_cancels_none() {
 async fn background_work_waits_while_it_is_switched_off() {
     let archive = tempfile::tempdir().expect("a temporary folder");
     let spec = ProcessClusterSpec::holdfast(1).flag("--archive-url", format!("file://{}", archive.path().display()));
-    let cluster = started(&spec.flag("--auto-compaction-retention", "500ms")).await;
+    let cluster = ProcessCluster::start(&spec.flag("--auto-compaction-retention", "500ms")).await;
     let client = cluster.client();
     for switch in [Switch::AutoCompaction, Switch::ArchiveUploads] {
         client.switch_off(switch, "eve", "incident 7").await.expect("a switch");

@@ -29,7 +29,6 @@ use tonic::codec::CompressionEncoding::Gzip;
 use super::{
     ANNS_PASSWORD, ROOTS_PASSWORD, channel, error_message, get, login_of_root, set_up, token, token_of_root, with_token,
 };
-use crate::operator::start_with_all_features;
 
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
@@ -43,7 +42,7 @@ fn wrong_login(name: &str) -> AuthenticateRequest {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_renewal_of_an_open_stream_is_authorized() {
-    let cluster = start_with_all_features(&spec(1)).await;
+    let cluster = ProcessCluster::start(&spec(1)).await;
     let root = set_up(&cluster).await;
     let (hers, other) =
         (root.lease_grant(600).await.expect("a lease").id, root.lease_grant(600).await.expect("a lease").id);
@@ -79,7 +78,7 @@ fn read_files(dir: &Path, files: &mut Vec<Vec<u8>>) {
 async fn archive_gives_no_token_and_rotation_revokes_all() {
     let archive = tempfile::tempdir().expect("a temporary folder");
     let url = format!("file://{}", archive.path().display());
-    let cluster = start_with_all_features(&spec(3).flag("--archive-url", url)).await;
+    let cluster = ProcessCluster::start(&spec(3).flag("--archive-url", url)).await;
     until(WAIT_TIMEOUT, "first base", || async {
         let status = cluster.client().backup_status().await.map_err(|error| error.to_string())?;
         if status.is_restorable { Ok(()) } else { Err(format!("{status:?}")) }
@@ -166,7 +165,7 @@ async fn anonymous_logins_displace_no_administrative_action_from_the_audit_log()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_line_names_the_member_that_passed_the_call_on() {
-    let cluster = start_with_all_features(&spec(3).flag("--audit-log-path", "stderr").proxied_peers(1)).await;
+    let cluster = ProcessCluster::start(&spec(3).flag("--audit-log-path", "stderr").proxied_peers(1)).await;
     let root = set_up(&cluster).await;
     let follower = (cluster.wait_leader(None).await + 1) % 3;
     let follower_id = cluster.status(follower).await.expect("a status").header.expect("a header").member_id;

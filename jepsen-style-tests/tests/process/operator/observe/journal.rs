@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec, WAIT_TIMEOUT, until};
 
-use crate::operator::{ctl, expect_in_order, start_with_all_features};
+use crate::operator::{ctl, expect_in_order};
 
 /// Waits until the member's own journal has the event of `author`.
 async fn wait_event(cluster: &ProcessCluster, node: usize, author: usize, message: &str) {
@@ -18,7 +18,7 @@ async fn wait_event(cluster: &ProcessCluster, node: usize, author: usize, messag
 
 #[tokio::test(flavor = "multi_thread")]
 async fn last_member_has_the_events_of_all_after_a_restart() {
-    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(3)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     ctl(&cluster, &["switch", "off", "large-ranges", "--reason", "ticket 17"], 0).await;
     cluster.terminate(1).await;
     cluster.add_flag(1, "--quota-backend-bytes=123456789");
@@ -64,7 +64,7 @@ async fn report_of_a_lost_quorum_has_impact_duration_and_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn report_of_a_failover_has_the_time_without_a_leader() {
-    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(3)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     let leader = cluster.wait_leader(None).await;
     cluster.kill9(leader);
     cluster.wait_leader(Some(leader)).await;
@@ -92,7 +92,7 @@ async fn missing_login_is_reported_without_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn report_counts_a_request_that_a_switch_has_just_rejected() {
-    let cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     ctl(&cluster, &["switch", "off", "tenant", "--prefix=batch/", "--reason=flood"], 0).await;
     ctl(&cluster, &["put", "batch/key", "value"], 1).await;
     expect_in_order(&ctl(&cluster, &["incident", "--from=2m"], 0).await, &[", 1 were rejected"]);

@@ -22,7 +22,6 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 
 use crate::operator::auth::{self, ANNS_PASSWORD, channel, with_token};
-use crate::operator::start_with_all_features;
 
 /// A put inside `depth` transactions.
 fn nested_put(key: &str, depth: usize) -> TxnRequest {
@@ -62,7 +61,7 @@ async fn stop_and_append(cluster: &mut ProcessCluster, commands: &[Command]) -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_and_unauthorized_writes_never_reach_the_log() {
-    let cluster = start_with_all_features(&ProcessClusterSpec::holdfast(3)).await;
+    let cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
     auth::set_up(&cluster).await;
     let follower = (cluster.wait_leader(None).await + 1) % cluster.len();
     let ann = auth::token(&cluster, follower, "ann", ANNS_PASSWORD).await.expect("a login");
@@ -96,7 +95,7 @@ async fn rejected_and_unauthorized_writes_never_reach_the_log() {
 /// Earlier versions accepted all that their decoder could read.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_with_the_deepest_transactions_is_applied() {
-    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     let keyed = |depth: usize| {
         let key = Idempotency { key: depth.to_string().into(), ttl_s: 60, ..Idempotency::default() };
         Command { idempotency: Some(key), ..command::txn(nested_put("deep", depth)) }
@@ -108,7 +107,7 @@ async fn log_with_the_deepest_transactions_is_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_that_stops_apply_is_named_and_the_writes_before_it_are_restored() {
-    let mut cluster = start_with_all_features(&ProcessClusterSpec::holdfast(1)).await;
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(1)).await;
     cluster.client().put("before", "1").await.expect("a write");
     let (dir, file) = (cluster.data_dir(0).display().to_string(), cluster.folder().join("saved.db"));
     let file = file.display().to_string();
@@ -137,7 +136,7 @@ async fn entry_that_stops_apply_is_named_and_the_writes_before_it_are_restored()
 #[tokio::test(flavor = "multi_thread")]
 async fn status_shows_that_no_member_applies_writes() {
     let spec = ProcessClusterSpec::holdfast(3).flag("--snapshot-count", 5).flag("--snapshot-catchup-entries", 1);
-    let mut cluster = start_with_all_features(&spec).await;
+    let mut cluster = ProcessCluster::start(&spec).await;
     // Without the start of the log, no member can rebuild its state.
     for number in 0..30 {
         cluster.client().put("key", number.to_string()).await.expect("a write");

@@ -62,7 +62,6 @@ impl HungDisk {
         let spec = ProcessClusterSpec::holdfast(3).flag("--scrub-interval", 0);
         let program = Some(server_behind(folder.path(), &command));
         let cluster = ProcessCluster::start(&ProcessClusterSpec { program, ..spec }).await;
-        cluster.wait_feature_level().await;
         let leader = cluster.wait_leader(None).await;
         let client = cluster.client_of(leader, LIMIT);
         for key in (0..READERS).map(|key| key.to_string()).chain(["other".to_owned()]) {
