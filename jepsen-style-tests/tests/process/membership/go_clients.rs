@@ -81,6 +81,7 @@ async fn go_client_is_sent_on_by_a_member_that_is_cut_off_or_removed() {
     cluster.links().clear();
     cluster.wait_caught_up(node).await;
     assert_eq!(cluster.client().get("key").await.expect("a read").count, 0, "a rejected write was executed");
+    cluster.wait_published(node).await;
     cluster.remove_member(node).await;
     cluster.wait_for_log(node, "member removed from cluster").await;
     expect_calls_repeated(go_channel(&cluster, node), "removed").await;

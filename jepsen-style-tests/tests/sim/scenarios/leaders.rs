@@ -6,7 +6,6 @@ use holdfast_base::rt::nemesis;
 use holdfast_base::types::{Condition, LeaseId};
 use holdfast_jepsen::testbed::NodeIndex;
 use holdfast_jepsen::testbed::sim::{ClusterOptions, SimCluster, Trace, members};
-use holdfast_node::control::TransferReason;
 use holdfast_node::member::Deadline;
 use holdfast_proto::etcdserverpb::lease_client::LeaseClient;
 use holdfast_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
