@@ -112,7 +112,7 @@ async fn call_grpc(
             let message = timeout.run(read_message(body, &types.input, limits)).await?;
             let call = client.unary(Request::from_parts(metadata, extensions, message), path, codec);
             let (metadata, answer, extensions) = timeout.run(call).await?.into_parts();
-            let body = timeout.run(json_body(&types.output, answer, extensions.get().copied())).await?;
+            let body = timeout.run(json_body(&types.output, answer, extensions.get().copied(), memory)).await?;
             let replayed = metadata.into_headers().remove(REPLAYED);
             let replayed = replayed.map(|value| [(format!("{METADATA_PREFIX}{REPLAYED}"), value)]);
             Ok(([(header::CONTENT_TYPE, "application/json")], replayed, body).into_response())
@@ -214,22 +214,31 @@ async fn line(kind: &MessageDescriptor, answer: Bytes) -> Result<Bytes, HttpErro
 }
 
 /// A large answer counts for its `budget` until it is sent. Otherwise reads would pile up before their slower
-/// conversion. Answers up to 256 KiB and those of other members come without one.
-async fn json_body(kind: &MessageDescriptor, answer: Bytes, budget: Option<ResponseKind>) -> Result<Body, HttpError> {
+/// conversion. Answers up to 256 KiB and those of other members come without one, and count for the `memory` of their
+/// call.
+async fn json_body(
+    kind: &MessageDescriptor,
+    answer: Bytes,
+    budget: Option<ResponseKind>,
+    memory: Reservation,
+) -> Result<Body, HttpError> {
     let (kind, bytes) = (kind.clone(), answer.len());
-    let body = if bytes <= CONVERTED_INLINE_MAX {
-        let mut text = Vec::new();
-        json::write(&kind, answer, &mut text).ok().map(|()| Body::from(text))
-    } else {
-        let pool = if budget == Some(ResponseKind::LongRead) { rt::long_conversions() } else { rt::conversions() };
-        // An answer without one has passed no check, so it must not fill the budget of short reads or writes.
-        let budget = budget.unwrap_or(ResponseKind::LongRead);
+    let body = if let Some(budget) = budget.filter(|_| bytes > CONVERTED_INLINE_MAX) {
+        let pool = if budget == ResponseKind::LongRead { rt::long_conversions() } else { rt::conversions() };
         let held = rt::response_memory(budget).reserve(bytes);
         let encoded = pool.run_step(move || {
             let (_until_converted, mut text) = (held, PieceWriter::default());
             json::write(&kind, answer, &mut text).ok().map(|()| EncodedResponse::of_text(text.finish(), budget))
         });
         encoded.await.ok().flatten().map(EncodedResponse::into_body)
+    } else {
+        // The answer and its text.
+        memory.raise_to(2 * bytes);
+        let text = convert(bytes, move || {
+            let mut text = Vec::new();
+            Ok(json::write(&kind, answer, &mut text).ok().map(|()| text))
+        });
+        text.await.ok().flatten().map(Body::from)
     };
     // The request was executed, and clients repeat one that was rejected for overload.
     body.ok_or_else(|| Status::from(RequestError::OutcomeUnknown).into())
@@ -328,7 +337,8 @@ mod tests {
     async fn executed_request_is_never_reported_as_rejected() {
         let pool = DescriptorPool::decode(holdfast_proto::CLIENT_DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name("etcdserverpb.TxnResponse").unwrap();
-        let error = json_body(&kind, Bytes::from_static(b"not a message"), None).await.unwrap_err();
+        let error =
+            json_body(&kind, Bytes::from_static(b"not a message"), None, Reservation::default()).await.unwrap_err();
         assert_eq!(error, Status::from(RequestError::OutcomeUnknown).into());
     }
 
@@ -341,11 +351,12 @@ mod tests {
         let occupy =
             |gate: Arc<tokio::sync::RwLock<()>>| rt::long_conversions().run_step(move || drop(gate.blocking_read()));
         let mut all_threads = futures::future::join_all(std::iter::repeat_n(Arc::clone(&gate), 8).map(occupy));
-        let mut scan = Box::pin(json_body(&kind, vec![0; 256 << 20].into(), Some(ResponseKind::LongRead)));
+        let mut scan =
+            Box::pin(json_body(&kind, vec![0; 256 << 20].into(), Some(ResponseKind::LongRead), Reservation::default()));
         assert!(futures::poll!(&mut all_threads).is_pending() && futures::poll!(&mut scan).is_pending());
 
         let written = KeyValue { value: vec![0; CONVERTED_INLINE_MAX].into(), ..KeyValue::default() };
-        let write = json_body(&kind, written.encode_to_vec().into(), Some(ResponseKind::Write));
+        let write = json_body(&kind, written.encode_to_vec().into(), Some(ResponseKind::Write), Reservation::default());
         rt::timeout(Duration::from_secs(10), write).await.unwrap().map(drop).unwrap();
         assert!(rt::response_memory(ResponseKind::LongRead).is_full());
         drop(closed);

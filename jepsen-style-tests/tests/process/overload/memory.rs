@@ -128,6 +128,7 @@ fn floods() -> Vec<Flood> {
 
     let get = |key: &'static str| grpc(&RangeRequest { key: key.into(), ..RangeRequest::default() });
     let scan = RangeRequest { key: "key/".into(), range_end: "key0".into(), ..RangeRequest::default() };
+    let short_range = RangeRequest { key: "medium".into(), range_end: "n".into(), ..RangeRequest::default() };
     let put =
         |key: &'static str, bytes| PutRequest { key: key.into(), value: vec![7; bytes].into(), ..Default::default() };
     let ops = [Op::RequestRange(scan.clone()), Op::RequestPut(put("written", 1))];
@@ -142,6 +143,8 @@ fn floods() -> Vec<Flood> {
     let rows = [
         (RANGE, get("large"), NeverReads, 4, 128),
         (RANGE, get("medium"), NeverReads, 20, 250),
+        (RANGE, grpc(&short_range), NeverReads, 20, 250),
+        ("v3/kv/range", br#"{"key":"bWVkaXVt"}"#.to_vec(), NeverReads, 20, 250),
         (RANGE, grpc(&scan), NeverReads, 4, 50),
         (RANGE, grpc(&scan), Reads, 100, 1),
         (PUT, grpc(&PutRequest { prev_kv: true, ignore_value: true, ..put("large", 0) }), NeverReads, 4, 75),

@@ -41,7 +41,7 @@ use tonic::Status;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataValue};
 
 use super::pieces::{PIECE_BYTES, pieces_of};
-use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory};
+use super::response_memory::{PROGRESS_INTERVAL, Progress, check_memory, reserve_small};
 use super::transport::{COMPRESSED_BYTES_MAX, encode_message, message_prefix};
 use crate::api::grpc_status::OrStatus as _;
 use crate::member::RequestError;
@@ -61,13 +61,13 @@ pub struct Reply<A> {
 }
 
 enum ReplyBody<A> {
-    Message(A),
+    Message(A, Reservation),
     Encoded(EncodedResponse),
 }
 
 impl<A> From<A> for Reply<A> {
     fn from(message: A) -> Self {
-        Self { body: ReplyBody::Message(message), replay: Replay::First }
+        Self { body: ReplyBody::Message(message, Reservation::default()), replay: Replay::First }
     }
 }
 
@@ -89,7 +89,7 @@ impl<A> Reply<A> {
 impl<A: Message + Default> Reply<A> {
     pub fn message_bytes(&self) -> usize {
         match &self.body {
-            ReplyBody::Message(message) => message.encoded_len(),
+            ReplyBody::Message(message, _) => message.encoded_len(),
             ReplyBody::Encoded(encoded) => encoded.message_bytes,
         }
     }
@@ -98,7 +98,7 @@ impl<A: Message + Default> Reply<A> {
     pub fn into_response(self) -> tonic::Response<A> {
         let replayed = self.replayed();
         let mut response = match self.body {
-            ReplyBody::Message(message) => {
+            ReplyBody::Message(message, _until_encoded) => {
                 let is_large = message.encoded_len() > COMPRESSED_BYTES_MAX;
                 let mut response = tonic::Response::new(message);
                 if is_large {
@@ -122,7 +122,7 @@ impl<A: Message + Default> Reply<A> {
     pub fn into_http(self) -> Result<Response<tonic::body::Body>, Status> {
         let replayed = self.replayed();
         let mut response = match self.body {
-            ReplyBody::Message(message) => {
+            ReplyBody::Message(message, _until_encoded) => {
                 let mut encoded = Vec::new();
                 encode_message(&message, &mut encoded)?;
                 let frames = [Frame::data(Bytes::from(encoded)), Frame::trailers(ok_trailers())];
@@ -145,24 +145,23 @@ fn ok_trailers() -> HeaderMap {
 impl<A: LargeResponse> Reply<A> {
     /// For the response of a read, on the thread of the read.
     pub fn of_read(response: A, view: &CountedView<'_>) -> Result<Self, Status> {
-        if is_small(&response) {
-            return Ok(response.into());
-        }
         let kind = if view.is_short() { ResponseKind::ShortRead } else { ResponseKind::LongRead };
-        Self::encode(response, kind, &mut || view.count_bytes(PIECE_BYTES).or_status())
+        Self::of_kind(response, kind, &mut || view.count_bytes(PIECE_BYTES).or_status())
     }
 
     /// For the response of a read of one key.
     pub fn of_key(response: A) -> Result<Self, Status> {
-        if is_small(&response) {
-            return Ok(response.into());
-        }
-        Self::encode(response, ResponseKind::ShortRead, &mut || Ok(()))
+        Self::of_kind(response, ResponseKind::ShortRead, &mut || Ok(()))
+    }
+
+    fn of_kind(response: A, kind: ResponseKind, pause: &mut Pause<'_>) -> Result<Self, Status> {
+        let Some(bytes) = small_bytes(&response) else { return Self::encode(response, kind, pause) };
+        Ok(Self { body: ReplyBody::Message(response, reserve_small(kind, bytes)?), replay: Replay::First })
     }
 
     /// For the response of a write.
     pub async fn of_write(response: A) -> Result<Self, Status> {
-        if is_small(&response) {
+        if small_bytes(&response).is_some() {
             return Ok(response.into());
         }
         match rt::conversions().run_step(move || Self::encode(response, ResponseKind::Write, &mut || Ok(()))).await {
@@ -178,8 +177,9 @@ impl<A: LargeResponse> Reply<A> {
     }
 }
 
-fn is_small(response: &impl LargeResponse) -> bool {
-    response.rows() <= INLINE_ROWS_MAX && response.encoded_len() <= COMPRESSED_BYTES_MAX
+/// The size of a response that is left to the library.
+fn small_bytes(response: &impl LargeResponse) -> Option<usize> {
+    (response.rows() <= INLINE_ROWS_MAX).then(|| response.encoded_len()).filter(|bytes| *bytes <= COMPRESSED_BYTES_MAX)
 }
 
 type Pause<'p> = dyn FnMut() -> Result<(), Status> + 'p;
@@ -430,7 +430,7 @@ mod tests {
     #[tokio::test]
     async fn small_response_is_left_to_the_library() {
         let reply = Reply::of_write(response(10)).await.unwrap();
-        assert!(matches!(&reply.body, ReplyBody::Message(message) if message.kvs.len() == 10));
+        assert!(matches!(&reply.body, ReplyBody::Message(message, _) if message.kvs.len() == 10));
         assert_eq!(body_of(reply).await, (Bytes::new(), None));
     }
 
@@ -444,6 +444,17 @@ mod tests {
         assert!(Reply::of_key(response(5000)).is_ok(), "reads have their own");
         drop(unread);
         assert!(Reply::of_write(response(5000)).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn small_responses_count_until_they_are_encoded_and_may_exceed_the_budget() {
+        let (_budget, memory) = (WRITE_BUDGET.lock().await, rt::response_memory(ResponseKind::Write));
+        let reply = |keys| Reply::of_kind(response(keys), ResponseKind::Write, &mut || Ok(()));
+        let _unread = memory.reserve(2 * memory.bytes_max() - 100_000);
+        let waiting = reply(1000).expect("below twice the budget");
+        assert!(reply(1000).is_err() && reply(10).is_ok());
+        let _sent = waiting.into_http().unwrap();
+        assert!(reply(1000).is_ok());
     }
 
     #[tokio::test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::memory::Reservation;
 use holdfast_base::rt::{self, ResponseKind};
 use tonic::Status;
 
@@ -14,12 +15,21 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// While its budget is used up, a client must read one piece in this time.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Responses up to this size are never counted or rejected. The limit on calls bounds them.
+const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
+
 /// The source of the error for a response that does not fit. `call/` counts it, because encoders have no metrics.
 #[derive(Debug, thiserror::Error)]
 #[error("memory for responses is full")]
 pub struct BudgetUsedUp;
 
 impl BudgetUsedUp {
+    fn rejection() -> Status {
+        let mut status = Status::from(RequestError::Overloaded);
+        status.set_source(Arc::new(Self));
+        status
+    }
+
     pub fn is_cause_of(status: &Status) -> bool {
         std::error::Error::source(status).is_some_and(|source| source.is::<Self>())
     }
@@ -30,9 +40,21 @@ pub fn check_memory(kind: ResponseKind) -> Result<(), Status> {
     if kind == ResponseKind::LongRead || !rt::response_memory(kind).is_full() {
         return Ok(());
     }
-    let mut status = Status::from(RequestError::Overloaded);
-    status.set_source(Arc::new(BudgetUsedUp));
-    Err(status)
+    Err(BudgetUsedUp::rejection())
+}
+
+/// Counts a small response while it waits for an async thread. Under a flood, reads are faster than those threads.
+///
+/// It is rejected only at twice the budget, so that large responses that are not read do not keep small ones out.
+pub fn reserve_small(kind: ResponseKind, bytes: usize) -> Result<Reservation, Status> {
+    if bytes <= UNCOUNTED_BYTES_MAX {
+        return Ok(Reservation::default());
+    }
+    let memory = rt::response_memory(kind);
+    if kind != ResponseKind::LongRead && memory.used_bytes() / 2 >= memory.bytes_max() {
+        return Err(BudgetUsedUp::rejection());
+    }
+    Ok(memory.reserve(bytes))
 }
 
 /// The numbers of unsent pieces that a response had.

@@ -121,6 +121,7 @@ impl Future for ResponseFuture {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
+        ready!(poll_turn(this.call, context));
         let response = match (this.response.as_mut().poll(context), this.timeout.as_pin_mut()) {
             (Poll::Ready(Ok(response)), _) => response,
             (Poll::Pending, None) => return Poll::Pending,
@@ -130,8 +131,22 @@ impl Future for ResponseFuture {
             }
         };
         this.call.set_under_way();
-        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call) })))
+        Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call), has_begun: false })))
     }
+}
+
+/// Lets closed connections free their memory before `call` produces more. See [`Call::must_yield`].
+fn poll_turn(call: &Call, context: &Context<'_>) -> Poll<()> {
+    // The call is dropped with its connection. Until then its work would only take more memory.
+    if call.is_closed() {
+        return Poll::Pending;
+    }
+    if !call.must_yield() {
+        return Poll::Ready(());
+    }
+    // The tasks of the closed connections are ready, and run before this one runs again.
+    context.waker().wake_by_ref();
+    Poll::Pending
 }
 
 /// Detects when the request is complete, and limits partially received messages.
@@ -190,6 +205,7 @@ impl http_body::Body for RequestBody {
 pub struct ResponseBody {
     body: Body,
     call: Arc<Call>,
+    has_begun: bool,
 }
 
 impl http_body::Body for ResponseBody {
@@ -197,10 +213,9 @@ impl http_body::Body for ResponseBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if self.call.must_yield() {
-            // The tasks of the closed connections are ready, and run before this one runs again.
-            context.waker().wake_by_ref();
-            return Poll::Pending;
+        // The first frame is in memory already. If it waited, nothing would count it.
+        if std::mem::replace(&mut self.has_begun, true) {
+            ready!(poll_turn(&self.call, context));
         }
         let frame = Pin::new(&mut self.body).poll_frame(context);
         if frame.is_pending() {

@@ -141,7 +141,8 @@ impl AsyncRead for Socket {
     }
 }
 
-/// Writes check for orders too, for connections that only wait to send.
+/// Writes check for orders too, for connections that only wait to send. So do flushes, because HTTP/1 neither reads nor
+/// writes while a pipelined request waits for the one before it.
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.handle_command(context)?;
@@ -162,6 +163,7 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.handle_command(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

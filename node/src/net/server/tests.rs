@@ -318,7 +318,9 @@ async fn only_long_waiting_calls_are_closed() {
     let mut waiting = Vec::new();
     for _ in 0..4 {
         let mut stream = server.connect().await;
-        stream.write_all(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        // The last has begun a second request, after which HTTP/1 stops reading.
+        let pipelined = if waiting.len() == 3 { "GET" } else { "" };
+        stream.write_all(format!("GET /wait HTTP/1.1\r\nHost: x\r\n\r\n{pipelined}").as_bytes()).await.unwrap();
         waiting.push(stream);
     }
     while server.waiting.load(Ordering::SeqCst) < 4 {

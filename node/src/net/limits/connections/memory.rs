@@ -10,7 +10,7 @@
 //! | unsent | the one with the largest product of bytes and waiting time, so stalled clients go before slow ones |
 //!
 //! A closed connection frees its memory only when its tasks run, and thousands of other calls may respond before that.
-//! So while such memory is more than its share again, all responses wait.
+//! So while such memory is more than its share again, all calls wait.
 
 use std::fmt;
 use std::sync::Arc;
@@ -171,13 +171,13 @@ impl Connection {
 }
 
 impl Call {
-    /// Whether the next frame of a response must wait, so that closed connections can free their memory first.
+    /// Whether the call must wait before it produces more, so that closed connections can free their memory first.
     pub fn must_yield(&self) -> bool {
         let mut accounts = self.connection.accounts.iter().flatten();
         accounts.any(|it| it.closed_bytes().load(Ordering::Relaxed) > it.share.bytes_max()) && !self.is_closed()
     }
 
-    fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.connection.must_close.load(Ordering::Relaxed)
     }
 
