@@ -10,7 +10,7 @@
 //! | unsent | the one with the largest product of bytes and waiting time, so stalled clients go before slow ones |
 //!
 //! A closed connection frees its memory only when its tasks run, and thousands of other calls may respond before that.
-//! So while such memory is more than its share again, all calls wait.
+//! So while such memory is more than a quarter of its share, all calls wait, for a second at most.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,6 +26,10 @@ use super::{Call, Connection, Table};
 
 /// At least 1/n of a share is freed at once, so that many small connections do not cause a scan for each call.
 const FREED_DIVISOR: usize = 64;
+/// Calls wait while closed connections hold more than 1/n of a share.
+const CLOSED_DIVISOR: usize = 4;
+/// After the last disconnection. What is held longer waits for something else, such as a disk that hangs.
+const YIELD_MS_MAX: u64 = 1000;
 /// What each frame counts besides its data: the state and the task of its stream.
 const FRAME_BYTES: usize = 2048;
 
@@ -121,6 +125,7 @@ impl ConnectionAccount {
     fn disconnect(&self, connection: &Connection) {
         let held_bytes = connection.stop_counting()[self.used_for as usize];
         connection.close();
+        self.table.yield_until_ms.store(self.table.now_ms() + YIELD_MS_MAX, Ordering::Relaxed);
         match self.used_for {
             MemoryUse::Calls => self.table.metrics.closed_for_memory.inc(),
             MemoryUse::Unsent => self.table.metrics.closed_unread.inc(),
@@ -171,10 +176,11 @@ impl Connection {
 }
 
 impl Call {
-    /// Whether the call must wait before it produces more, so that closed connections can free their memory first.
+    /// Whether a call must wait before it produces more, so that closed connections can free their memory first.
     pub fn must_yield(&self) -> bool {
-        let mut accounts = self.connection.accounts.iter().flatten();
-        accounts.any(|it| it.closed_bytes().load(Ordering::Relaxed) > it.share.bytes_max()) && !self.is_closed()
+        let (table, mut accounts) = (&self.connection.table, self.connection.accounts.iter().flatten());
+        accounts.any(|it| it.closed_bytes().load(Ordering::Relaxed) > it.share.bytes_max() / CLOSED_DIVISOR)
+            && table.now_ms() < table.yield_until_ms.load(Ordering::Relaxed)
     }
 
     pub fn is_closed(&self) -> bool {
@@ -264,7 +270,7 @@ mod tests {
         assert_eq!(share.used_bytes(), 0);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn responses_wait_until_closed_connections_have_freed_their_frames() {
         let (connections, _share) = connections(Share::Unsent, 100_000);
         let connect = async || {
@@ -273,10 +279,15 @@ mod tests {
         };
         let ((stalled, _stalled_slot), (healthy, _healthy_slot)) = (connect().await, connect().await);
         let respond = |call: &Call| call.count_until_sent(vec![0; 20_000].into()).ok();
-        let frames: Vec<_> = (0..100).filter_map(|_| respond(&stalled)).collect();
-        assert_eq!((frames.len(), stalled.must_yield(), healthy.must_yield()), (5, false, true));
+        let mut frames: Vec<_> = (0..100).filter_map(|_| respond(&stalled)).collect();
+        assert_eq!((frames.len(), stalled.is_closed(), healthy.must_yield()), (5, true, true));
         assert!(respond(&healthy).is_some() && !healthy.is_closed());
-        drop(frames);
+        frames.truncate(1);
+        assert!(!healthy.must_yield());
+
+        let _never_freed = stalled.connection.reserve(MemoryUse::Unsent, 100_000);
+        assert!(healthy.must_yield());
+        rt::sleep(Duration::from_millis(YIELD_MS_MAX)).await;
         assert!(!healthy.must_yield());
     }
 }

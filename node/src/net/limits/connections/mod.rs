@@ -69,6 +69,8 @@ struct Table {
     memory: Option<PortMemory>,
     /// By [`MemoryUse`]: what closed connections have not freed yet. It counts for no share.
     closed_bytes: [AtomicUsize; 2],
+    /// Until then, calls wait for that memory.
+    yield_until_ms: AtomicU64,
     memory_log: LogLimit,
     created: rt::Instant,
 }
@@ -132,6 +134,7 @@ impl Connections {
             log: LogLimit::new(LOG_INTERVAL),
             memory,
             closed_bytes: Default::default(),
+            yield_until_ms: AtomicU64::new(0),
             memory_log: LogLimit::new(LOG_INTERVAL),
             created: rt::now(),
         };
