@@ -30,9 +30,7 @@ const BUSY_CORES_MIN: f64 = 0.25;
 /// A busy process purges every ten seconds.
 const BUSY_CHECKS_PER_PURGE: u32 = 40;
 /// It purges earlier after this growth, because large buffers may not fit into the pages that it keeps.
-const GROWTH_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// On a small machine, the growth may take 1/n of the reserve of the memory budget.
-const GROWTH_RESERVE_DIVISOR: usize = 3;
+const GROWTH_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Threads release their pages after half a second without load, so not during a short stall of the disk.
 const IDLE_CHECKS_BEFORE_RELEASE: u64 = 2;
 /// They then do so every minute.
@@ -89,10 +87,13 @@ impl PurgeSchedule {
         self.cpu_seconds = cpu_seconds;
         self.checks_since_purge += 1;
         self.idle_checks = if cores < BUSY_CORES_MIN { self.idle_checks + 1 } else { 0 };
-        let growth_bytes = GROWTH_BYTES_MAX.min(MemoryBudget::of_process().reserve_bytes() / GROWTH_RESERVE_DIVISOR);
+        let budget = MemoryBudget::of_process();
+        // Then a flood may need the whole reserve.
+        let exceeds_shares = resident_bytes > (budget.limit_bytes() - budget.reserve_bytes()) as u64;
         self.idle_checks > 0
             || self.checks_since_purge >= BUSY_CHECKS_PER_PURGE
-            || resident_bytes >= self.resident_bytes_after_purge + growth_bytes as u64
+            || resident_bytes >= self.resident_bytes_after_purge + GROWTH_BYTES_MAX
+            || exceeds_shares
     }
 
     /// Whether the other threads should release their pages at this check.
@@ -130,6 +131,15 @@ mod tests {
     fn busy_process_purges_rarely_and_when_its_load_ends() {
         assert_eq!(purges(&[(0.5, 100); 100]), [39, 79]);
         assert_eq!(purges(&[(0.5, 100), (0.5, 100), (0.1, 100), (0.0, 50), (0.5, 100)]), [2, 3]);
+    }
+
+    #[test]
+    fn process_that_uses_its_reserve_purges_at_every_check() {
+        for (resident_mib, is_due) in [(2000, false), (3000, true)] {
+            let resident_bytes = resident_mib * MIB;
+            let mut schedule = PurgeSchedule { resident_bytes_after_purge: resident_bytes, ..Default::default() };
+            assert_eq!(schedule.is_due(ProcessUsage { cpu_seconds: 1.0, resident_bytes }), is_due, "of 4 GiB");
+        }
     }
 
     #[test]

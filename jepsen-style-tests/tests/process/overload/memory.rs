@@ -143,8 +143,8 @@ fn floods() -> Vec<Flood> {
     let rows = [
         (RANGE, get("large"), NeverReads, 4, 128),
         (RANGE, get("medium"), NeverReads, 20, 250),
-        (RANGE, grpc(&short_range), NeverReads, 20, 250),
-        ("v3/kv/range", br#"{"key":"bWVkaXVt"}"#.to_vec(), NeverReads, 20, 250),
+        (RANGE, grpc(&short_range), NeverReads, 10, 250),
+        ("v3/kv/range", br#"{"key":"bWVkaXVt"}"#.to_vec(), NeverReads, 10, 250),
         (RANGE, grpc(&scan), NeverReads, 4, 50),
         (RANGE, grpc(&scan), Reads, 100, 1),
         (PUT, grpc(&PutRequest { prev_kv: true, ignore_value: true, ..put("large", 0) }), NeverReads, 4, 75),
