@@ -88,7 +88,7 @@ impl PurgeSchedule {
         self.checks_since_purge += 1;
         self.idle_checks = if cores < BUSY_CORES_MIN { self.idle_checks + 1 } else { 0 };
         let budget = MemoryBudget::of_process();
-        // Then a flood may need the whole reserve.
+        // Freed pages would then take the reserve, which a flood may need.
         let exceeds_shares = resident_bytes > (budget.limit_bytes() - budget.reserve_bytes()) as u64;
         self.idle_checks > 0
             || self.checks_since_purge >= BUSY_CHECKS_PER_PURGE

@@ -15,7 +15,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// While its budget is used up, a client must read one piece in this time.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Responses up to this size are never counted or rejected. The limit on calls bounds them.
+/// Responses up to this size need no budget. The limit on calls bounds their number.
 const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 
 /// The source of the error for a response that does not fit. `call/` counts it, because encoders have no metrics.
@@ -24,12 +24,6 @@ const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 pub struct BudgetUsedUp;
 
 impl BudgetUsedUp {
-    fn rejection() -> Status {
-        let mut status = Status::from(RequestError::Overloaded);
-        status.set_source(Arc::new(Self));
-        status
-    }
-
     pub fn is_cause_of(status: &Status) -> bool {
         std::error::Error::source(status).is_some_and(|source| source.is::<Self>())
     }
@@ -37,10 +31,18 @@ impl BudgetUsedUp {
 
 /// Before a response is encoded. A long read has waited for memory before it started.
 pub fn check_memory(kind: ResponseKind) -> Result<(), Status> {
-    if kind == ResponseKind::LongRead || !rt::response_memory(kind).is_full() {
+    check_below(kind, 1)
+}
+
+/// Fails if the responses of this kind use `factor` times their budget.
+fn check_below(kind: ResponseKind, factor: usize) -> Result<(), Status> {
+    let memory = rt::response_memory(kind);
+    if kind == ResponseKind::LongRead || memory.used_bytes() / factor < memory.bytes_max() {
         return Ok(());
     }
-    Err(BudgetUsedUp::rejection())
+    let mut status = Status::from(RequestError::Overloaded);
+    status.set_source(Arc::new(BudgetUsedUp));
+    Err(status)
 }
 
 /// Counts a small response while it waits for an async thread. Under a flood, reads are faster than those threads.
@@ -50,11 +52,8 @@ pub fn reserve_small(kind: ResponseKind, bytes: usize) -> Result<Reservation, St
     if bytes <= UNCOUNTED_BYTES_MAX {
         return Ok(Reservation::default());
     }
-    let memory = rt::response_memory(kind);
-    if kind != ResponseKind::LongRead && memory.used_bytes() / 2 >= memory.bytes_max() {
-        return Err(BudgetUsedUp::rejection());
-    }
-    Ok(memory.reserve(bytes))
+    check_below(kind, 2)?;
+    Ok(rt::response_memory(kind).reserve(bytes))
 }
 
 /// The numbers of unsent pieces that a response had.

@@ -28,7 +28,7 @@ use super::{Call, Connection, Table};
 const FREED_DIVISOR: usize = 64;
 /// Calls wait while closed connections hold more than 1/n of a share.
 const CLOSED_DIVISOR: usize = 4;
-/// After the last disconnection. What is held longer waits for something else, such as a disk that hangs.
+/// How long calls wait after a disconnection. Memory that is held longer may never be freed, as with a hung disk.
 const YIELD_MS_MAX: u64 = 1000;
 /// What each frame counts besides its data: the state and the task of its stream.
 const FRAME_BYTES: usize = 2048;
