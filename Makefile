@@ -197,6 +197,7 @@ differential: deps peers ## compare the answers of etcd and Holdfast to N=100000
 bench: deps peers ## benchmark this build, and etcd if installed, into jepsen-style-tests/ledger/bench.md
 	cargo build --release --workspace --bins
 	target/release/bench $(if $(BENCH),$(BENCH),--write)
+	$(if $(BENCH),,target/release/bench zones --write)
 	$(if $(BENCH),,target/release/bench kubernetes --write)
 
 kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go

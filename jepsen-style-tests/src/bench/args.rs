@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand, ValueEnum, value_parser};
 use serde::Serialize;
 
 use crate::bench::target::BenchKind;
-use crate::bench::{kubernetes, overhead};
+use crate::bench::{kubernetes, overhead, scenarios};
 
 const CLIENTS: [u32; 4] = [1, 64, 256, 1000];
 const VALUE_BYTES: [u32; 2] = [256, 4096];
@@ -32,6 +32,8 @@ pub enum BenchCommand {
     Overhead(overhead::OverheadArgs),
     /// Up to ten times the load that each server can serve: goodput, and the latency of locks and keep-alives
     Overload(super::overload::OverloadArgs),
+    /// Members in three zones, with a delay between them: latency in round trips, through leader and follower
+    Zones(scenarios::zones::ZonesArgs),
     /// Answers every request and stores nothing; exits when its standard input closes.
     #[command(hide = true)]
     NullServer { listen: SocketAddr },

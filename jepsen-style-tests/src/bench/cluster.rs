@@ -1,5 +1,6 @@
 //! A running cluster under test, of Holdfast or etcd: its processes, leader and revision.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,9 +65,15 @@ impl BenchCluster {
     pub async fn start(contender: &BenchTarget, folder: &Path, ports: &mut Ports) -> Result<Self, BenchError> {
         let mut nodes = Vec::new();
         for zone in ZONES.into_iter().take(contender.members()) {
-            let url = |port| format!("http://127.0.0.1:{port}");
-            let (client_url, peer_url) = (url(ports.take()?), url(ports.take()?));
-            nodes.push(BenchNode { name: format!("{}-{zone}", contender.kind), zone, client_url, peer_url });
+            let mut address = || ports.take().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+            let (client, peer) = (address()?, address()?);
+            let advertised = match &contender.peer_delay {
+                Some(delay) => delay.start_proxy(address()?, peer).map_err(BenchError::Proxy)?,
+                None => peer,
+            };
+            let [client_url, listen_peer_url, peer_url] = [client, peer, advertised].map(|at| format!("http://{at}"));
+            let name = format!("{}-{zone}", contender.kind);
+            nodes.push(BenchNode { name, zone, client_url, listen_peer_url, peer_url });
         }
         let mut members = Vec::new();
         for node in &nodes {

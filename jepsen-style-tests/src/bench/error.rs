@@ -25,6 +25,8 @@ pub enum BenchError {
     NotReady { name: String, seconds: u64, why: String, log: String },
     #[error("no free loopback port between {first} and {last}")]
     NoPort { first: u16, last: u16 },
+    #[error("proxy failed: {0}")]
+    Proxy(#[source] io::Error),
     #[error("{what} at {url}: {why}")]
     Call { what: &'static str, url: String, why: String },
     #[error("wrong answer: {server}, {what}")]

@@ -83,6 +83,11 @@ impl Measured {
         per_operation_us(self.server_cpu_s, self.operations)
     }
 
+    /// Of one core.
+    pub fn server_cpu_percent(&self) -> f64 {
+        self.server_cpu_s * 100.0 / self.window_s
+    }
+
     pub fn generator_cpu_us(&self) -> f64 {
         per_operation_us(self.generator_cpu_s, self.operations)
     }

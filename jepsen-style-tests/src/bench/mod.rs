@@ -19,6 +19,7 @@
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
 //!   overload   another benchmark: open-loop load beyond capacity
+//!   scenarios  more benchmarks beside etcd, such as members in three zones
 //! ```
 //!
 //! What makes the numbers comparable:
@@ -47,6 +48,7 @@ mod null_server;
 mod overhead;
 mod overload;
 mod report;
+mod scenarios;
 mod table;
 mod target;
 
@@ -69,6 +71,7 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Kubernetes(args)) => &args.setup,
         Some(BenchCommand::Overhead(args)) => &args.setup,
         Some(BenchCommand::Overload(args)) => &args.setup,
+        Some(BenchCommand::Zones(args)) => &args.rounds.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
     let threads = setup.threads.unwrap_or_else(host::machine::cores);
@@ -82,6 +85,7 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Kubernetes(args)) => runtime.block_on(until_signalled(kubernetes::measure(args))),
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
+        Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(scenarios::zones::measure(args))),
         None => runtime.block_on(until_signalled(measure(cli.args))),
     };
     match done {

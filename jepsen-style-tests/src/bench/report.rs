@@ -7,6 +7,7 @@ use std::fmt::Write;
 
 use crate::bench::args::{BenchCase, BenchWorkload};
 use crate::bench::campaign::{BenchRecord, BenchRun, Target};
+use crate::bench::load::Measured;
 use crate::bench::table::{Spread, Table, median, ms, number, ratio};
 use crate::bench::target::BenchKind;
 
@@ -19,8 +20,8 @@ pub fn render(record: &BenchRecord) -> String {
         let cases: Vec<_> = record.plan.cases.iter().filter(|case| case.workload == workload).collect();
         section(&mut text, record, workload, &cases);
     }
-    errors(&mut text, record);
-    text
+    let name = |run: &BenchRun| format!("{}, round {}", run.case, run.round + 1);
+    text + &error_table(record.runs.iter().map(|run| (name(run), run.kind, &run.measured)))
 }
 
 fn heading(record: &BenchRecord) -> String {
@@ -173,18 +174,16 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
     ]
 }
 
-fn errors(text: &mut String, record: &BenchRecord) {
+/// A section with the errors of named runs. Empty if there are none.
+pub fn error_table<'a>(runs: impl Iterator<Item = (String, BenchKind, &'a Measured)>) -> String {
     let mut table = Table::new(["run", "server", "error", "count", "for example"].map(str::to_owned).to_vec());
-    for run in &record.runs {
-        for (kind, errors) in &run.measured.errors {
-            let name = format!("{}, round {}", run.case, run.round + 1);
+    for (name, server, measured) in runs {
+        for (kind, errors) in &measured.errors {
             let example = errors.example.replace(['|', '\n'], " ");
-            table.rows.push(vec![name, run.kind.to_string(), kind.clone(), errors.count.to_string(), example]);
+            table.rows.push(vec![name.clone(), server.to_string(), kind.clone(), errors.count.to_string(), example]);
         }
     }
-    if !table.rows.is_empty() {
-        let _ = write!(text, "\n### Errors\n\n{}", table.render());
-    }
+    if table.rows.is_empty() { String::new() } else { format!("\n### Errors\n\n{}", table.render()) }
 }
 
 fn bytes(count: u32) -> String {

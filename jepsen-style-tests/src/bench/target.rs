@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use crate::bench::args::BenchSetup;
 use crate::bench::error::BenchError;
+use crate::bench::host::peer_delay::PeerDelay;
 use crate::bench::host::process::output;
 
 /// Same for both stores, and more than any run fills.
@@ -51,12 +52,17 @@ pub struct BenchTarget {
     /// In addition to those that all contenders get.
     #[serde(skip)]
     pub flags: Vec<String>,
+    /// If set, members reach each other through proxies.
+    #[serde(skip)]
+    pub peer_delay: Option<PeerDelay>,
 }
 
 pub struct BenchNode {
     pub name: String,
     pub zone: &'static str,
     pub client_url: String,
+    pub listen_peer_url: String,
+    /// Where the other members connect.
     pub peer_url: String,
 }
 
@@ -74,7 +80,13 @@ impl BenchTarget {
                 },
                 BenchKind::Null => {
                     let program = std::env::current_exe().map_err(BenchError::Runtime)?;
-                    found.push(Self { kind, label: "null server".to_owned(), program, flags: Vec::new() });
+                    found.push(Self {
+                        kind,
+                        label: "null server".to_owned(),
+                        program,
+                        flags: Vec::new(),
+                        peer_delay: None,
+                    });
                 }
             }
         }
@@ -107,7 +119,7 @@ impl BenchTarget {
             .arg("--data-dir")
             .arg(data)
             .args(["--listen-client-urls", &own.client_url, "--advertise-client-urls", &own.client_url])
-            .args(["--listen-peer-urls", &own.peer_url, "--initial-advertise-peer-urls", &own.peer_url])
+            .args(["--listen-peer-urls", &own.listen_peer_url, "--initial-advertise-peer-urls", &own.peer_url])
             .args(["--initial-cluster", &peers.join(",")])
             .args(["--initial-cluster-token", "bench", "--initial-cluster-state", "new"])
             .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
@@ -138,6 +150,7 @@ pub fn holdfast(setup: &BenchSetup) -> Result<BenchTarget, BenchError> {
         label: format!("Holdfast {version}").trim_end().to_owned(),
         program,
         flags: Vec::new(),
+        peer_delay: None,
     })
 }
 
@@ -162,6 +175,7 @@ fn etcd(setup: &BenchSetup) -> Result<Option<BenchTarget>, BenchError> {
         label: format!("etcd {version}"),
         program,
         flags: Vec::new(),
+        peer_delay: None,
     }))
 }
 
@@ -204,7 +218,7 @@ pub(crate) fn numbers(version: &str) -> Vec<u32> {
 #[cfg(test)]
 impl BenchTarget {
     pub fn for_test(kind: BenchKind) -> Self {
-        Self { kind, label: kind.to_string(), program: PathBuf::new(), flags: Vec::new() }
+        Self { kind, label: kind.to_string(), program: PathBuf::new(), flags: Vec::new(), peer_delay: None }
     }
 }
 

@@ -61,3 +61,17 @@ fn history_is_compacted_under_load() {
     let run = &bench(options, folder.path())["runs"][0];
     assert!(matches!(run["compactions"].as_u64(), Some(1..=3)), "{run}");
 }
+
+#[test]
+fn requests_across_zones_take_at_least_a_round_trip() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let options = "zones --only holdfast --round-trip-ms 10,30 --through follower --clients 2 --keys 10 --rounds 1 \
+                   --warm-up 0 --seconds 0.1";
+    let record = bench(options, folder);
+    let runs = record["runs"].as_array().expect("runs");
+    assert_eq!(runs.len(), 4, "a put and a get for each round trip");
+    for run in runs {
+        let round_trip_ms = run["case"]["round_trip_ms"].as_u64().expect("a round trip");
+        assert!(run["measured"]["latency"]["p50_us"].as_u64() >= Some(round_trip_ms * 1000), "{run}");
+    }
+}

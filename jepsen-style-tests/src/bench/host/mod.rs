@@ -2,5 +2,6 @@
 
 pub(super) mod disk_usage;
 pub(super) mod machine;
+pub(super) mod peer_delay;
 pub(super) mod proc_stat;
 pub(super) mod process;
