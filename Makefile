@@ -7,8 +7,8 @@
 #   TEST=                `test`, `sim`: only tests whose name contains this; SKIP= leaves tests of `sim` out
 #   MUTANT=              `mutants`: only these planted bugs, separated by commas
 #   RECORD=1             `sim`, `jepsen`, `corruption`, `mutants`: record the run in jepsen-style-tests/ledger
-#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=kubernetes runs
-#                        only the load of a Kubernetes control plane
+#   BENCH=...            `bench`: arguments for the load generator (`make bench BENCH=--help`); BENCH=zones, workloads
+#                        or kubernetes runs only that part; BENCH=large loads 10 million keys
 #   N=100000             `differential`: number of requests; SEED and N of a report reproduce a difference
 #   MINUTES=5            `jepsen`: duration; SEED=1234 sets the first seed; JEPSEN='--nemesis kill,one-way' etc.
 #   MINUTES=20           `fuzz`: duration of each target; TARGET=request runs only that one
@@ -198,6 +198,7 @@ bench: deps peers ## benchmark this build, and etcd if installed, into jepsen-st
 	cargo build --release --workspace --bins
 	target/release/bench $(if $(BENCH),$(BENCH),--write)
 	$(if $(BENCH),,target/release/bench zones --write)
+	$(if $(BENCH),,target/release/bench workloads --write)
 	$(if $(BENCH),,target/release/bench kubernetes --write)
 
 kubernetes: deps peers ## run Kubernetes' storage tests, and API servers while members fail; skipped without Go

@@ -34,6 +34,10 @@ pub enum BenchCommand {
     Overload(super::overload::OverloadArgs),
     /// Members in three zones, with a delay between them: latency in round trips, through leader and follower
     Zones(scenarios::zones::ZonesArgs),
+    /// First pages of lists, many watchers, thousands of clients, one client, an idle cluster, and memory
+    Workloads(scenarios::workloads::WorkloadsArgs),
+    /// One run with millions of keys: rates, lists, memory, disk, restart, and catch-up of a new member
+    Large(scenarios::large::LargeArgs),
     /// Answers every request and stores nothing; exits when its standard input closes.
     #[command(hide = true)]
     NullServer { listen: SocketAddr },
@@ -123,6 +127,9 @@ pub enum BenchWorkload {
     SerializableGet,
     /// 80 % linearizable gets, 20 % puts.
     Mixed,
+    /// The first page of a list from a random key on, with the count. The null server cannot answer it.
+    #[value(skip)]
+    FirstPage,
 }
 
 impl BenchWorkload {
@@ -138,6 +145,7 @@ impl BenchWorkload {
             Self::Get => "get",
             Self::SerializableGet => "serializable-get",
             Self::Mixed => "mixed",
+            Self::FirstPage => "first-page",
         }
     }
 }
@@ -149,6 +157,7 @@ impl fmt::Display for BenchWorkload {
             Self::Get => "linearizable get",
             Self::SerializableGet => "serializable get",
             Self::Mixed => "mixed (80 % linearizable get, 20 % put)",
+            Self::FirstPage => "first page",
         })
     }
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use holdfast_client::{Client, JoinAs, Options, Put, Txn};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, StatusRequest, StatusResponse};
@@ -32,10 +34,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Members that were stopped have missed heartbeats, and may elect another leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);
 const FILL_TASKS: usize = 48;
+/// As many operations as a server allows by default.
+pub const FILL_TXN_PUTS: usize = 128;
+/// With larger values, a transaction would exceed 1 MiB.
+pub const FILL_VALUE_BYTES_MAX: usize = 8192;
+const FILL_TXNS_IN_FLIGHT: usize = 3;
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a restart or a catch-up with a large state.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
 const PROBE_KEYS: usize = 30;
 
 pub struct BenchCluster {
     pub contender: BenchTarget,
+    folder: PathBuf,
+    /// In the order of `members`.
+    nodes: Vec<BenchNode>,
     members: Vec<Member>,
     is_paused: bool,
 }
@@ -83,7 +96,8 @@ impl BenchCluster {
             let channel = endpoint(&node.client_url)?.connect_lazy();
             members.push(Member { url: node.client_url.clone(), data, channel, process });
         }
-        let mut cluster = Self { contender: contender.clone(), members, is_paused: false };
+        let mut cluster =
+            Self { contender: contender.clone(), folder: folder.to_owned(), nodes, members, is_paused: false };
         cluster.wait_ready().await?;
         Ok(cluster)
     }
@@ -222,6 +236,82 @@ impl BenchCluster {
         filled.await.unwrap_or_else(|_| Err(self.members[0].failed("fill", "timeout")))
     }
 
+    /// With the leader's URL, for errors.
+    pub async fn connect(&self) -> Result<(Client, String), BenchError> {
+        let urls = self.urls(self.wait_replicated().await?.leader);
+        let (url, options) = (urls[0].clone(), Options { request_timeout: CLIENT_TIMEOUT, ..Options::default() });
+        Ok((Client::connect(urls, options).map_err(|error| BenchError::call("connect", &url, error))?, url))
+    }
+
+    /// Much faster than [`Self::fill`], and in random order. `progress` gets the number of keys written so far.
+    pub async fn fill_in_transactions(&self, dataset: &Dataset, progress: impl FnMut(usize)) -> Result<(), BenchError> {
+        let puts = dataset.scattered().map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
+        self.put_in_transactions(puts, progress).await
+    }
+
+    pub async fn put_in_transactions(
+        &self,
+        puts: impl Iterator<Item = Put>,
+        mut progress: impl FnMut(usize),
+    ) -> Result<(), BenchError> {
+        let (client, url) = self.connect().await?;
+        let write = async |puts: Vec<Put>| {
+            let count = puts.len();
+            puts.into_iter().fold(client.txn(), Txn::then).await.map(|_| count)
+        };
+        let mut txns = stream::iter(puts).chunks(FILL_TXN_PUTS).map(&write).buffer_unordered(FILL_TXNS_IN_FLIGHT);
+        let mut written = 0;
+        while let Some(count) = txns.try_next().await.map_err(|error| BenchError::call("fill", &url, error))? {
+            written += count;
+            progress(written);
+        }
+        Ok(())
+    }
+
+    /// Kills a follower. Returns the time from its next start until it serves a linearizable read.
+    pub async fn restart_follower(&mut self) -> Result<Duration, BenchError> {
+        let ReplicatedState { leader, revision } = self.wait_replicated().await?;
+        let at = (leader.at + 1) % self.members.len();
+        self.members[at].process.kill();
+        self.start_again(at, revision).await
+    }
+
+    /// Replaces a follower by a new, empty member. Returns the time from its start until it serves a linearizable read.
+    pub async fn replace_follower(&mut self) -> Result<Duration, BenchError> {
+        let ReplicatedState { leader, revision } = self.wait_replicated().await?;
+        let at = (leader.at + 1) % self.members.len();
+        let id = self.members[at].status().await?.header.map_or(0, |header| header.member_id);
+        let url = self.members[leader.at].url.clone();
+        let client = Client::connect([url.clone()], Options::default());
+        let client = client.map_err(|error| BenchError::call("connect", &url, error))?;
+        change_members(&url, async || client.member_remove(id).await.map(drop)).await?;
+        let Member { process, data, .. } = &mut self.members[at];
+        process.kill();
+        std::fs::remove_dir_all(&data).map_err(|source| BenchError::File { path: data.clone(), source })?;
+        // As a voter, because etcd's learners serve no linearizable reads.
+        let peer_url = &self.nodes[at].peer_url;
+        change_members(&url, async || client.member_add([peer_url], JoinAs::Voter).await.map(drop)).await?;
+        self.contender.flags.push("--initial-cluster-state=existing".to_owned());
+        self.start_again(at, revision).await
+    }
+
+    /// Waits until the member has `revision` in its own state too.
+    async fn start_again(&mut self, at: usize, revision: i64) -> Result<Duration, BenchError> {
+        let (node, member, begun) = (&self.nodes[at], &mut self.members[at], Instant::now());
+        let command = self.contender.command(node, &self.nodes, &member.data);
+        member.process = BenchProcess::start(&node.name, command, &self.folder)?;
+        for consistency in [Consistency::Linearizable, Consistency::Serializable] {
+            while !member.get(b"ready", consistency).await.is_ok_and(|read| read.revision >= revision) {
+                member.process.check()?;
+                if begun.elapsed() > RECOVERY_TIMEOUT {
+                    return Err(member.failed("get", format!("not served after {RECOVERY_TIMEOUT:?}")));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(begun.elapsed())
+    }
+
     /// Compacts history during a run of this `duration`, without waiting for GC. Returns the number of compactions.
     pub async fn compact_periodically(&self, interval: Duration, duration: Duration) -> Result<u32, BenchError> {
         let (member, begun, mut compactions) = (&self.members[0], Instant::now(), 0);
@@ -240,20 +330,23 @@ impl BenchCluster {
 
     /// Compacts all history, so that each run starts with the same amount of data. Then waits until the members are
     /// idle, because the response only waits for the GC of one member, and for no rewrite of files.
-    ///
-    /// Returns their CPU counters at the end of that work, or `None` if they stay busy.
     pub async fn compact(&self, revision: i64) -> Result<Option<Cpu>, BenchError> {
         self.members[0].compact(CompactionRequest { revision, physical: true }).await?;
+        Ok(self.wait_idle().await)
+    }
+
+    /// Returns the members' CPU counters at the end of their background work, or `None` if they stay busy.
+    pub async fn wait_idle(&self) -> Option<Cpu> {
         let (pids, begun) = (self.pids(), Instant::now());
         let mut detector = IdleDetector::new(proc_stat::cpu(&pids));
         while begun.elapsed() < IDLE_WAIT_MAX {
             sleep(IdleDetector::INTERVAL).await;
             if let Some(idle_from) = detector.sample(proc_stat::cpu(&pids)) {
-                return Ok(Some(idle_from));
+                return Some(idle_from);
             }
         }
-        eprintln!("bench: {} is still busy after its compaction, which slows its next run", self.contender.label);
-        Ok(None)
+        eprintln!("bench: {} is still busy in the background, which slows its next run", self.contender.label);
+        None
     }
 
     /// Values written through one member must be read through every member.
@@ -281,7 +374,7 @@ struct Read {
     value: Option<Bytes>,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Consistency {
     Linearizable,
     Serializable,
@@ -296,7 +389,7 @@ impl Member {
     }
 
     fn failed(&self, what: &'static str, why: impl ToString) -> BenchError {
-        BenchError::Call { what, url: self.url.clone(), why: why.to_string() }
+        BenchError::call(what, &self.url, why)
     }
 
     async fn limited<T>(
@@ -330,6 +423,21 @@ impl Member {
         let mut maintenance = MaintenanceClient::new(self.channel.clone());
         self.limited("status", maintenance.status(StatusRequest::default())).await
     }
+}
+
+/// Retries, because etcd rejects a change while its members have been connected for less than five seconds.
+async fn change_members(
+    url: &str,
+    change: impl AsyncFn() -> Result<(), holdfast_client::Error>,
+) -> Result<(), BenchError> {
+    let begun = Instant::now();
+    while let Err(error) = change().await {
+        if begun.elapsed() > START_LIMIT {
+            return Err(BenchError::call("change of members", url, error));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 pub fn endpoint(url: &str) -> Result<Endpoint, BenchError> {

@@ -1,11 +1,11 @@
-//! Unary gRPC calls directly on HTTP/2.
+//! gRPC calls directly on HTTP/2.
 //!
 //! The generator shares the cores with the servers, so its own cost pulls every ratio towards 1. tonic's channel passes
 //! each call through three tasks; here one task runs a connection with all its callers.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use h2::RecvStream;
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use prost::Message;
@@ -31,18 +31,28 @@ pub struct Caller {
     streams: SendRequest<Bytes>,
     pub put: Uri,
     pub range: Uri,
+    pub watch: Uri,
+}
+
+/// The responses of a streaming call.
+pub struct ResponseStream {
+    /// The server ends the call when this is closed.
+    _requests: SendStream<Bytes>,
+    responses: RecvStream,
+    received: BytesMut,
 }
 
 /// `url` is `http://host:port`.
 pub async fn connect(url: &str) -> Result<(Caller, Connection), BenchError> {
     let connecting = async {
-        let uri = |method| format!("{url}/etcdserverpb.KV/{method}").parse::<Uri>();
+        let uri = |method| format!("{url}/etcdserverpb.{method}").parse::<Uri>();
         let socket = TcpStream::connect(url.trim_start_matches("http://")).await?;
         socket.set_nodelay(true)?;
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
         let (streams, connection) = settings.handshake(socket).await?;
-        Ok::<_, Box<dyn std::error::Error>>((Caller { streams, put: uri("Put")?, range: uri("Range")? }, connection))
+        let caller = Caller { streams, put: uri("KV/Put")?, range: uri("KV/Range")?, watch: uri("Watch/Watch")? };
+        Ok::<_, Box<dyn std::error::Error>>((caller, connection))
     };
     let connected = timeout(CALL_LIMIT, connecting).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     connected.map_err(|error| BenchError::Call { what: "connect", url: url.to_owned(), why: error.to_string() })
@@ -56,12 +66,7 @@ impl Caller {
         metadata: HeaderMap,
         message: &impl Message,
     ) -> Result<A, Status> {
-        let mut request = Request::new(());
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, method, metadata);
-        request.headers_mut().insert(CONTENT_TYPE, GRPC);
-        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
-        let exchanged = self.exchange(request, frame(message)).await;
-        let (body, trailers) = exchanged.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (body, trailers) = self.exchange(method, metadata, frame(message)).await.map_err(unavailable)?;
         match Status::from_header_map(&trailers) {
             Some(status) if status.code() == Code::Ok => unframe(body),
             Some(status) => Err(status),
@@ -70,13 +75,58 @@ impl Caller {
     }
 
     /// Returns the body, and the last headers: a failed call has no trailers.
-    async fn exchange(&mut self, request: Request<()>, body: Bytes) -> Result<(Bytes, HeaderMap), h2::Error> {
-        std::future::poll_fn(|context| self.streams.poll_ready(context)).await?;
-        let (response, mut stream) = self.streams.send_request(request, false)?;
+    async fn exchange(
+        &mut self,
+        method: Uri,
+        metadata: HeaderMap,
+        body: Bytes,
+    ) -> Result<(Bytes, HeaderMap), h2::Error> {
+        let (response, mut stream) = self.start_call(method, metadata).await?;
         stream.send_data(body, true)?;
         let (head, mut stream) = response.await?.into_parts();
         Ok((read_body(&mut stream).await?, stream.trailers().await?.unwrap_or(head.headers)))
     }
+
+    /// Sends one message, and leaves the call open.
+    pub async fn open_stream(&mut self, method: Uri, message: &impl Message) -> Result<ResponseStream, Status> {
+        let (response, mut requests) = self.start_call(method, HeaderMap::new()).await.map_err(unavailable)?;
+        requests.send_data(frame(message), false).map_err(unavailable)?;
+        let responses = response.await.map_err(unavailable)?.into_body();
+        Ok(ResponseStream { _requests: requests, responses, received: BytesMut::new() })
+    }
+
+    async fn start_call(
+        &mut self,
+        method: Uri,
+        metadata: HeaderMap,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
+        let mut request = Request::new(());
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, method, metadata);
+        request.headers_mut().insert(CONTENT_TYPE, GRPC);
+        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+        std::future::poll_fn(|context| self.streams.poll_ready(context)).await?;
+        self.streams.send_request(request, false)
+    }
+}
+
+impl ResponseStream {
+    /// `Unavailable` if the call ends.
+    pub async fn next<A: Message + Default>(&mut self) -> Result<A, Status> {
+        loop {
+            let length = self.received.get(1..PREFIX_BYTES).map(|mut length| PREFIX_BYTES + length.get_u32() as usize);
+            if let Some(length) = length.filter(|length| *length <= self.received.len()) {
+                return unframe(self.received.split_to(length).freeze());
+            }
+            let data = self.responses.data().await.ok_or_else(|| Status::unavailable("stream ended"))?;
+            let data = data.map_err(unavailable)?;
+            self.responses.flow_control().release_capacity(data.len()).map_err(unavailable)?;
+            self.received.extend_from_slice(&data);
+        }
+    }
+}
+
+fn unavailable(error: h2::Error) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 pub async fn read_body(stream: &mut RecvStream) -> Result<Bytes, h2::Error> {

@@ -17,6 +17,8 @@ use crate::bench::args::{BenchCase, BenchWorkload};
 /// Much more than a server compresses at a time.
 const NOISE_BYTES: usize = 4 * 1024 * 1024;
 const MIXED_PUT_PERCENT: u32 = 20;
+/// The default of Kubernetes' clients.
+pub const PAGE_KEYS: u32 = 500;
 
 #[derive(Clone)]
 pub struct Dataset {
@@ -31,6 +33,8 @@ pub struct Dataset {
 pub enum BenchRequest {
     Put(PutRequest),
     Get(RangeRequest),
+    /// With the number of its first key.
+    Page(RangeRequest, usize),
 }
 
 impl Dataset {
@@ -44,6 +48,17 @@ impl Dataset {
     /// The same, but puts create keys all over the existing ones.
     pub fn growing(&self) -> Arc<Self> {
         Arc::new(Self { is_growing: true, ..self.clone() })
+    }
+
+    /// In ascending order.
+    pub fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+
+    /// At most `limit` keys, of the range from the key with the number `first` to the end of the prefix.
+    pub fn page(&self, first: usize, limit: u32) -> RangeRequest {
+        let range_end = format!("bench/{}0", self.value_bytes).into();
+        RangeRequest { key: self.keys[first].clone(), range_end, limit: limit.into(), ..RangeRequest::default() }
     }
 
     /// Every `stride`th key from `first` on.
@@ -99,11 +114,12 @@ impl Requests {
             BenchWorkload::SerializableGet => get(key, Consistency::Serializable),
             BenchWorkload::Mixed if self.rng.random_ratio(MIXED_PUT_PERCENT, 100) => self.put(key),
             BenchWorkload::Mixed => get(key, Consistency::Linearizable),
+            BenchWorkload::FirstPage => BenchRequest::Page(self.dataset.page(at, PAGE_KEYS), at),
         }
     }
 
-    pub fn value_bytes(&self) -> usize {
-        self.dataset.value_bytes as usize
+    pub fn dataset(&self) -> &Dataset {
+        &self.dataset
     }
 
     fn put(&mut self, key: Bytes) -> BenchRequest {
@@ -139,7 +155,7 @@ mod tests {
         let mut requests = Dataset::new(100, 256, seed).requests(&case(workload), 0, client);
         let drawn = (0..1000).map(|_| match requests.draw() {
             BenchRequest::Put(put) => (put.key, put.value),
-            BenchRequest::Get(get) => (get.key, Bytes::new()),
+            BenchRequest::Get(get) | BenchRequest::Page(get, _) => (get.key, Bytes::new()),
         });
         drawn.collect()
     }

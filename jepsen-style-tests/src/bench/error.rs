@@ -25,6 +25,10 @@ pub enum BenchError {
     NotReady { name: String, seconds: u64, why: String, log: String },
     #[error("no free loopback port between {first} and {last}")]
     NoPort { first: u16, last: u16 },
+    #[error("disk too small: {free_mib} MiB free, {needed_mib} MiB needed; use fewer --keys, or another --folder")]
+    NoSpace { free_mib: u64, needed_mib: u64 },
+    #[error("machine short of {what}: less than {reserve_mib} MiB left")]
+    Shortage { what: &'static str, reserve_mib: u64 },
     #[error("proxy failed: {0}")]
     Proxy(#[source] io::Error),
     #[error("{what} at {url}: {why}")]
@@ -37,4 +41,10 @@ pub enum BenchError {
     Json(#[source] serde_json::Error),
     #[error("load generator task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
+}
+
+impl BenchError {
+    pub(super) fn call(what: &'static str, url: &str, why: impl ToString) -> Self {
+        Self::Call { what, url: url.to_owned(), why: why.to_string() }
+    }
 }

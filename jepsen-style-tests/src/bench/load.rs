@@ -12,13 +12,14 @@
 //! Clients share connections, which go to the members in turn, the leader first.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use holdfast_proto::etcdserverpb::{PutResponse, RangeResponse};
+use holdfast_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
 use holdfast_proto::metadata::{IDEMPOTENCY_KEY, IDEMPOTENCY_UNANSWERED};
 use http::HeaderMap;
 use serde::Serialize;
@@ -30,7 +31,7 @@ use crate::bench::args::BenchCase;
 use crate::bench::connection::{self, Caller, Connection};
 use crate::bench::dataset::{BenchRequest, Dataset, Requests};
 use crate::bench::error::BenchError;
-use crate::bench::host::proc_stat;
+use crate::bench::host::proc_stat::{self, ThreadTimes};
 use crate::bench::latency::{Latencies, Percentiles};
 
 const STRAGGLER_LIMIT: Duration = Duration::from_secs(10);
@@ -75,6 +76,17 @@ pub struct ErrorCount {
 }
 
 impl Measured {
+    /// A window that ends now, with only the CPU time and the memory of the servers.
+    pub fn cpu_since(before: &ThreadTimes, pids: &[u32]) -> Self {
+        let after = ThreadTimes::sample(pids);
+        Self {
+            window_s: (after.at - before.at).as_secs_f64(),
+            server_cpu_s: after.since(before).as_secs_f64(),
+            server_resident_bytes: proc_stat::resident_bytes(pids),
+            ..Self::default()
+        }
+    }
+
     pub fn rate(&self) -> f64 {
         self.operations as f64 / self.window_s
     }
@@ -245,13 +257,12 @@ async fn drive(
     clock: Arc<Clock>,
 ) -> ClientMeasurements {
     let mut tally = ClientMeasurements::default();
-    let value_bytes = requests.value_bytes();
     while clock.phase() != Phase::Over {
         let request = requests.draw();
         let is_put = matches!(request, BenchRequest::Put(_));
         let begun = Instant::now();
         let metadata = session.as_ref().map(|session| key_metadata(session, tally.acknowledged_puts + 1));
-        let answer = send_request(&mut caller, request, metadata.unwrap_or_default(), value_bytes).await;
+        let answer = send_request(&mut caller, request, metadata.unwrap_or_default(), requests.dataset()).await;
         let took = begun.elapsed();
         if let Err(fault) = answer {
             let (kind, example) = fault.describe();
@@ -281,6 +292,13 @@ impl From<Status> for RequestError {
     }
 }
 
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (kind, example) = self.describe();
+        write!(f, "{kind}: {example}")
+    }
+}
+
 impl RequestError {
     /// Kind and example.
     pub fn describe(&self) -> (String, String) {
@@ -303,8 +321,9 @@ async fn send_request(
     caller: &mut Caller,
     request: BenchRequest,
     metadata: HeaderMap,
-    value_bytes: usize,
+    dataset: &Dataset,
 ) -> Result<(), RequestError> {
+    let value_bytes = dataset.value_bytes as usize;
     match request {
         BenchRequest::Put(put) => {
             let answer: PutResponse = caller.call(caller.put.clone(), metadata, &put).await?;
@@ -326,12 +345,40 @@ async fn send_request(
                 }
             }
         }
+        BenchRequest::Page(page, first) => {
+            check_page(&page, &caller.call(caller.range.clone(), metadata, &page).await?, dataset, first)
+        }
     }
+}
+
+/// Checks the count, the keys and the sizes of the values. `first` is the number of the first key.
+pub fn check_page(
+    request: &RangeRequest,
+    answer: &RangeResponse,
+    dataset: &Dataset,
+    first: usize,
+) -> Result<(), RequestError> {
+    let rest = &dataset.keys()[first..];
+    let page = &rest[..rest.len().min(request.limit as usize)];
+    let RangeResponse { kvs, count, more, .. } = answer;
+    let has_page = kvs.iter().map(|kv| &kv.key).eq(page);
+    let has_values = kvs.iter().all(|kv| kv.value.len() == dataset.value_bytes as usize);
+    if has_page && has_values && *count == rest.len() as i64 && *more == (page.len() < rest.len()) {
+        return Ok(());
+    }
+    Err(RequestError::WrongAnswer(format!(
+        "page from {:?}: count {count} of {}, more {more}, right keys {has_page}, right sizes {has_values}",
+        request.key,
+        rest.len(),
+    )))
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+
+    use bytes::Bytes;
+    use holdfast_proto::mvccpb::KeyValue;
 
     use super::*;
     use crate::bench::args::BenchWorkload;
@@ -375,6 +422,19 @@ mod tests {
         let measured = run_against_nothing(BenchWorkload::Get, longer).await;
         assert_eq!(measured.operations, 0, "{measured:?}");
         assert!(measured.errors["wrong answer"].count > 0, "{measured:?}");
+    }
+
+    #[test]
+    fn page_with_wrong_count_or_keys_is_an_error() {
+        let dataset = Dataset::new(10, 1, 1);
+        let is_right = |keys: std::ops::Range<usize>, count| {
+            let kv = |key: &Bytes| KeyValue { key: key.clone(), value: "v".into(), ..KeyValue::default() };
+            let kvs = dataset.keys()[keys].iter().map(kv).collect();
+            let answer = RangeResponse { kvs, count, more: true, ..RangeResponse::default() };
+            check_page(&dataset.page(3, 2), &answer, &dataset, 3).is_ok()
+        };
+        assert!(is_right(3..5, 7));
+        assert!(!is_right(3..5, 6) && !is_right(3..4, 7) && !is_right(4..6, 7));
     }
 
     #[tokio::test]

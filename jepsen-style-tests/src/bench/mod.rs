@@ -19,7 +19,7 @@
 //!   kubernetes another benchmark: the load of a Kubernetes control plane
 //!   overhead   another benchmark: Holdfast with and without its archive, a running scrub, or a large state
 //!   overload   another benchmark: open-loop load beyond capacity
-//!   scenarios  more benchmarks beside etcd, such as members in three zones
+//!   scenarios  more benchmarks beside etcd: three zones, other workloads, millions of keys
 //! ```
 //!
 //! What makes the numbers comparable:
@@ -72,6 +72,8 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Overhead(args)) => &args.setup,
         Some(BenchCommand::Overload(args)) => &args.setup,
         Some(BenchCommand::Zones(args)) => &args.rounds.setup,
+        Some(BenchCommand::Workloads(args)) => &args.rounds.setup,
+        Some(BenchCommand::Large(args)) => &args.setup,
         Some(BenchCommand::NullServer { .. }) | None => &cli.args.setup,
     };
     let threads = setup.threads.unwrap_or_else(host::machine::cores);
@@ -86,6 +88,8 @@ pub fn main() -> ExitCode {
         Some(BenchCommand::Overhead(args)) => runtime.block_on(until_signalled(overhead::measure(args))),
         Some(BenchCommand::Overload(args)) => runtime.block_on(until_signalled(overload::measure(args))),
         Some(BenchCommand::Zones(args)) => runtime.block_on(until_signalled(scenarios::zones::measure(args))),
+        Some(BenchCommand::Workloads(args)) => runtime.block_on(until_signalled(scenarios::workloads::measure(args))),
+        Some(BenchCommand::Large(args)) => runtime.block_on(until_signalled(scenarios::large::measure(args))),
         None => runtime.block_on(until_signalled(measure(cli.args))),
     };
     match done {

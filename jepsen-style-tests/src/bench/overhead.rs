@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::{ValueEnum, value_parser};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_client::proto::v1::ScrubResult;
 use holdfast_client::proto::v1::scrubbed_member::Result as MemberResult;
-use holdfast_client::{Client, Options, Put, ScrubPace, Txn};
+use holdfast_client::{Client, Put, ScrubPace};
 use serde::Serialize;
 
 use super::args::{BenchCase, BenchSetup, BenchWorkload};
 use super::campaign::{create_data_folder, target_order};
-use super::cluster::BenchCluster;
+use super::cluster::{BenchCluster, FILL_TXN_PUTS, FILL_VALUE_BYTES_MAX};
 use super::dataset::Dataset;
 use super::error::BenchError;
 use super::host::process::Ports;
 use super::load::{self, BenchLoad, Measured};
 use super::table::Table;
+use super::target::large_state_flags;
 use super::{BenchOutput, target};
 
 const KEYS: u32 = 10_000;
@@ -32,10 +32,9 @@ const PUTS: BenchCase = BenchCase { workload: BenchWorkload::Put, value_bytes: V
 const GETS: BenchCase = BenchCase { workload: BenchWorkload::Get, value_bytes: VALUE_BYTES, clients: 64 };
 /// Longer than the archive collects entries, so that a window has the uploads of as many writes as it makes.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// A transaction of the filling has 1 MiB, and as many operations as a server allows by default.
-const BALLAST_BYTES: usize = 8192;
-const BALLAST_PUTS: u64 = 128;
-const FILLERS: usize = 3;
+/// A transaction of the filling has 1 MiB.
+const BALLAST_BYTES: usize = FILL_VALUE_BYTES_MAX;
+const BALLAST_PUTS: u64 = FILL_TXN_PUTS as u64;
 /// Each scrub begins in another part of the keys.
 const BALLAST_PARTS: u64 = 10;
 /// Of the normal distribution, for 95 %.
@@ -167,8 +166,8 @@ impl Overhead<'_> {
                 pairs.push(at == 1, measured);
             }
         }
-        let (client, url) = connect(&clusters[1]).await?;
-        let status = client.backup_status().await.map_err(|error| failed("backup status", &url, error))?;
+        let (client, url) = clusters[1].connect().await?;
+        let status = client.backup_status().await.map_err(|error| BenchError::call("backup status", &url, error))?;
         let all = vec![pairs];
         let text = format!("{}\nThe archive had reached revision {} at the end.\n", render(&all), status.revision);
         Ok((all, text))
@@ -177,8 +176,8 @@ impl Overhead<'_> {
     /// One cluster, on which a scrub is started and canceled in turns.
     async fn scrub(&mut self) -> Result<(Vec<Pairs>, String), BenchError> {
         let cluster = self.start("members", &large_state_flags(self.args.state_mib)).await?;
-        let (client, url) = connect(&cluster).await?;
-        fill(&client, ballast(self.args.state_mib)).await.map_err(|error| failed("fill", &url, error))?;
+        let (client, url) = cluster.connect().await?;
+        cluster.put_in_transactions(ballast(self.args.state_mib), drop).await?;
         let mut summary = String::new();
         scrub_all(&client, &url, ScrubPace::Full, &mut summary).await?;
         let mut all = vec![Pairs::new(GETS), Pairs::new(PUTS)];
@@ -224,9 +223,7 @@ impl Overhead<'_> {
         let flags = large_state_flags((u64::from(keys) * u64::from(value_bytes)) >> 20);
         let flags = format!("{flags} --auto-compaction-retention={retention_seconds}s");
         let mut clusters = [self.start("small", &flags).await?, self.start("large", &flags).await?];
-        let (client, url) = connect(&clusters[1]).await?;
-        let puts = many.scattered().map(|(key, value)| Put::new(key.to_vec(), value.to_vec()));
-        fill(&client, puts).await.map_err(|error| failed("fill", &url, error))?;
+        clusters[1].fill_in_transactions(&many, drop).await?;
         let (both, growing) = ([BenchWorkload::Put, BenchWorkload::Get], many.growing());
         let parts = [
             (format!("use {keys} of {keys} keys"), [&few, &many], &both[..]),
@@ -302,27 +299,11 @@ impl Overhead<'_> {
     }
 }
 
-fn large_state_flags(mib: u64) -> String {
-    let quota = (4 * mib + 8192) << 20;
-    format!("--quota-backend-bytes={quota}")
-}
-
 async fn run_and_log(load: BenchLoad) -> Result<Measured, BenchError> {
     let (case, round) = (load.case, load.round);
     let measured = load::run(load).await?;
     eprintln!("{case}, pair {}: {:.0}/s, p99 {} us", round + 1, measured.rate(), measured.latency.p99_us);
     Ok(measured)
-}
-
-fn failed(what: &'static str, url: &str, why: impl ToString) -> BenchError {
-    BenchError::Call { what, url: url.to_owned(), why: why.to_string() }
-}
-
-/// With the leader's URL, for errors.
-async fn connect(cluster: &BenchCluster) -> Result<(Client, String), BenchError> {
-    let urls = cluster.urls(cluster.wait_replicated().await?.leader);
-    let (url, options) = (urls[0].clone(), Options { request_timeout: Duration::from_secs(60), ..Options::default() });
-    Ok((Client::connect(urls, options).map_err(|error| failed("connect", &url, error))?, url))
 }
 
 fn ballast(mib: u64) -> impl Iterator<Item = Put> {
@@ -331,12 +312,6 @@ fn ballast(mib: u64) -> impl Iterator<Item = Put> {
         rand::fill(&mut value[..]);
         Put::new(format!("ballast/{}/{txn:08}/{number:03}", txn * BALLAST_PARTS / mib), value)
     })
-}
-
-async fn fill(client: &Client, puts: impl Iterator<Item = Put>) -> Result<(), holdfast_client::Error> {
-    let txns = stream::iter(puts).chunks(BALLAST_PUTS as usize);
-    let write = |puts: Vec<Put>| puts.into_iter().fold(client.txn(), Txn::then).into_future();
-    txns.map(write).buffer_unordered(FILLERS).try_for_each(|_| async { Ok(()) }).await
 }
 
 /// Scrubs at the background pace for as long as `run` takes.
@@ -350,7 +325,7 @@ async fn while_scrubbing(
     let scrubs = async {
         loop {
             if let Err(error) = client.scrub(prefix.as_str(), ScrubPace::Background, drop).await {
-                return failed("scrub", url, error);
+                return BenchError::call("scrub", url, error);
             }
         }
     };
@@ -365,9 +340,9 @@ async fn while_scrubbing(
 async fn scrub_all(client: &Client, url: &str, pace: ScrubPace, summary: &mut String) -> Result<(), BenchError> {
     let begun = Instant::now();
     let ScrubResult { bytes, members, .. } =
-        client.scrub("", pace, drop).await.map_err(|error| failed("scrub", url, error))?;
+        client.scrub("", pace, drop).await.map_err(|error| BenchError::call("scrub", url, error))?;
     if members.iter().any(|member| member.result() != MemberResult::Equal) {
-        return Err(failed("scrub", url, format!("{members:?}")));
+        return Err(BenchError::call("scrub", url, format!("{members:?}")));
     }
     let speed = if pace == ScrubPace::Full { "at full speed" } else { "at the pace of the daily one" };
     let line = format!("A scrub of {:.1} GB {speed} took {:.0} s.", bytes as f64 / 1e9, begun.elapsed().as_secs_f64());

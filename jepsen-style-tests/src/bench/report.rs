@@ -8,7 +8,7 @@ use std::fmt::Write;
 use crate::bench::args::{BenchCase, BenchWorkload};
 use crate::bench::campaign::{BenchRecord, BenchRun, Target};
 use crate::bench::load::Measured;
-use crate::bench::table::{Spread, Table, median, ms, number, ratio};
+use crate::bench::table::{Spread, Table, median, mib, ms, number, ratio};
 use crate::bench::target::BenchKind;
 
 /// Markdown with aligned columns, readable as plain text.
@@ -167,8 +167,8 @@ fn details_row(record: &BenchRecord, kind: BenchKind, case: &BenchCase) -> Vec<S
         number(rounds.median(|run| run.measured.server_cpu_us()), 0),
         number(median(cleanups.unwrap_or_default()), 0),
         number(rounds.median(|run| run.measured.generator_cpu_us()), 0),
-        number(rounds.median(|run| run.measured.server_resident_bytes as f64 / f64::from(1 << 20)), 0),
-        number(rounds.median(|run| run.idle_resident_bytes as f64 / f64::from(1 << 20)), 0),
+        number(rounds.median(|run| mib(run.measured.server_resident_bytes)), 0),
+        number(rounds.median(|run| mib(run.idle_resident_bytes)), 0),
         errors.to_string(),
         changes.to_string(),
     ]

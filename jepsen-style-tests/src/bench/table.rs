@@ -64,6 +64,10 @@ pub fn ms(micros: u32) -> f64 {
     f64::from(micros) / 1e3
 }
 
+pub fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

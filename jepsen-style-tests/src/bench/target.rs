@@ -128,6 +128,12 @@ impl BenchTarget {
     }
 }
 
+/// A quota for a state of this size.
+pub fn large_state_flags(mib: u64) -> String {
+    let quota = (4 * mib + 8192) << 20;
+    format!("--quota-backend-bytes={quota}")
+}
+
 fn kinds(only: Option<BenchKind>, ceiling: Ceiling) -> Vec<BenchKind> {
     let mut kinds = only.map_or_else(|| vec![BenchKind::Holdfast, BenchKind::Etcd], |only| vec![only]);
     if ceiling == Ceiling::Included && !kinds.contains(&BenchKind::Null) {

@@ -75,3 +75,26 @@ fn requests_across_zones_take_at_least_a_round_trip() {
         assert!(run["measured"]["latency"]["p50_us"].as_u64() >= Some(round_trip_ms * 1000), "{run}");
     }
 }
+
+/// The generator checks the keys and the count of each page, and that each watcher gets each event.
+#[test]
+fn pages_watchers_and_idle_cluster_are_measured() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let options = "workloads --only holdfast --workload first-page,watch,idle --clients 4 --keys 600 --rounds 1 \
+                   --warm-up 0 --seconds 0.2";
+    let runs = &bench(options, folder)["runs"];
+    let [pages, watchers, idle] = [0, 1, 2].map(|at| &runs[at]["measured"]);
+    assert!(pages["latency"]["max_us"].as_u64() > Some(0), "{pages}");
+    assert_eq!(watchers["operations"], 4 * 10, "{watchers}");
+    assert!(idle["server_cpu_s"].as_f64() > Some(0.0), "{idle}");
+}
+
+#[test]
+fn large_run_reaches_the_catch_up_of_a_new_member() {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let options = "large --only holdfast --keys 600 --value-bytes 100 --page 250 --seconds 0.1 --reserve-mib 0";
+    let run = &bench(options, folder)["runs"][0];
+    let figures = run["figures"].as_array().expect("figures");
+    assert_eq!(figures[0], serde_json::json!(["keys loaded", 600.0]));
+    assert_eq!(figures[figures.len() - 1][0], "catch-up of an empty member, s", "{run}");
+}

@@ -5,6 +5,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use crate::bench::error::BenchError;
+
 /// Unit of `st_blocks`, independent of the block size of the file system.
 const BLOCK_BYTES: u64 = 512;
 
@@ -26,6 +28,12 @@ pub fn allocated_bytes(folder: &Path) -> u64 {
         }
     }
     bytes
+}
+
+/// Of the file system that has the folder.
+pub fn free_bytes(folder: &Path) -> Result<u64, BenchError> {
+    let with_path = |source: rustix::io::Errno| BenchError::File { path: folder.to_owned(), source: source.into() };
+    rustix::fs::statvfs(folder).map(|space| space.f_bavail * space.f_frsize).map_err(with_path)
 }
 
 #[cfg(test)]

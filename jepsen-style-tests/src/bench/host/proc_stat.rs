@@ -1,9 +1,11 @@
 //! CPU time and memory of processes, from `/proc`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 /// `getconf CLK_TCK`, the same on every architecture that Rust's standard library supports on Linux.
 const TICKS_PER_SECOND: u64 = 100;
@@ -37,6 +39,29 @@ impl Sub for Cpu {
 impl Sum for Cpu {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
         all.fold(Self::default(), Self::add)
+    }
+}
+
+/// CPU time of each thread in nanoseconds, for loads that are too light for the 10 ms of a tick of [`Cpu`].
+pub struct ThreadTimes {
+    pub at: Instant,
+    nanos: BTreeMap<PathBuf, u64>,
+}
+
+impl ThreadTimes {
+    pub fn sample(pids: &[u32]) -> Self {
+        let threads = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten().flatten();
+        let read = |thread: PathBuf| {
+            let nanos = fs::read_to_string(thread.join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
+            Some((thread, nanos))
+        };
+        Self { at: Instant::now(), nanos: threads.filter_map(|thread| read(thread.path())).collect() }
+    }
+
+    /// Leaves out threads that have exited in between.
+    pub fn since(&self, earlier: &Self) -> Duration {
+        let before = |thread| earlier.nanos.get(thread).copied().unwrap_or(0);
+        Duration::from_nanos(self.nanos.iter().map(|(thread, nanos)| nanos.saturating_sub(before(thread))).sum())
     }
 }
 
@@ -79,7 +104,17 @@ pub fn cpu_of_this_thread() -> Cpu {
 }
 
 pub fn resident_bytes(pids: &[u32]) -> u64 {
-    pids.iter().filter_map(|pid| parse_resident(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)).sum()
+    pids.iter().filter_map(|pid| read_size(&format!("/proc/{pid}/status"), "VmRSS:")).sum()
+}
+
+/// Resident memory without mapped files, such as etcd's database, whose pages the kernel can drop.
+pub fn anonymous_bytes(pids: &[u32]) -> u64 {
+    pids.iter().filter_map(|pid| read_size(&format!("/proc/{pid}/status"), "RssAnon:")).sum()
+}
+
+/// Memory of the machine that is free, or that the kernel can reclaim.
+pub fn available_bytes() -> Option<u64> {
+    read_size("/proc/meminfo", "MemAvailable:")
 }
 
 /// Includes interrupts and hypervisor steal.
@@ -103,8 +138,9 @@ fn parse_stat(line: &str) -> Option<Cpu> {
     Some(Cpu { ticks: user + system })
 }
 
-fn parse_resident(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+fn read_size(path: &str, field: &str) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }

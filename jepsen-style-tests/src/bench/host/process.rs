@@ -47,6 +47,12 @@ impl BenchProcess {
         Ok(())
     }
 
+    /// With SIGKILL. Does nothing if it has already exited.
+    pub fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
     /// Fails if the process has exited.
     pub fn check(&mut self) -> Result<(), BenchError> {
         match self.child.try_wait() {
@@ -70,9 +76,7 @@ impl BenchProcess {
 
 impl Drop for BenchProcess {
     fn drop(&mut self) {
-        // Does nothing if it has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 

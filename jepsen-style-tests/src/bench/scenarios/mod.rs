@@ -2,10 +2,16 @@
 //!
 //! ```text
 //!   zones      a delay between the members
+//!   workloads  first pages, watchers, thousands of clients, one client, an idle cluster, memory
+//!   watchers   the load of the watch workload
+//!   large      one run with millions of keys
 //! ```
 //!
 //! This file has what they share: the options, the alternating rounds, and the cells of their tables.
 
+pub mod large;
+mod watchers;
+pub mod workloads;
 pub mod zones;
 
 use std::fmt::{Display, Write as _};
@@ -82,15 +88,21 @@ struct ScenarioRun<C> {
 }
 
 impl<R> ScenarioRecord<R> {
-    /// The folder of `setup` must exist.
     fn new(setup: &BenchSetup) -> Result<Self, BenchError> {
         let mut contenders = BenchTarget::all(setup, Ceiling::Omitted)?;
         contenders.retain(|contender| contender.kind != BenchKind::Null);
         if contenders.is_empty() {
             return Err(BenchError::NoServer { what: "a store", hint: "use --only with holdfast or etcd" });
         }
+        let with_path = |source| BenchError::File { path: setup.folder.clone(), source };
+        std::fs::create_dir_all(&setup.folder).map_err(with_path)?;
         let command = command_without_paths(std::env::args().skip(1));
         Ok(Self { command, machine: Machine::inspect(&setup.folder)?, contenders, runs: Vec::new() })
+    }
+
+    /// A column for each contender.
+    fn columns(&self, unit: &str) -> Vec<String> {
+        self.contenders.iter().map(|contender| format!("{} {unit}", contender.kind).trim_end().to_owned()).collect()
     }
 
     fn heading(&self) -> String {
@@ -150,11 +162,6 @@ impl<C: Copy + Display + PartialEq> ScenarioRecord<ScenarioRun<C>> {
 
     fn errors(&self) -> u64 {
         self.runs.iter().map(|run| run.measured.error_count()).sum()
-    }
-
-    /// The names of the columns of [`Self::medians`].
-    fn columns(&self, unit: &str) -> Vec<String> {
-        self.contenders.iter().map(|contender| format!("{} {unit}", contender.kind).trim_end().to_owned()).collect()
     }
 
     fn values(&self, kind: BenchKind, case: C, of: impl Fn(&ScenarioRun<C>) -> f64) -> Vec<f64> {
