@@ -57,8 +57,8 @@ heartbeat-interval: 100
 election-timeout: 400
 
 # Size of the state, in bytes, at which writes that need space are rejected (alarm NOSPACE) until there is space again.
-# The same happens if a quorum of members has less than 256 MiB of free disk space.
-quota-backend-bytes: 2147483648
+# The same happens if a quorum of members has less than 256 MiB of free disk space. Use a tenth of the disk at most.
+quota-backend-bytes: 8589934592
 
 # Memory that this member divides between caches, requests and responses; see docs/operate/memory.md. By default that of
 # the machine, or the limit of the cgroup. Set it if other programs share that memory.

@@ -79,6 +79,7 @@ spec:
             - --initial-advertise-peer-urls=http://$(POD).$(DOMAIN):2380
             - --initial-cluster=holdfast-0=http://holdfast-0.$(DOMAIN):2380,holdfast-1=http://holdfast-1.$(DOMAIN):2380,holdfast-2=http://holdfast-2.$(DOMAIN):2380
             - --initial-cluster-token=$(NAMESPACE)
+            - --quota-backend-bytes=2GiB # a tenth of the volume
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }

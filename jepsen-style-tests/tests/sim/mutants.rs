@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::campaign::{FAULTS, kind_of, plan_of};
 use crate::scenarios::overload::{self, floods};
-use crate::scenarios::reads::follower;
+use crate::scenarios::reads::{counts, follower};
 use crate::scenarios::{archive, corruption, disks, leaders, watches};
 use crate::{SCENARIO_TIMEOUT, number};
 
@@ -117,6 +117,15 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             }
             Some("late-readers-share-round") => {
                 Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::late_reader))
+            }
+            Some("earlier-round-confirms-read") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::overlapping_rounds))
+            }
+            Some("any-term-confirms-read") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::replaced_leader_reads))
+            }
+            Some("counts-outlive-snapshot" | "count-ignores-revision") => {
+                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, counts::counts_across_states))
             }
             Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::late_write)),
             Some("renewal-misses-revocation") => {

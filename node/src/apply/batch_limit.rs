@@ -104,6 +104,12 @@ impl BatchLimit {
         self.0.lock().batches_in_flight()
     }
 
+    /// Commands of those batches.
+    pub fn commands_in_flight(&self) -> usize {
+        let averages = self.0.lock();
+        averages.limit(rt::now()).saturating_mul(averages.batches_in_flight())
+    }
+
     /// Commands of the batches in flight, and of the one that is being filled.
     pub fn commands_running(&self) -> usize {
         let averages = self.0.lock();

@@ -5,12 +5,13 @@
 //!
 //! The log also shows that a part was *not* committed: it was proposed in a certain term, and the first applied entry
 //! of a later term comes after all committed entries of that term. So after a leader change a write is either answered
-//! or safely proposed again.
+//! or safely proposed again. A later part of the same term shows nothing, because parts may overtake each other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
 use holdfast_base::types::{LogId, MemberId};
 use holdfast_proto::log::{Outcome, Part};
@@ -98,6 +99,15 @@ impl PendingParts {
         let mut outcomes = outcomes.into_iter();
         for (position, part) in parts.iter().enumerate() {
             let waiter = if self.is_own(part) { pending.waiters.remove(&part.sequence) } else { None };
+            if waiter.is_some() && pending.waiters.range(..part.sequence).next().is_some() {
+                sometimes!(BatchOvertaken);
+                if mutant_active!(OvertakenBatchRepeated) {
+                    let later = pending.waiters.split_off(&part.sequence);
+                    for earlier in std::mem::replace(&mut pending.waiters, later).into_values() {
+                        let _gone = earlier.answer.send(PartOutcome::NotCommitted);
+                    }
+                }
+            }
             // The leader, whose part is the first, answers the other members too.
             let count = if position == 0 && waiter.is_some() { usize::MAX } else { part.commands as usize };
             let of_part: Vec<_> = outcomes.by_ref().take(count).collect();

@@ -132,7 +132,7 @@ pub const SETTINGS: &[FlagSpec] = &[
         "N",
         "Log entries kept before a checkpoint for slow members [default: 5000]",
     ),
-    value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 2GiB]"),
+    value(LIMITS, "quota-backend-bytes", "BYTES", "Size at which growing writes are rejected [default: 8GiB]"),
     value(
         LIMITS,
         "max-raft-log-bytes",

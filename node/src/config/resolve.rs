@@ -32,6 +32,8 @@ const MEMORY_BYTES_PER_DELETED_KEY: u64 = 4 * DELETED_KEY_MEMORY_BYTES;
 /// Half of it is the program itself.
 const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+/// etcd's default.
+const ETCD_QUOTA_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
 /// Whether `--initial-cluster` and `--initial-advertise-peer-urls` must be right. As in etcd, they have no effect on a
 /// member that has data: the member list is in the data, and these flags are often outdated or removed.
@@ -316,7 +318,11 @@ fn limits(reader: &FlagReader<'_>) -> Result<Limits, ConfigError> {
             keys => keys,
         },
         // As in etcd, 0 means the default.
-        quota_bytes_max: if quota == 0 { default.quota_bytes_max } else { quota },
+        quota_bytes_max: match (quota, reader.sources.compat_mode()) {
+            (0, CompatMode::Etcd) => ETCD_QUOTA_BYTES,
+            (0, _) => default.quota_bytes_max,
+            (quota, _) => quota,
+        },
         learners_max: reader.size("max-learners", default.learners_max, 0, 1000)?,
         request_deadline_ms: u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1),
         streams_max,

@@ -251,6 +251,7 @@ fn etcd_mode_uses_etcd_defaults() {
     assert_eq!(settings.wal_dir, settings.data_dir.join("wal"));
     assert_eq!(settings.initial_cluster_token, "etcd-cluster");
     assert_eq!(settings.auto_compaction, AutoCompaction::Off);
+    assert_eq!(settings.limits.quota_bytes_max, 2 << 30);
     assert_eq!(settings.listen_client_urls, ["http://localhost:2379"]);
     assert_eq!((settings.timing.heartbeat_ms, settings.timing.election_ms), (100, 400));
     // With slower heartbeats, the election timeout is raised to etcd's default of one second.

@@ -157,14 +157,10 @@ impl Member {
         }
     }
 
-    /// Answers a follower's request, which it has sent in `term`. Fails if this member is not the leader.
-    pub async fn read_index_for(
-        &self,
-        follower: MemberId,
-        term: u64,
-        deadline: Deadline,
-    ) -> Result<LogId, RequestError> {
-        let confirmed = rt::timeout(deadline.remaining(), self.replica().read_index_for(follower, term)).await;
+    /// For a round of reads on `member`, which is this one or a follower whose saved term is `term`. Fails if this
+    /// member is not the leader.
+    pub async fn read_index_for(&self, member: MemberId, term: u64, deadline: Deadline) -> Result<LogId, RequestError> {
+        let confirmed = rt::timeout(deadline.remaining(), self.replica().read_index_for(member, term)).await;
         Ok(confirmed.map_err(|_elapsed| RequestError::NoLeader)??)
     }
 

@@ -253,7 +253,7 @@ fn whole_seconds(duration: Duration) -> i64 {
 async fn run_checkpoints(leases: &Leases) {
     let mut has_level = false;
     loop {
-        let _tick = rt::timeout(EXPIRY_TICK, leases.renewal_waits.notified()).await;
+        let _tick = rt::timeout(rt::periodic_pause(EXPIRY_TICK), leases.renewal_waits.notified()).await;
         let Some(term) = *leases.promoted_in.lock() else { continue };
         if !leases.table().has_checkpoints_due(leases.member.uptime()) {
             continue;
@@ -298,7 +298,7 @@ async fn checkpoint(leases: &Leases, term: u64) -> Result<(), RequestError> {
 
 async fn run_expiries(leases: &Leases) {
     loop {
-        rt::sleep(EXPIRY_TICK).await;
+        rt::sleep(rt::periodic_pause(EXPIRY_TICK)).await;
         if !leases.member.replica().is_leader() {
             leases.demote();
             continue;
@@ -410,12 +410,8 @@ impl Leases {
     /// Expires and checkpoints leases while this member leads.
     pub async fn run(self: Arc<Self>) {
         // Beside the expiries, because one of them may wait for as long as the quorum is lost.
-        let check_quorum = async {
-            loop {
-                rt::sleep(EXPIRY_TICK).await;
-                self.check_lease_quorum();
-            }
-        };
+        let leases = Arc::clone(&self);
+        let check_quorum = rt::every(EXPIRY_TICK, async move || _ = leases.check_lease_quorum());
         futures::future::join3(check_quorum, run_expiries(&self), run_checkpoints(&self)).await;
     }
 }

@@ -4,6 +4,7 @@
 //!   admission/   decides what starts, waits or is rejected: overload, the rates of tenants, and switches
 //!   writes/      queue -> batch -> the leader's log, one hop at most -> the outcome from this member's apply
 //!   reads/       one ReadIndex for all waiting reads; then a view of the local state, on the right thread
+//!   pipeline.rs  how many batches of writes, or ReadIndex requests, are in flight
 //!   leases.rs    renewals and expiry, in the leader's lease table
 //!   locks.rs     waits until a key is the first of its queue
 //! ```
@@ -13,6 +14,7 @@
 mod admission;
 mod leases;
 mod locks;
+mod pipeline;
 mod reads;
 mod writes;
 

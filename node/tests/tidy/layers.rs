@@ -49,12 +49,13 @@ const LAYERS: [Layer; 12] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 18] = [
+const NEIGHBOURS: [(&str, &str, &str); 19] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
     ("rt", "types", "basic types of every layer"),
     ("metrics", "types", "basic types of every layer"),
+    ("metrics", "rt", "the processor time of the process"),
     ("types", "memory", "the budget is one of the limits"),
     ("rt", "memory", "long reads wait for memory"),
     ("metrics", "memory", "the use of each share"),

@@ -15,7 +15,7 @@ const WHY: &str = "a panic in it would not be detected: start it with Halt::supe
 const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
-const PLAIN: [(&str, usize, &str); 17] = [
+const PLAIN: [(&str, usize, &str); 18] = [
     ("api/holdfast/backup.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/etcd/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
@@ -27,10 +27,11 @@ const PLAIN: [(&str, usize, &str); 17] = [
     ("env/output.rs", 1, "writes the log in which a panic would be reported; its code cannot panic"),
     ("control/membership/mod.rs", 1, "one membership change, awaited by its caller"),
     ("requests/writes/batcher.rs", 1, "waits for the commit of one entry, awaited by its caller"),
+    ("raft/election/confirmation.rs", 1, "one query for a term; without an answer, heartbeats confirm the leader"),
     ("raft/transport/append_stream.rs", 1, "reads the requests of one stream, which ends with it and is opened again"),
     ("raft/transport/network.rs", 1, "sends one snapshot; its panic is passed to the supervised caller"),
     ("raft/transport/service.rs", 1, "installs one snapshot, awaited by its caller"),
-    ("state/key_counts.rs", 1, "counts the keys once; without that, each deletion counts its own"),
+    ("state/key_counts.rs", 2, "count the keys of a state; without that, each deletion and range counts its own"),
     ("storage/store/damage.rs", 1, "saves one marker; without it, a read after the next start finds the damage again"),
     ("storage/write_buffer/mod.rs", 1, "without it, writers flush themselves"),
 ];

@@ -15,6 +15,7 @@ use futures::future::{OptionFuture, try_join_all};
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
 use holdfast_proto::etcdserverpb::{Compare, DefragmentRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use holdfast_proto::v1::InjectFaultRequest;
@@ -88,7 +89,7 @@ pub struct OverloadArgs {
 enum Load {
     /// Transactions that compare all keys, and put one
     Writes,
-    /// Ranges that count all keys
+    /// Ranges that search all keys for the newest one
     Reads,
     /// Clients that read all of a million keys, again and again. Not on etcd, which would take all memory
     Scans,
@@ -98,8 +99,13 @@ impl Load {
     fn request(self) -> KvRequest {
         let (key, range_end) = (DATA.0.into(), DATA.1.into());
         if self != Self::Writes {
-            let count_only = self == Self::Reads;
-            return KvRequest::new("Range", &RangeRequest { key, range_end, count_only, ..RangeRequest::default() });
+            let mut range = RangeRequest { key, range_end, ..RangeRequest::default() };
+            if self == Self::Reads {
+                range.limit = 1;
+                range.set_sort_target(SortTarget::Mod);
+                range.set_sort_order(SortOrder::Descend);
+            }
+            return KvRequest::new("Range", &range);
         }
         let (result, target) = (CompareResult::Greater.into(), CompareTarget::Version.into());
         let all_exist = Compare { result, target, key, range_end, target_union: Some(TargetUnion::Version(0)) };

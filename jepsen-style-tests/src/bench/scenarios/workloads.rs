@@ -25,6 +25,8 @@ use crate::bench::target::large_state_flags;
 
 /// A smaller store has no background work after it is filled.
 const BACKGROUND_WORK_KEYS_MIN: u32 = 100_000;
+/// A new member of Holdfast first fills the next segment of its log with zeros.
+const STARTUP_WORK_TIME: Duration = Duration::from_secs(15);
 
 #[derive(clap::Args, Clone)]
 pub struct WorkloadsArgs {
@@ -146,6 +148,9 @@ pub async fn measure(args: WorkloadsArgs) -> Result<u64, BenchError> {
             clusters[at].fill_in_transactions(&dataset, drop).await?;
             if args.keys >= BACKGROUND_WORK_KEYS_MIN {
                 clusters[at].wait_idle().await;
+            }
+            if *workload == NamedWorkload::Idle && args.rounds.warm_up.is_none() {
+                sleep(STARTUP_WORK_TIME).await;
             }
         }
         let run = async |cluster: &BenchCluster, urls, case, round| run(cluster, urls, case, round, &dataset).await;

@@ -49,7 +49,7 @@ async fn metrics_have_etcds_names_and_sane_values() {
         ("etcd_disk_wal_fsync_duration_seconds_count", 1.0, 1e9),
         ("etcd_disk_backend_commit_duration_seconds_count", 1.0, 1e9),
         ("etcd_mvcc_db_total_size_in_bytes", 1.0, 1e9),
-        ("etcd_server_quota_backend_bytes", 2147483648.0, 2147483648.0),
+        ("etcd_server_quota_backend_bytes", 8589934592.0, 8589934592.0),
         ("process_resident_memory_bytes", 1e6, 1e12),
     ] {
         let found = value(&text, name);

@@ -26,11 +26,11 @@ use crate::under_many_seeds;
 /// Slow enough for a scenario to act between two disk calls.
 const DISK_LATENCY: Duration = Duration::from_millis(20);
 /// From the return of a peer: the timeouts of an attempt without it, the longest backoff, and the next attempt.
-const REPAIR_TIME_MAX: Duration = Duration::from_secs(40);
+pub const REPAIR_TIME_MAX: Duration = Duration::from_secs(40);
 const ENOSPC: i32 = 28;
 
 /// Returns a cluster with purged logs, its leader and a follower.
-async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, NodeIndex) {
+pub async fn start(trace: &Trace, acked: &mut Acked) -> (SimCluster, NodeIndex, NodeIndex) {
     let cluster = SimCluster::start(&ClusterOptions::default(), trace.clone());
     put_until_purged(&cluster, acked).await;
     let leader = cluster.wait_leader(None).await;

@@ -149,6 +149,7 @@ impl RangeStreamReader {
         if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
         }
+        let counts = context.reads().range_counts();
         let read = move |view: &CountedView<'_>| {
             authorize_in(view, &caller, &needs)?;
             // Again, because other reads of the tenant may have run while this one waited.
@@ -156,7 +157,7 @@ impl RangeStreamReader {
                 return Ok(Err(over));
             }
             let mut after = before.clone();
-            let chunk = after.next(view).or_status()?;
+            let chunk = after.next(view, &counts).or_status()?;
             tenants.count_response(|| chunk.encoded_len());
             Ok(Ok((after, chunk)))
         };

@@ -122,6 +122,14 @@ impl Peer for PeerService {
         }))
     }
 
+    async fn saved_term(
+        &self,
+        request: Request<peer::SavedTermRequest>,
+    ) -> Result<Response<peer::SavedTermResponse>, Status> {
+        self.member.peers().check(request.get_ref().envelope.as_ref())?;
+        Ok(Response::new(peer::SavedTermResponse { raft_term: self.member.replica().saved_term() }))
+    }
+
     async fn lease_renew(
         &self,
         request: Request<peer::LeaseRenewRequest>,

@@ -357,7 +357,7 @@ fn sum_over(
 #[cfg(test)]
 mod tests {
     use holdfast_proto::etcdserverpb::LeaseRevokeRequest;
-    use holdfast_store::state::{CountScope, Effects, command};
+    use holdfast_store::state::{Effects, command};
     use holdfast_store::storage::empty_engine;
 
     use super::*;
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!([false, true].map(put).map(estimate), [0, limits.request_bytes_max as u64]);
         let revoke = |id| command::lease_revoke(LeaseRevokeRequest { id });
         assert_eq!(estimate(revoke(1)), 1 << 30, "not counted yet");
-        counts.count(0, CountScope::Leases, &*empty_engine(), &Default::default()).unwrap();
+        counts.count_leases(0, &*empty_engine(), &Default::default()).unwrap();
         counts.record(&Effects { lease_key_changes: vec![(LeaseId(1), 512)], ..Effects::default() });
         assert_eq!([1, 2].map(revoke).map(estimate), [1 << 20, 0]);
     }

@@ -9,7 +9,7 @@ use holdfast_proto::v1::verify_archive_request::Level;
 use holdfast_proto::v1::{
     ArchiveListing, ArchivedKeys, DoctorCheck, DoctorReport, PruneReport, ReadArchivedKeysRequest, VerifyReport,
 };
-use holdfast_store::mvcc::RangeChunks;
+use holdfast_store::mvcc::{RangeChunks, RangeCounts};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Archiver, finish};
@@ -125,7 +125,7 @@ async fn send_keys<F: Future<Output = bool>>(
     loop {
         let engine = Arc::clone(&restored.engine);
         let reading = rt::spawn_blocking(move || {
-            let chunk = chunks.next(&*engine.view());
+            let chunk = chunks.next(&*engine.view(), &RangeCounts::default());
             (chunks, chunk)
         });
         let (rest, chunk) = reading.await?;

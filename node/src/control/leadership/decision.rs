@@ -180,6 +180,8 @@ impl Situation<'_> {
             // It would return leadership at once.
             TransferReason::Request => voter.space <= leader.space,
             TransferReason::DiskStall => !self.is_slow(voter) && self.has_faster_quorum(),
+            // Between two slow syncs, the leader's disk does not count as stalled.
+            TransferReason::ApplyStalled if self.is_slow(leader) && !self.has_faster_quorum() => false,
             // It reports no lag in its first second after a pause or a start, but would be no faster.
             TransferReason::ApplyStalled => {
                 !(voter.applied_index..self.committed_index).contains(&leader.applied_index)

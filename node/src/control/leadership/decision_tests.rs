@@ -93,6 +93,8 @@ fn leader_transfers_only_to_a_member_that_would_do_better() {
         (&["blocked", "unapplied", "down"],                     stuck(StateCorrupt)),
         (&["apply-stalled unapplied", "", "unapplied"],         to(2, ApplyStalled)),
         (&["apply-stalled unapplied", "unapplied", "close"],    stuck(ApplyStalled)),
+        (&["apply-stalled slow", "", "slow"],                   stuck(ApplyStalled)),
+        (&["apply-stalled slow", "", "close"],                  to(2, ApplyStalled)),
         (&["read-hung", "read-stalled", "was-stalled"],         to(3, ReadStall)),
         (&["", "no-link-1", ""],                                stay),
         (&["", "no-link-1", "no-link-1 astray"],                stay),

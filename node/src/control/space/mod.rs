@@ -188,7 +188,7 @@ pub async fn run(space: Arc<Space>) {
         if level == SpaceLevel::Enough {
             has_start_reserve = has_start_reserve || create_start_reserve(&space).await;
         }
-        rt::sleep(POLL_INTERVAL).await;
+        rt::sleep(rt::periodic_pause(POLL_INTERVAL)).await;
     }
 }
 

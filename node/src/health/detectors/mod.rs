@@ -38,7 +38,7 @@ pub async fn run(health: Arc<Health>) {
     let (mut status_watcher, mut next_tick) = (replica.watch_status(), Deadline::after(TICK));
     loop {
         if next_tick.is_expired() {
-            next_tick = Deadline::after(TICK);
+            next_tick = Deadline::after(rt::periodic_pause(TICK));
             apply_lag.tick(&health);
             read_stall.tick(&health);
         }
@@ -48,7 +48,7 @@ pub async fn run(health: Arc<Health>) {
         health.update_upstreams();
         let holds_requests =
             (now.has(Condition::Joining) || now.has(Condition::Replaying)) && health.member.uptime() < HOLD_TIME;
-        let pause = next_tick.remaining().min(if holds_requests { HOLD_INTERVAL } else { TICK });
+        let pause = next_tick.remaining().min(if holds_requests { HOLD_INTERVAL } else { Duration::MAX });
         if let Ok(Err(_raft_has_stopped)) = rt::timeout(pause, replica.changed(&mut status_watcher)).await {
             return;
         }

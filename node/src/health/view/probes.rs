@@ -1,8 +1,9 @@
 //! Probes the other members, for the view and to keep the connections to them open.
 //!
-//! Every connection is probed once a second, so that a lost one is restored before it is needed. One without an answer
-//! is probed again after its timeout, and delays no other. The answers also show which URL of a member works
-//! (`raft/transport/peer_urls.rs`), and its clock (`raft/transport/wall_clocks.rs`).
+//! Every connection is probed, so that a lost one is restored before it is needed: once a second if it is that for the
+//! view, or if any probe of the member has failed since its last answer. One without an answer is probed again after
+//! its timeout, and delays no other. The answers also show which URL of a member works (`raft/transport/peer_urls.rs`),
+//! and its clock (`raft/transport/wall_clocks.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use crate::raft::{PeerError, PeerPool, Purpose, peer_client};
 
 /// The connection whose answers go into the view. On the others, they may wait behind large messages.
 const VIEW_PURPOSE: Purpose = Purpose::Vote;
+/// For the other connections to a member that answers. A probe costs more than a heartbeat.
+const ANSWERING_INTERVAL: Duration = Duration::from_millis(3500);
 /// Interval for peers that report this member as removed, while it has no leader: it may be added again, or be so new
 /// that they do not know it yet.
 const REMOVED_INTERVAL: Duration = Duration::from_secs(30);
@@ -72,16 +75,20 @@ async fn probe_all(
     on_result: impl Fn(MemberId, Option<&HelloResponse>),
 ) {
     let (mut running, mut results, mut removed_at) = (BTreeSet::new(), FuturesUnordered::new(), BTreeMap::new());
-    let mut next_round = Deadline::after(Duration::ZERO);
+    let (mut next_round, mut answered_at) = (Deadline::after(Duration::ZERO), BTreeMap::<Probe, _>::new());
     loop {
         let is_round = next_round.is_expired();
         if is_round {
-            next_round = Deadline::after(PROBE_INTERVAL);
+            next_round = Deadline::after(rt::periodic_pause(PROBE_INTERVAL));
+            answered_at.retain(|_, at| rt::elapsed_since(*at) < ANSWERING_INTERVAL);
             removed_at.retain(|_, at| rt::elapsed_since(*at) < REMOVED_INTERVAL && !has_leader());
             let others = peers.others();
             view.last_probes.lock().retain(|member, _| others.contains(&member.0));
         }
-        let is_due = |probe: &Probe| (is_round || probe.is_for_view()) && !removed_at.contains_key(&probe.member);
+        let is_due = |probe: &Probe| {
+            (probe.is_for_view() || (is_round && !answered_at.contains_key(probe)))
+                && !removed_at.contains_key(&probe.member)
+        };
         for probe in all_probes(peers).into_iter().filter(is_due).filter(|probe| running.insert(probe.clone())) {
             results.push(async move { (rt::now(), send(peers, view, &probe).await, probe) });
         }
@@ -89,6 +96,10 @@ async fn probe_all(
             while let Some((sent_at, result, probe)) = results.next().await {
                 running.remove(&probe);
                 record_connection(peers, &probe, &result);
+                match result {
+                    Ok(_) => _ = answered_at.insert(probe.clone(), sent_at),
+                    Err(_) => answered_at.retain(|answered, _| answered.member != probe.member),
+                }
                 if probe.is_in_use && is_removal(&result) && !has_leader() {
                     peers.close(probe.member.0);
                     removed_at.insert(probe.member, rt::now());
@@ -104,7 +115,7 @@ async fn probe_all(
             biased;
             () = take_results => {}
             () = view.wakeup.notified() => {}
-            () = rt::sleep(next_round.remaining().min(view.interval())) => {}
+            () = rt::sleep(next_round.remaining().min(rt::periodic_pause(view.interval()))) => {}
         }
     }
 }

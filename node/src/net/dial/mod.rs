@@ -127,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 type MemberStream = TokioIo<WithInjectedFaults<BatchedWrites<PrefacedStream<Box<dyn Stream>>>>>;
 
 fn into_member_stream(stream: PrefacedStream<Box<dyn Stream>>) -> MemberStream {
-    TokioIo::new(WithInjectedFaults::new(BatchedWrites::new(stream), true))
+    TokioIo::new(WithInjectedFaults::new(BatchedWrites::for_client(stream), true))
 }
 
 impl Connector {

@@ -3,6 +3,9 @@
 //! The task of an HTTP/2 connection runs as soon as one response is ready, and flushes it. Under load, requests arrive
 //! many at a time, so this would cost a system call for each response. Here, a flush first yields once, so that the
 //! responses of other ready calls leave in the same write. On a server those are the calls of `connection_task.rs`.
+//!
+//! The HTTP/2 library also flushes after each frame of 256 bytes or more, while it has further ones. So a server yields
+//! again for as long as that adds to the buffer.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -16,19 +19,28 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// Capacity that an idle connection keeps. There may be thousands.
 const IDLE_BYTES_MAX: usize = 4 * 1024;
 
+/// Of one flush of a server.
+const SERVER_YIELDS_MAX: usize = 16;
+
 /// Buffers writes until they are flushed. Reads are unchanged.
 #[derive(Debug)]
 pub struct BatchedWrites<S> {
     stream: S,
     buffer: BytesMut,
-    /// The current flush has let other tasks run.
-    has_yielded: bool,
+    yields_max: usize,
+    /// How often the current flush has let other tasks run, and the length of the buffer at the last time.
+    yields: (usize, usize),
     is_blocked: bool,
 }
 
 impl<S> BatchedWrites<S> {
-    pub fn new(stream: S) -> Self {
-        Self { stream, buffer: BytesMut::new(), has_yielded: false, is_blocked: false }
+    /// Yields once, because that takes a turn of all ready tasks.
+    pub fn for_client(stream: S) -> Self {
+        Self { stream, buffer: BytesMut::new(), yields_max: 1, yields: (0, 0), is_blocked: false }
+    }
+
+    pub fn for_server(stream: S) -> Self {
+        Self { yields_max: SERVER_YIELDS_MAX, ..Self::for_client(stream) }
     }
 
     pub fn get_ref(&self) -> &S {
@@ -109,14 +121,15 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BatchedWrites<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.buffer.is_empty() && !self.has_yielded {
-            self.has_yielded = true;
+        let (count, length) = self.yields;
+        if self.buffer.len() > length && count < self.yields_max {
+            self.yields = (count + 1, self.buffer.len());
             // Runs the connection again after the calls that are ready now.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         ready!(self.poll_send(context))?;
-        self.has_yielded = false;
+        self.yields = (0, 0);
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
@@ -160,7 +173,7 @@ mod tests {
     }
 
     fn recorder(capacity: usize) -> BatchedWrites<Recorder> {
-        BatchedWrites::new(Recorder { writes: Vec::new(), capacity })
+        BatchedWrites::for_client(Recorder { writes: Vec::new(), capacity })
     }
 
     #[tokio::test]
@@ -174,6 +187,17 @@ mod tests {
             assert_eq!(stream.get_ref().writes, vec![11; round]);
         }
         stream.flush().now_or_never().expect("there is nothing to send").unwrap();
+    }
+
+    #[tokio::test]
+    async fn server_collects_frames_until_none_follows_or_it_has_many() {
+        let mut stream = BatchedWrites::for_server(Recorder { writes: Vec::new(), capacity: usize::MAX });
+        for _ in 0..SERVER_YIELDS_MAX + 4 {
+            stream.write_all(b"f").await.unwrap();
+            let _sent_or_yielded = stream.flush().now_or_never();
+        }
+        stream.flush().now_or_never().expect("no frame has followed").unwrap();
+        assert_eq!(stream.get_ref().writes, [SERVER_YIELDS_MAX + 1, 3]);
     }
 
     #[tokio::test]

@@ -31,7 +31,7 @@ pub struct ServerConnection {
 
 impl ServerConnection {
     pub fn new(stream: MaybeTlsStream, certificate: Option<ClientCertificate>) -> Self {
-        let stream = BatchedWrites::new(stream);
+        let stream = BatchedWrites::for_server(stream);
         Self { stream, certificate, authority_rewriter: AuthorityRewriter::default(), inspected: BytesMut::new() }
     }
 

@@ -5,6 +5,9 @@
 //!
 //! When [`TIME_SLICE`] or tokio's budget is used up, the running call and all that are ready move to tasks of their
 //! own. So a costly call delays its connection for one poll only, and a busy connection can use all cores.
+//!
+//! A call that has moved comes back after a short poll and a pause. Otherwise every watch stream would leave sooner or
+//! later, and each event would then need a write for each stream.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -24,6 +27,8 @@ use crate::net::limits::run_queue::RunQueue;
 
 /// Enough for about ten gets.
 const TIME_SLICE: Duration = Duration::from_micros(300);
+/// A moved call that has waited this long is not busy.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Calls that arrive at once. Further ones start in tasks of their own.
 const NEW_CALLS_MAX: usize = 32;
 
@@ -40,13 +45,15 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for CallExe
     fn execute(&self, call: F) {
         match self.new_calls.try_reserve() {
             Ok(slot) => slot.send(Box::pin(call)),
-            Err(_full) => self.queue.spawn(Box::pin(call)),
+            Err(_full) => self.queue.spawn(run_apart(Box::pin(call), self.new_calls.downgrade())),
         }
     }
 }
 
 pub struct ConnectionTask {
     new_calls: mpsc::Receiver<Call>,
+    /// For the calls that come back.
+    home: mpsc::WeakSender<Call>,
     time_slice: Duration,
     queue: RunQueue,
 }
@@ -55,18 +62,20 @@ impl ConnectionTask {
     /// `queue` starts the calls that move to tasks of their own.
     pub fn new(queue: RunQueue) -> (Self, CallExecutor) {
         let (sender, new_calls) = mpsc::channel(NEW_CALLS_MAX);
-        (Self { new_calls, time_slice: TIME_SLICE, queue: queue.clone() }, CallExecutor { new_calls: sender, queue })
+        let task = Self { new_calls, home: sender.downgrade(), time_slice: TIME_SLICE, queue: queue.clone() };
+        (task, CallExecutor { new_calls: sender, queue })
     }
 
     /// Ends when the connection and its calls have ended, and the executor is dropped.
     pub async fn run(mut self, connection: BoxFuture<'static, ()>) {
         let slice_end = Mutex::new(rt::now());
         let is_slice_over = || rt::now() >= *slice_end.lock() || !tokio::task::coop::has_budget_remaining();
+        let move_out = |call| self.queue.spawn(run_apart(call, self.home.clone()));
         let mut running = FuturesUnordered::from_iter([connection.left_future()]);
         let mut poll_round = |context: &mut Context<'_>| {
             let is_closed = loop {
                 match self.new_calls.poll_recv(context) {
-                    Poll::Ready(Some(call)) => running.push(run_call(call, &self.queue, &is_slice_over).right_future()),
+                    Poll::Ready(Some(call)) => running.push(run_call(call, &is_slice_over, &move_out).right_future()),
                     none => break none.is_ready(),
                 }
             };
@@ -95,7 +104,7 @@ impl ConnectionTask {
 }
 
 /// Ends when the call has ended or moved. As in a task of its own, a panic ends only the call, and the hook logs it.
-fn run_call(call: Call, queue: &RunQueue, must_move: impl Fn() -> bool) -> impl Future<Output = ()> {
+fn run_call(call: Call, must_move: impl Fn() -> bool, move_out: impl Fn(Call)) -> impl Future<Output = ()> {
     let mut call = Some(call);
     let mut poll = move |context: &mut Context<'_>| {
         let mut running = call.take().expect("it is not polled after its end");
@@ -103,13 +112,32 @@ fn run_call(call: Call, queue: &RunQueue, must_move: impl Fn() -> bool) -> impl 
             return Poll::Ready(());
         }
         if must_move() {
-            queue.spawn(running);
+            move_out(running);
             return Poll::Ready(());
         }
         call = Some(running);
         Poll::Pending
     };
     poll_fn(move |context| rt::catch_unwind(|| poll(context)).unwrap_or(Poll::Ready(())))
+}
+
+/// Runs a call in a task of its own, until it ends or goes back to its connection.
+fn run_apart(call: Call, home: mpsc::WeakSender<Call>) -> Call {
+    let (mut call, mut short_poll_end) = (Some(call), None);
+    Box::pin(poll_fn(move |context| {
+        let (mut running, start) = (call.take().expect("it is not polled after its end"), rt::now());
+        if short_poll_end.is_some_and(|end| start - end >= PAUSE_MIN)
+            && let Some(slot) = home.upgrade().and_then(|home| home.try_reserve_owned().ok())
+        {
+            slot.send(running);
+            return Poll::Ready(());
+        }
+        if running.poll_unpin(context).is_ready() {
+            return Poll::Ready(());
+        }
+        (call, short_poll_end) = (Some(running), Some(rt::now()).filter(|end| *end - start < TIME_SLICE));
+        Poll::Pending
+    }))
 }
 
 /// Passes wakeups on only while the task is idle. For a running task, tokio would wake another thread.
@@ -193,8 +221,14 @@ mod tests {
         assert!(!moves_after(LONG, async {}).await);
         let slice = Duration::from_millis(50);
         assert!(moves_after(slice, rt::sleep_blocking(slice)).await);
-        let spending = futures::stream::iter(0..1000).for_each(|_| tokio::task::coop::consume_budget());
-        assert!(moves_after(LONG, spending).await);
+    }
+
+    /// In paused time, no poll is long.
+    #[tokio::test(start_paused = true)]
+    async fn busy_call_moves_and_comes_back_after_a_pause() {
+        let spending = || futures::stream::iter(0..1000).for_each(|_| tokio::task::coop::consume_budget());
+        assert!(moves_after(LONG, spending()).await);
+        assert!(!moves_after(LONG, spending().then(|()| rt::sleep(PAUSE_MIN))).await);
     }
 
     #[tokio::test]

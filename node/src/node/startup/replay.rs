@@ -65,5 +65,5 @@ pub async fn count_initial_keys(member: Arc<Member>, health: Arc<Health>) {
         |scope| member.key_counts().count_initial_state(scope, &member.store().engine(), &member.applier().state_lock);
     count(CountScope::Leases);
     health.yield_to_replay().await;
-    count(CountScope::Total);
+    count(CountScope::Ranges);
 }

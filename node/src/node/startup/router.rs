@@ -129,6 +129,13 @@ impl Peer for BootstrapPeer {
         Err(starting_status())
     }
 
+    async fn saved_term(
+        &self,
+        _: Request<peer::SavedTermRequest>,
+    ) -> Result<Response<peer::SavedTermResponse>, Status> {
+        Err(starting_status())
+    }
+
     async fn lease_renew(
         &self,
         _: Request<peer::LeaseRenewRequest>,

@@ -3,18 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchReceiver as _;
-use holdfast_base::types::{LogId, MemberId};
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::ReadPolicy;
+use holdfast_base::types::MemberId;
 use openraft::{RaftState, ServerState};
 use tokio::sync::oneshot;
 
 use crate::raft::transport::peers::PeerPool;
 use crate::raft::types::{OpenraftLogId, TypeConfig};
-use crate::raft::{Raft, ReadIndexError, Replica, convert};
+use crate::raft::{Raft, Replica, convert};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
@@ -30,18 +27,19 @@ pub fn is_quorum<Id: Ord>(ids: &[Id], sets: &[BTreeSet<Id>]) -> bool {
     !sets.is_empty() && sets.iter().all(is_majority)
 }
 
-/// Checks the state of the core, behind which its metrics may lag. `false` if Raft has stopped.
+/// Reads the state of the core, behind which its metrics may lag. `None` if Raft has stopped.
 ///
 /// Does not use `with_raft_state`, which logs an error when it is canceled.
-pub(crate) async fn holds_in_core(
+pub(crate) async fn read_core<T: Send + 'static>(
     raft: &Raft,
-    condition: impl FnOnce(&RaftState<TypeConfig>) -> bool + Send + 'static,
-) -> bool {
+    read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+) -> Option<T> {
     let (sender, answer) = oneshot::channel();
     let sent = raft.external_request(move |state| {
-        let _canceled = sender.send(condition(state));
+        let _canceled = sender.send(read(state));
     });
-    sent.await.is_ok() && answer.await == Ok(true)
+    sent.await.ok()?;
+    answer.await.ok()
 }
 
 /// The leader, if it was heard within `timeout`: by this member, or by a quorum if it is this member.
@@ -82,59 +80,6 @@ impl Replica {
     /// was replaced.
     pub fn is_live_leader(&self) -> bool {
         self.is_leader() && self.live_leader() == Some(self.peers.member_id())
-    }
-
-    /// The log position that a linearizable read must wait for, after a quorum has confirmed this leader (Raft
-    /// dissertation, §6.4).
-    pub async fn read_index(&self) -> Result<LogId, ReadIndexError> {
-        if mutant_active!(StaleReadIndex) && self.is_leader() {
-            return Ok(self.applied());
-        }
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => Ok(convert::log_id(linearizer.read_log_id().log_id())),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(MemberId) })
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                sometimes!(ReadWithoutQuorum);
-                Err(ReadIndexError::NoQuorum)
-            }
-            Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Stopped(fatal.to_string())),
-        }
-    }
-
-    /// The term on disk: this member has granted no vote and acknowledged no entry in a later one.
-    ///
-    /// 0 without a recent message of the leader, because those messages detect an old copy of the disk.
-    pub fn confirming_term(&self, leader: MemberId) -> u64 {
-        let is_checked = self.peers.has_recent_leader_message(leader.0, self.leader_timeout);
-        self.log.vote().filter(|_| is_checked).map_or(0, |vote| vote.term)
-    }
-
-    /// The read index for a follower whose saved term was `term` after its reads arrived.
-    ///
-    /// If the follower and the leader of that term are a quorum, no later leader was elected before those reads. So the
-    /// request replaces the round of heartbeats.
-    pub async fn read_index_for(&self, follower: MemberId, term: u64) -> Result<LogId, ReadIndexError> {
-        // Safety does not depend on openraft's lease. It only ends these reads once heartbeats go unanswered.
-        if self.leads_quorum_with(follower, term).await
-            && let Ok(linearizer) = self.raft.get_read_linearizer(ReadPolicy::LeaseRead).await
-        {
-            sometimes!(ReadConfirmedByRequest);
-            return Ok(convert::log_id(linearizer.read_log_id().log_id()));
-        }
-        self.read_index().await
-    }
-
-    async fn leads_quorum_with(&self, follower: MemberId, term: u64) -> bool {
-        let pair = [self.peers.member_id().0, follower.0];
-        holds_in_core(&self.raft, move |state| {
-            let leads = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == term;
-            let memberships = [state.membership_state.committed(), state.membership_state.effective()];
-            let suffices = memberships.iter().all(|stored| is_quorum(&pair, stored.membership().get_joint_config()));
-            leads && (suffices || mutant_active!(MinorityConfirmsRead))
-        })
-        .await
     }
 
     /// Whether this member knows of no commit in the current term. Until then a leader serves no linearizable reads.

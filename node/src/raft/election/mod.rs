@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   leadership.rs        the leader, and whether it is in touch
+//!   confirmation.rs      a quorum confirms the leader, for linearizable reads
 //!   candidacy.rs         the only place that turns this member's elections on and off
 //!   backoff.rs           gives elections more time when disks are slow
 //!   step_down.rs         ends this member's leadership without a successor
@@ -12,6 +13,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod candidacy;
+pub(crate) mod confirmation;
 pub(super) mod failed_transfer;
 pub(crate) mod leadership;
 mod step_down;

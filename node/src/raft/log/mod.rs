@@ -239,7 +239,7 @@ async fn run_preallocation(log: Weak<Wal>, halt: Halt) {
             }
             Err(panicked) => return halt.trigger(&format!("wal preallocation failed: {panicked}")),
         };
-        rt::sleep(pause).await;
+        rt::sleep(rt::periodic_pause(pause)).await;
     }
 }
 

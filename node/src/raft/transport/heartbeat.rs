@@ -9,7 +9,7 @@ use holdfast_store::wal::Wal;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 
-use crate::raft::election::leadership::holds_in_core;
+use crate::raft::election::leadership::read_core;
 use crate::raft::types::{OpenraftVote, TypeConfig};
 use crate::raft::{Raft, convert};
 
@@ -37,7 +37,7 @@ fn is_durable(log: &Wal, vote: Vote, entry: Option<LogId>) -> bool {
 }
 
 pub async fn has_vote(raft: &Raft, vote: OpenraftVote) -> bool {
-    holds_in_core(raft, move |state| *state.vote_ref() == vote).await
+    read_core(raft, |state| *state.vote_ref()).await == Some(vote)
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use super::member_secrets::MemberSecrets;
 use super::peer_urls::PeerUrls;
 use super::wall_clocks::WallClocks;
 use crate::net::{self, Dialer};
+use crate::raft::election::confirmation::TermQueries;
 use crate::raft::membership::acknowledged::Acknowledged;
 
 /// A full read of the log, plus one request of maximum size.
@@ -73,6 +74,7 @@ struct Inner {
     acknowledged: Arc<Acknowledged>,
     follower_backlog: FollowerBacklog,
     serving_followers: ServingFollowers,
+    term_queries: TermQueries,
     secrets: MemberSecrets,
     wall_clocks: WallClocks,
 }
@@ -97,6 +99,7 @@ impl PeerPool {
             acknowledged,
             follower_backlog: FollowerBacklog::default(),
             serving_followers: ServingFollowers::default(),
+            term_queries: TermQueries::default(),
             secrets: MemberSecrets::generate(),
             wall_clocks: WallClocks::default(),
         };
@@ -144,6 +147,10 @@ impl PeerPool {
 
     pub fn serving_followers(&self) -> &ServingFollowers {
         &self.inner.serving_followers
+    }
+
+    pub(crate) fn term_queries(&self) -> &TermQueries {
+        &self.inner.term_queries
     }
 
     pub fn secrets(&self) -> &MemberSecrets {

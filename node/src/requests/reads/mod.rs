@@ -25,6 +25,7 @@ use holdfast_base::rt::{self, NotRun, ReadAttempt, ReadInfo, ReadPlace};
 use holdfast_base::types::{Priority, RequestClass};
 use holdfast_proto::etcdserverpb::RangeRequest;
 use holdfast_proto::v1::switch::Feature;
+use holdfast_store::mvcc::RangeCounts;
 use holdfast_store::storage::{CountedView, EngineError, NonBlockingView, View};
 use tokio::sync::Semaphore;
 
@@ -134,7 +135,16 @@ impl Reads {
         self.read_unswitched(kind, class, start_by, read).await?.ok_or_else(over_limit)?
     }
 
-    /// The same without the switch.
+    /// For a read that is about to start. While large ranges are switched off, a count visits its keys, so that a list
+    /// of such a range is rejected at its first page.
+    pub fn range_counts(&self) -> Arc<RangeCounts> {
+        match self.member.switched_off(Feature::LargeRanges) {
+            Some(_) => Arc::default(),
+            None => self.member.key_counts().ranges(),
+        }
+    }
+
+    /// [`Reads::read`] without the switch.
     pub async fn read_unswitched<T: Send + 'static>(
         &self,
         kind: ReadKind,

@@ -1,12 +1,14 @@
 //! Linearizable reads, with one ReadIndex request for all that wait.
 //!
-//! The leader confirms its leadership with a round of heartbeats and returns its commit index; the reader waits until
-//! its own state has applied it. Reads that arrive during a round share the next one. With three voters, a
-//! follower's request is confirmation enough (`Replica::read_index_for`).
+//! In a *round*, the leader has a quorum confirm it and returns its commit index (`raft/election/confirmation.rs`). The
+//! readers then wait until their own state has applied it. A read never uses a round that began before it arrived, so
+//! on a long link several rounds overlap (`requests/pipeline.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
 use holdfast_base::types::{Condition, LogId};
@@ -17,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::member::{Deadline, RequestError, with_timeout};
 use crate::raft::PeerError;
 use crate::requests::Reads;
+use crate::requests::pipeline::Pipeline;
 
 const QUEUED_READS_MAX: usize = 65_536;
 /// Timeout of a ReadIndex request.
@@ -29,19 +32,21 @@ struct PendingRead {
 
 pub struct ReadIndexQueue {
     sender: mpsc::Sender<PendingRead>,
-    /// The start of the last round that succeeded.
+    /// The latest start of a round that succeeded.
     confirmed_at: Mutex<Option<rt::Instant>>,
 }
 
 /// The receiving side of [`ReadIndexQueue`].
 pub struct ReadIndexReceiver {
     receiver: mpsc::Receiver<PendingRead>,
+    /// Not part of a round yet.
+    gathered: Vec<PendingRead>,
 }
 
 impl ReadIndexQueue {
     pub fn new() -> (Self, ReadIndexReceiver) {
         let (sender, receiver) = mpsc::channel(QUEUED_READS_MAX);
-        (Self { sender, confirmed_at: Mutex::default() }, ReadIndexReceiver { receiver })
+        (Self { sender, confirmed_at: Mutex::default() }, ReadIndexReceiver { receiver, gathered: Vec::new() })
     }
 
     pub fn confirmed_at(&self) -> Option<rt::Instant> {
@@ -63,42 +68,90 @@ impl ReadIndexQueue {
     }
 }
 
+impl ReadIndexReceiver {
+    /// Waits for a reader and until `start_at`, then takes all that have arrived. Cancel-safe.
+    async fn next_round(&mut self, start_at: Deadline) -> Option<Vec<PendingRead>> {
+        if self.gathered.is_empty() {
+            self.gathered.push(self.receiver.recv().await?);
+        }
+        if start_at.is_expired() {
+            // Lets connections read the requests that have arrived, because a round costs as much as many reads.
+            rt::yield_while_growing(|| self.receiver.len()).await;
+        } else {
+            rt::sleep(start_at.remaining()).await;
+        }
+        Some(self.take_all())
+    }
+
+    fn take_all(&mut self) -> Vec<PendingRead> {
+        self.gathered.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
+        std::mem::take(&mut self.gathered)
+    }
+}
+
 /// Runs the rounds, as long as the node.
 pub async fn run(reads: Arc<Reads>, mut readers: ReadIndexReceiver) {
-    while let Some(first) = readers.receiver.recv().await {
-        let mut waiting = vec![first];
-        // Lets connections read the requests that have arrived, because a round costs as much as many reads.
-        rt::yield_while_growing(|| readers.receiver.len()).await;
-        while let Ok(next) = readers.receiver.try_recv() {
-            waiting.push(next);
-        }
-        let until = waiting.iter().map(|reader| reader.deadline).fold(waiting[0].deadline, Deadline::max);
-        let mut result = run_round(&reads, until).await;
-        // Retry while any reader has time left: the leader may be changing.
-        while let Err(error) = &result {
-            reads.member.metrics().raft.read_indexes_failed.inc();
-            waiting = answer_expired(waiting, error);
-            if waiting.is_empty()
-                || reads.member.is_cut_off_from_leader()
-                || matches!(
-                    error,
-                    RequestError::Removed | RequestError::Stopped(_) | RequestError::LogCorrupt | RequestError::Paused
-                )
-            {
-                break;
+    let (mut pipeline, mut rounds) = (Pipeline::new(rt::now()), FuturesUnordered::new());
+    loop {
+        let pause = pipeline.pause(rounds.len(), rt::now());
+        tokio::select! {
+            biased;
+            Some((started_at, is_confirmed)) = rounds.next() => {
+                pipeline.record_end(started_at, rt::now());
+                if is_confirmed && mutant_active!(LateReadersShareRound) {
+                    answer_all(readers.take_all(), Ok(()));
+                }
             }
-            sometimes!(ReadRoundRepeated);
-            reads.member.state_metrics().slow_read_indexes.inc();
-            result = match wait_for_change(&reads).await {
-                Ok(()) => run_round(&reads, until).await,
-                Err(stopped) => Err(stopped),
-            };
+            waiting = readers.next_round(Deadline::after(pause.unwrap_or_default())), if pause.is_some() => {
+                let Some(waiting) = waiting else { return };
+                if !rounds.is_empty() {
+                    sometimes!(ReadRoundsOverlap);
+                }
+                let started_at = rt::now();
+                pipeline.record_start(started_at);
+                rounds.push(serve(&reads, waiting).map(move |is_confirmed| (started_at, is_confirmed)));
+            }
         }
-        while mutant_active!(LateReadersShareRound) {
-            let Ok(late) = readers.receiver.try_recv() else { break };
-            waiting.push(late);
+    }
+}
+
+/// Answers the readers. Returns whether they may read.
+async fn serve(reads: &Reads, mut waiting: Vec<PendingRead>) -> bool {
+    let until = waiting.iter().map(|reader| reader.deadline).fold(waiting[0].deadline, Deadline::max);
+    let mut result = tokio::select! {
+        biased;
+        result = run_round(reads, until) => result,
+        () = any_round_ends(reads), if mutant_active!(EarlierRoundConfirmsRead) => Ok(()),
+    };
+    // Retry while any reader has time left: the leader may be changing.
+    while let Err(error) = &result {
+        reads.member.metrics().raft.read_indexes_failed.inc();
+        waiting = answer_expired(waiting, error);
+        if waiting.is_empty()
+            || reads.member.is_cut_off_from_leader()
+            || matches!(
+                error,
+                RequestError::Removed | RequestError::Stopped(_) | RequestError::LogCorrupt | RequestError::Paused
+            )
+        {
+            break;
         }
-        answer_all(waiting, result.as_ref().copied());
+        sometimes!(ReadRoundRepeated);
+        reads.member.state_metrics().slow_read_indexes.inc();
+        result = match wait_for_change(reads).await {
+            Ok(()) => run_round(reads, until).await,
+            Err(stopped) => Err(stopped),
+        };
+    }
+    answer_all(waiting, result.as_ref().copied());
+    result.is_ok()
+}
+
+/// For a planted bug only.
+async fn any_round_ends(reads: &Reads) {
+    let before = reads.read_index_queue.confirmed_at();
+    while reads.read_index_queue.confirmed_at() == before {
+        rt::sleep(Duration::from_millis(1)).await;
     }
 }
 
@@ -147,7 +200,7 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
     }
     let (started_at, deadline) = (rt::now(), Deadline::after_ms(ROUND_TIMEOUT_MS));
     let position = if reads.member.replica().is_leader() {
-        reads.member.read_index_as_leader(deadline).await?
+        reads.member.read_index_for(reads.member.member_id(), 0, deadline).await?
     } else if mutant_active!(FollowerReadsUnasked) {
         reads.member.replica().applied()
     } else {
@@ -160,7 +213,8 @@ async fn run_round(reads: &Reads, until: Deadline) -> Result<(), RequestError> {
     // Do not request a new index on timeout: it would only be higher.
     let applied = rt::timeout(until.remaining(), reads.member.replica().wait_applied(position.index)).await;
     applied.map_err(|_elapsed| RequestError::DeadlineExceeded)??;
-    *reads.read_index_queue.confirmed_at.lock() = Some(started_at);
+    let mut confirmed_at = reads.read_index_queue.confirmed_at.lock();
+    *confirmed_at = confirmed_at.max(Some(started_at));
     Ok(())
 }
 
@@ -225,7 +279,7 @@ mod tests {
             answered
         };
         let (expired, mut live) = (read(Deadline::after_ms(0)), read(Deadline::after_ms(60_000)));
-        let waiting = std::iter::from_fn(|| readers.receiver.try_recv().ok()).collect();
+        let waiting = readers.take_all();
         let left = answer_expired(waiting, &RequestError::NotLeader { leader: None });
         assert!(matches!(expired.await, Ok(Err(RequestError::NoLeader))), "not dropped, which would mean a shutdown");
         assert!(left.len() == 1 && live.try_recv().is_err());

@@ -36,18 +36,28 @@ impl Default for WatchPermits {
 }
 
 impl Reads {
+    /// Runs [`WatchStream::next`] on this thread. `None` if it needs another one.
+    pub fn try_step_watchers(
+        &self,
+        stream: &mut WatchStream,
+        now: impl Fn() -> Duration,
+    ) -> Option<Result<Step, RequestError>> {
+        let is_cheap = !stream.has_unsynced() && !stream.needs_disk();
+        is_cheap.then(|| Ok(stream.next(&CachedState(&self.member.store().engine()), now())?))
+    }
+
     /// Runs [`WatchStream::next`]. P0 waits behind no other stream. Not cancel-safe: `slot` is empty while another
     /// thread has the stream, and stays so if that thread fails.
     pub async fn step_watchers(
         &self,
         slot: &mut Option<WatchStream>,
         priority: Priority,
-        now: impl FnOnce() -> Duration,
+        now: impl Fn() -> Duration,
     ) -> Result<Step, RequestError> {
-        let mut stream = slot.take().ok_or_else(|| RequestError::Stopped("the watchers are gone".to_owned()))?;
-        if !stream.has_unsynced() && !stream.needs_disk() {
-            return Ok(slot.insert(stream).next(&CachedState(&self.member.store().engine()), now())?);
+        if let Some(step) = slot.as_mut().and_then(|stream| self.try_step_watchers(stream, &now)) {
+            return step;
         }
+        let mut stream = slot.take().ok_or_else(|| RequestError::Stopped("the watchers are gone".to_owned()))?;
         // The semaphores are never closed.
         let WatchPermits { history, values } = &self.watch_permits;
         let (pool, permit) = if priority == Priority::P0 {

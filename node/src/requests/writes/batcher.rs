@@ -2,12 +2,16 @@
 //!
 //! ```text
 //!   submit --> queue (bounded: commands, bytes) --> batcher --> leader?    log entry (admission/pacer.rs)
-//!                                                               otherwise  forward to it (IN_FLIGHT_FORWARDS_MAX)
+//!                                                               otherwise  forward to it
 //!   callers <------------------------- outcomes <-- this member's own apply
 //! ```
 //!
 //! The next batch fills while earlier ones wait for their quorum, so batches grow with the load, and a single client
-//! never waits. Forwarded commands share entries with the leader's own.
+//! never waits. Forwarded commands share entries with the leader's own. On a long link more batches are in flight
+//! (`requests/pipeline.rs`), but no more commands than full batches would have.
+//!
+//! Batches may overtake each other. That breaks no order, because a caller waits for the outcome of one write before
+//! it relies on it in the next.
 //!
 //! Each member finds the outcomes of its commands in its own apply, also if the leader dies before it responds. An
 //! entry of a later term proves that a batch was not committed ([`PartOutcome::NotCommitted`]). Then, or if it was
@@ -40,9 +44,10 @@ use crate::apply::{BATCHES_IN_FLIGHT_MIN, PartOutcome};
 use crate::member::{Deadline, LEADER_WAIT, RequestError, WriteDeadlines};
 use crate::raft::{EncodedBatch, Leadership, WriteError};
 use crate::requests::Writes;
+use crate::requests::pipeline::Pipeline;
 
-/// Batches in flight to the leader, unless they are full. Few large ones cost less per command.
-const IN_FLIGHT_FORWARDS_MAX: usize = 1;
+/// Batches in flight to a near leader, unless they are full. Few large ones cost less per command.
+const FORWARD_SLOTS: usize = 1;
 /// Entries of P0 in flight on the leader, so that a lock does not wait for the commits of other members' locks.
 const IN_FLIGHT_URGENT_MAX: usize = 4;
 /// See [`linger_after`]. Below 4,000 writes a second, it rarely delays a batch.
@@ -58,25 +63,37 @@ pub async fn run(writes: Arc<Writes>, lane: Lane, mut queued: ProposalReceiver) 
         Lane::Normal => writes.member.applier().batch_limit.get().min(limits.batch_commands_max),
         Lane::Urgent => limits.batch_commands_max,
     };
+    let (mut pipeline, mut commands_in_flight) = (Pipeline::new(rt::now()), 0);
     let mut linger_until: Option<Deadline> = None;
     loop {
-        // Commands that arrive while all slots are taken join the next batch.
+        // Commands that arrive while no batch may start join the next one.
         let slots_taken = in_flight.len().saturating_sub(writes.queue(lane).in_flight_without_slot());
-        let has_slot = slots_taken < slots(&writes, lane, queued.has_overflow());
-        let pause = writes.batch_pause(lane, slots_taken).filter(|_| has_slot);
-        let has_space = has_slot && pause.is_none();
+        let pause = if slots_taken < slots(&writes, lane, queued.has_overflow()) {
+            Some(Duration::ZERO)
+        } else {
+            let is_below_limit = commands_in_flight < writes.member.applier().batch_limit.commands_in_flight();
+            pipeline.pause(slots_taken, rt::now()).filter(|_| is_below_limit)
+        };
+        let pause = pause.map(|pause| pause.max(writes.batch_pause(lane, slots_taken).unwrap_or_default()));
+        let has_space = pause == Some(Duration::ZERO);
         linger_until = linger_until.filter(|_| slots_taken > 0);
         tokio::select! {
             biased;
-            Some(()) = in_flight.next() => {}
-            Some(()) = OptionFuture::from(pause.map(rt::sleep)) => {}
+            Some((started_at, commands)) = in_flight.next() => {
+                pipeline.record_end(started_at, rt::now());
+                commands_in_flight -= commands;
+            }
+            Some(()) = OptionFuture::from(pause.filter(|_| !has_space).map(rt::sleep)) => {}
             () = writes.queue(lane).wait_slot_released(), if !has_space => {}
             batch = queued.next_batch(limits.batch_bytes_max, commands_max, linger_until), if has_space => {
                 let Some(units) = batch.map(without_expired) else { return };
+                let (started_at, commands) = (rt::now(), command_count(&units));
                 let may_linger = lane == Lane::Normal && !queued.has_overflow();
-                linger_until = linger_after(command_count(&units)).filter(|_| may_linger).map(Deadline::after);
-                writes.record_batch(lane, command_count(&units));
-                in_flight.push(propose_batch(&writes, lane, units));
+                linger_until = linger_after(commands).filter(|_| may_linger).map(Deadline::after);
+                writes.record_batch(lane, commands);
+                pipeline.record_start(started_at);
+                commands_in_flight += commands;
+                in_flight.push(propose_batch(&writes, lane, units).map(move |()| (started_at, commands)));
             }
         }
     }
@@ -89,13 +106,13 @@ fn linger_after(commands: usize) -> Option<Duration> {
     (linger >= LINGER_STEP).then_some(linger)
 }
 
-/// How many batches may be in flight. `is_full`: the last one was.
+/// How many batches may be in flight on any link, without a pause between them. `is_full`: the last one was.
 fn slots(writes: &Writes, lane: Lane, is_full: bool) -> usize {
     match (writes.member.replica().is_leader(), is_full) {
         (true, _) if lane == Lane::Urgent => IN_FLIGHT_URGENT_MAX,
         (_, true) => writes.member.applier().batch_limit.batches_in_flight(),
         (true, false) => BATCHES_IN_FLIGHT_MIN,
-        (false, false) => IN_FLIGHT_FORWARDS_MAX,
+        (false, false) => FORWARD_SLOTS,
     }
 }
 

@@ -187,8 +187,8 @@ pub async fn late_write(trace: Trace) {
         assert_eq!(result.is_ok(), key != "late", "{key}: {:?}", result.err());
     };
     send("late", 0, 150).await;
-    // The early write keeps the others waiting for 400 ms. They leave in one message, which arrives 200 ms later.
-    for timeout_ms in [150, 380, 430, 480, 530] {
+    // While the early write is in flight, the others leave in one message, which arrives 200 ms later.
+    for timeout_ms in [20, 100, 150, 180] {
         sleep(Duration::from_secs(1)).await;
         futures::join!(send("early", 0, 5000), send("late", 50, timeout_ms), send("neighbour", 50, 5000));
     }

@@ -62,6 +62,15 @@ async fn follower_reads(trace: Trace, zones: &[&str]) {
 
 /// A read that arrives during a round needs the next one, because another leader may have been elected meanwhile.
 pub async fn late_reader(trace: Trace) {
+    read_during_round(trace, false).await;
+}
+
+/// The same if that next round is in flight at the same time.
+pub async fn overlapping_rounds(trace: Trace) {
+    read_during_round(trace, true).await;
+}
+
+async fn read_during_round(trace: Trace, do_rounds_overlap: bool) {
     const PAUSE: Duration = Duration::from_millis(100);
     let cluster = SimCluster::start(&ClusterOptions::default(), trace);
     put_many(&cluster, 0..5, &mut Acked::new()).await;
@@ -72,6 +81,12 @@ pub async fn late_reader(trace: Trace) {
             node.components().reads.read_barrier(Deadline::after_ms(2000)).await.is_ok()
         })
     };
+
+    if do_rounds_overlap {
+        // Rounds overlap once the link is measured.
+        assert_eq!(barrier().await, Some(true));
+    }
+    let _earlier = probe::take();
 
     // The first round gets its index, and then waits until the leader has applied this put.
     nemesis::set_disk_stalled(cluster.machine_id(leader), true);
@@ -88,6 +103,22 @@ pub async fn late_reader(trace: Trace) {
     };
     let (early, late, ()) = futures::join!(barrier(), late, recovery);
     assert_eq!((early, late), (Some(true), Some(false)));
+    assert_eq!(probe::take().contains_key(&Probe::ReadRoundsOverlap), do_rounds_overlap);
+}
+
+/// A replaced leader that reaches the others again gets their answers, but no confirmation.
+pub async fn replaced_leader_reads(trace: Trace) {
+    let cluster = SimCluster::start(&ClusterOptions::default(), trace);
+    put_many(&cluster, 0..5, &mut Acked::new()).await;
+    madsim::time::sleep(Duration::from_secs(3)).await;
+    let leader = cluster.wait_leader(None).await;
+    cluster.isolate(leader);
+    cluster.wait_leader(Some(leader)).await;
+    cluster.reconnect(leader);
+    let confirmed = cluster.on_node(leader, Duration::from_secs(5), |node| async move {
+        node.member().read_index_for(node.member().member_id(), 0, Deadline::after_ms(2000)).await.is_ok()
+    });
+    assert_eq!(confirmed.await, Some(false));
 }
 
 #[test]
@@ -99,4 +130,6 @@ fn follower_reads_under_many_seeds() {
 #[test]
 fn late_reader_under_many_seeds() {
     under_many_seeds(late_reader);
+    under_many_seeds(overlapping_rounds);
+    under_many_seeds(replaced_leader_reads);
 }

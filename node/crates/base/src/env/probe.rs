@@ -79,9 +79,12 @@ probes! {
     StateFlushedLate "a restart found a state older than its log"
     // ---- reads and writes ----
     ReadWithoutQuorum "a read found no quorum"
+    RangeCountedBySegments "a range was counted without a scan of all its keys"
+    ReadRoundsOverlap "a read index was requested while an earlier request was in flight"
     ReadRoundRepeated "a read index was requested again"
     ReadOnFollower "a follower requested a read index from the leader"
     ReadConfirmedByRequest "a follower got a read index without a round of heartbeats"
+    BatchOvertaken "a batch of writes was applied before an earlier one of its member"
     WriteForwarded "a write was handed to the leader"
     WriteRepeated "a write that was certainly not proposed was tried again"
     WriteUnknown "a write's outcome stayed unknown"

@@ -93,8 +93,7 @@ fn stat() -> Option<Vec<f64>> {
 }
 
 fn cpu_seconds() -> Option<f64> {
-    let fields = stat()?;
-    Some((fields.get(11)? + fields.get(12)?) / TICKS_PER_SECOND)
+    Some(crate::rt::ThreadClock::PROCESS.cpu_time()?.as_secs_f64())
 }
 
 fn started_at() -> Option<f64> {

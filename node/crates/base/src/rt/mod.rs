@@ -71,7 +71,7 @@ pub use isolated::IsolatedRuntime;
 pub use log_limit::{KeyedLogLimit, LogLimit};
 pub use panics::{Panicked, catch_panic, catch_unwind, log_panics};
 pub use queue_delay::{CoDel, Wait};
-pub use schedule::{Backoff, every};
+pub use schedule::{Backoff, every, periodic_pause};
 pub use test_rng::TestRng;
 pub use thread_clock::ThreadClock;
 pub use token_bucket::TokenBucket;

@@ -17,6 +17,12 @@ pub use tokio::time::{Sleep, Timeout};
 /// Whether [`spawn_thread`] starts threads that may block.
 pub const HAS_THREADS: bool = true;
 
+/// The monotonic clock, from a moment that is the same for the whole node.
+pub(super) fn since_origin() -> Duration {
+    static ORIGIN: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    ORIGIN.elapsed()
+}
+
 pub fn sleep(duration: Duration) -> Sleep {
     tokio::time::sleep(duration)
 }

@@ -2,15 +2,31 @@
 
 use std::time::Duration;
 
-use super::{Instant, now, sleep};
+use super::{Instant, backend, now, sleep};
 
-/// Runs `job` for ever, each time after a pause of `interval`. So runs never overlap, and a process that was paused
+/// Periodic work wakes at multiples of this, so that an idle process wakes once for all of it.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The pause between two runs of periodic work: `interval`, changed by at most 50 ms so that it ends at a tick.
+pub fn periodic_pause(interval: Duration) -> Duration {
+    pause_to_tick(interval, backend::since_origin())
+}
+
+fn pause_to_tick(interval: Duration, now: Duration) -> Duration {
+    if interval < TICK {
+        return interval;
+    }
+    let latest = interval.saturating_add(TICK / 2);
+    latest - Duration::from_nanos(((now.as_nanos() + latest.as_nanos()) % TICK.as_nanos()) as u64)
+}
+
+/// Runs `job` for ever, each time after a [`periodic_pause`]. So runs never overlap, and a process that was paused
 /// does not make up for those that it has missed.
 ///
 /// Write the job as `async move ||`: rustc cannot prove `Send` for an async closure that borrows.
 pub async fn every(interval: Duration, mut job: impl AsyncFnMut()) {
     loop {
-        sleep(interval).await;
+        sleep(periodic_pause(interval)).await;
         job().await;
     }
 }
@@ -59,6 +75,14 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn pauses_end_at_the_nearest_tick() {
+        let ms = Duration::from_millis;
+        let cases = [(100, 0), (100, 203), (100, 260), (1000, 7), (20, 7)];
+        let pauses = cases.map(|(interval, now)| pause_to_tick(ms(interval), ms(now)).as_millis());
+        assert_eq!(pauses, [100, 97, 140, 993, 20]);
+    }
 
     #[test]
     fn delays_double_up_to_the_maximum_until_a_reset() {

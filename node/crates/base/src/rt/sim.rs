@@ -166,6 +166,10 @@ pub fn wall_unix_ms() -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Instant(u64);
 
+pub(super) fn since_origin() -> Duration {
+    Duration::from_nanos(super::now().0)
+}
+
 fn as_ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

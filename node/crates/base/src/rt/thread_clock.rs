@@ -7,6 +7,9 @@ use std::time::Duration;
 pub struct ThreadClock(libc::clockid_t);
 
 impl ThreadClock {
+    /// Of all threads together.
+    pub const PROCESS: Self = Self(libc::CLOCK_PROCESS_CPUTIME_ID);
+
     /// The clock of this thread.
     #[cfg(target_os = "linux")]
     #[allow(unsafe_code)]

@@ -95,7 +95,7 @@ impl Default for Limits {
             request_bytes_max: 3 * 512 * 1024,
             txn_ops_max: 128,
             delete_keys_max: 512 * 1024,
-            quota_bytes_max: 2 * 1024 * 1024 * 1024,
+            quota_bytes_max: 8 * 1024 * 1024 * 1024,
             learners_max: 1,
             lease_ttl_s_max: 9_000_000_000,
             writes_running_max: 2048,

@@ -50,6 +50,7 @@ pub use integrity::chunk_hash::{CHUNK_HASH_FORMAT, Chunk, ChunkHash, ChunkPass, 
 pub use integrity::hash::{HashPass, HashScope, HashStep, KvHash, hash_kv};
 pub use integrity::salvage::{Version, VersionPage};
 pub use overlay::Overlay;
+pub use read::counts::{KeyTotal, RangeCounts, Split};
 pub use read::pages::PageCounts;
 pub use read::range::{RangeLimits, range, range_up_to};
 pub use read::range_chunks::RangeChunks;

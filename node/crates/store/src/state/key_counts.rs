@@ -1,69 +1,54 @@
-//! The number of keys in the state, and their [`deletion_weight`]: in total and for each lease. The weights bound what
-//! a deletion may need in apply.
+//! The number of keys in the state, and their [`deletion_weight`](holdfast_base::types::deletion_weight): by range, in
+//! total and for each lease. The weights bound what a deletion may need in apply.
 //!
 //! The keys of a new state are counted in the background. Apply adds its changes meanwhile, and from then on.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
-use holdfast_base::types::{LeaseId, deletion_weight};
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::types::LeaseId;
 use parking_lot::Mutex;
 
 use crate::lease;
-use crate::mvcc::EventKind;
+use crate::mvcc::{RangeCounts, Split};
 use crate::state::Effects;
-use crate::storage::{Column, Engine, EngineError, Scan, View};
+use crate::storage::{Engine, EngineError};
 
 /// Leases whose counts are added at once, so that async threads wait only briefly.
 const LOCKED_LEASES_MAX: usize = 1024;
 /// After a failed count.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// Before segments are split, so that one scan covers the keys of many writes.
+const SPLIT_DELAY: Duration = Duration::from_millis(100);
 
 /// The counts that one scan yields.
 #[derive(Clone, Copy, Debug)]
 pub enum CountScope {
     /// Urgent, because expiry is slow without them.
     Leases,
-    Total,
+    Ranges,
 }
 
 /// Cheap to clone.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct KeyCounts {
     counts: Arc<Mutex<Counts>>,
 }
 
-/// Only the changes since the count began, until its result is added.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Counts {
     /// Increases with each new state, so that the count of a replaced one is discarded.
     state_id: u64,
-    total: KeyTotal,
-    has_total: bool,
-    /// Without zeros.
+    ranges: Arc<RangeCounts>,
+    /// Wakes the task that splits their segments. It ends when this is dropped.
+    splitter: Option<rt::watch::Sender<()>>,
+    /// Without zeros. Only the changes since the count began, until its result is added.
     by_lease: BTreeMap<LeaseId, i64>,
     has_leases: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct KeyTotal {
-    keys: i64,
-    weight: i64,
-}
-
-impl KeyTotal {
-    /// `change` is 1 for a new key, and -1 for a deleted one.
-    fn count(&mut self, key: &[u8], change: i64) {
-        self.add(Self { keys: change, weight: change * deletion_weight(key) as i64 });
-    }
-
-    fn add(&mut self, other: Self) {
-        self.keys += other.keys;
-        self.weight += other.weight;
-    }
 }
 
 impl Counts {
@@ -79,16 +64,19 @@ impl Counts {
 }
 
 impl KeyCounts {
+    /// Of the current state. Take them before the view that they are used with.
+    pub fn ranges(&self) -> Arc<RangeCounts> {
+        Arc::clone(&self.counts.lock().ranges)
+    }
+
     /// `None` while the keys are counted.
     pub fn total(&self) -> Option<u64> {
-        let counts = self.counts.lock();
-        u64::try_from(counts.total.keys).ok().filter(|_| counts.has_total)
+        u64::try_from(self.ranges().total()?.keys).ok()
     }
 
     /// `None` while the keys are counted.
     pub fn total_weight(&self) -> Option<u64> {
-        let counts = self.counts.lock();
-        u64::try_from(counts.total.weight).ok().filter(|_| counts.has_total)
+        u64::try_from(self.ranges().total()?.weight).ok()
     }
 
     /// `None` while the keys are counted.
@@ -99,11 +87,11 @@ impl KeyCounts {
 
     /// After the write of `effects`. The caller holds the state's lock.
     pub fn record(&self, effects: &Effects) {
-        let mut added = KeyTotal::default();
-        for event in effects.events.iter().flat_map(|revision| &revision.events) {
-            added.count(&event.key, if event.kind == EventKind::Put { i64::from(event.version == 1) } else { -1 });
+        if self.ranges().record(&effects.events, effects.revision)
+            && let Some(splitter) = &self.counts.lock().splitter
+        {
+            let _has_ended = splitter.send(());
         }
-        self.counts.lock().total.add(added);
         for some in effects.lease_key_changes.chunks(LOCKED_LEASES_MAX) {
             self.counts.lock().add_to_leases(some);
         }
@@ -112,7 +100,7 @@ impl KeyCounts {
     /// Starts to count a new state. `state_lock` is locked during every change of it.
     pub fn recount(&self, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
         let state_id = self.reset();
-        for scope in [CountScope::Leases, CountScope::Total] {
+        for scope in [CountScope::Leases, CountScope::Ranges] {
             self.spawn_count(state_id, scope, engine, state_lock);
         }
     }
@@ -123,63 +111,52 @@ impl KeyCounts {
     }
 
     fn spawn_count(&self, state_id: u64, scope: CountScope, engine: &Arc<dyn Engine>, state_lock: &Arc<Mutex<()>>) {
-        // Weak, so that the wait for a retry does not keep the state open.
-        let (this, engine, state_lock) = (self.clone(), Arc::downgrade(engine), Arc::clone(state_lock));
-        rt::spawn(async move {
-            while let Some(engine) = engine.upgrade().filter(|_| this.counts.lock().state_id == state_id) {
-                let (this, state_lock) = (this.clone(), Arc::clone(&state_lock));
-                match rt::spawn_blocking(move || this.count(state_id, scope, &*engine, &state_lock)).await {
-                    // The repair of a corrupt state starts a new count.
-                    Ok(Ok(()) | Err(EngineError::Corrupt { .. })) | Err(_) => return,
-                    Ok(Err(error)) => {
-                        let doc = "docs/operate/overload.md#large-deletions";
-                        tracing::warn!(%error, doc, "key count failed, retrying");
-                    }
-                }
-                rt::sleep(RETRY_INTERVAL).await;
+        // Weak, so that a task that waits does not keep the state open.
+        let engine = Arc::downgrade(engine);
+        match scope {
+            CountScope::Leases => {
+                rt::spawn(self.clone().count_leases_once(state_id, engine, Arc::clone(state_lock)));
             }
-        });
+            CountScope::Ranges => self.change(state_id, |counts| {
+                let (splitter, due) = rt::watch::channel(());
+                counts.splitter = Some(splitter);
+                rt::spawn(split_segments(Arc::clone(&counts.ranges), engine, due));
+            }),
+        }
+    }
+
+    async fn count_leases_once(self, state_id: u64, engine: Weak<dyn Engine>, state_lock: Arc<Mutex<()>>) {
+        while self.counts.lock().state_id == state_id {
+            let (this, state_lock) = (self.clone(), Arc::clone(&state_lock));
+            if attempt(&engine, move |engine| this.count_leases(state_id, engine, &state_lock)).await != Attempt::Failed
+            {
+                return;
+            }
+        }
     }
 
     fn reset(&self) -> u64 {
         let mut counts = self.counts.lock();
         let state_id = counts.state_id + 1;
         let replaced = std::mem::replace(&mut *counts, Counts { state_id, ..Counts::default() });
+        if mutant_active!(CountsOutliveSnapshot) {
+            counts.ranges = Arc::clone(&replaced.ranges);
+        }
         // A million leases take a while to free.
         drop((counts, replaced));
         state_id
     }
 
-    pub fn count(
-        &self,
-        state_id: u64,
-        scope: CountScope,
-        engine: &dyn Engine,
-        state_lock: &Mutex<()>,
-    ) -> Result<(), EngineError> {
+    pub fn count_leases(&self, state_id: u64, engine: &dyn Engine, state_lock: &Mutex<()>) -> Result<(), EngineError> {
         let unchanged = state_lock.lock();
-        let view = engine.view();
+        let (view, mut changes) = (engine.view(), BTreeMap::new());
         // The view has the changes so far, so the recorded ones are discarded.
-        match scope {
-            CountScope::Leases => {
-                let mut changes = BTreeMap::new();
-                self.change(state_id, |counts| changes = std::mem::take(&mut counts.by_lease));
-                drop((unchanged, changes));
-                for some in lease::key_weights(&*view)?.chunks(LOCKED_LEASES_MAX) {
-                    self.change(state_id, |counts| counts.add_to_leases(some));
-                }
-                self.change(state_id, |counts| counts.has_leases = true);
-            }
-            CountScope::Total => {
-                self.change(state_id, |counts| counts.total = KeyTotal::default());
-                drop(unchanged);
-                let total = count_all(&*view)?;
-                self.change(state_id, |counts| {
-                    counts.total.add(total);
-                    counts.has_total = true;
-                });
-            }
+        self.change(state_id, |counts| changes = std::mem::take(&mut counts.by_lease));
+        drop((unchanged, changes));
+        for some in lease::key_weights(&*view)?.chunks(LOCKED_LEASES_MAX) {
+            self.change(state_id, |counts| counts.add_to_leases(some));
         }
+        self.change(state_id, |counts| counts.has_leases = true);
         Ok(())
     }
 
@@ -192,12 +169,46 @@ impl KeyCounts {
     }
 }
 
-/// A scan with these bounds does not fill the block cache (`storage/rocks/view.rs`).
-fn count_all(view: &dyn View) -> Result<KeyTotal, EngineError> {
-    let mut total = KeyTotal::default();
-    view.scan(Column::Current, Scan { from: b"", to: None, backwards: false }, &mut |key, _| {
-        total.count(key, 1);
-        ControlFlow::Continue(())
-    })?;
-    Ok(total)
+/// Splits the segments of a state whenever some are due.
+async fn split_segments(ranges: Arc<RangeCounts>, engine: Weak<dyn Engine>, mut due: rt::watch::Receiver<()>) {
+    loop {
+        let ranges = Arc::clone(&ranges);
+        let split = attempt(&engine, move |engine| {
+            let mut view = engine.view();
+            view.disable_cache_fill();
+            ranges.split_next(&*view)
+        });
+        match split.await {
+            Attempt::Done(Split::Done) | Attempt::Failed => continue,
+            Attempt::Done(Split::NoneDue) if due.changed().await.is_ok() => {}
+            Attempt::Done(Split::Missed) => {}
+            Attempt::Done(Split::NoneDue) | Attempt::StateGone => return,
+        }
+        rt::sleep(SPLIT_DELAY).await;
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Attempt<T> {
+    Done(T),
+    /// It is time to try again.
+    Failed,
+    /// Closed, or corrupt. A repair starts a new count.
+    StateGone,
+}
+
+async fn attempt<T: Send + 'static>(
+    engine: &Weak<dyn Engine>,
+    count: impl FnOnce(&dyn Engine) -> Result<T, EngineError> + Send + 'static,
+) -> Attempt<T> {
+    let Some(engine) = engine.upgrade() else { return Attempt::StateGone };
+    match rt::spawn_blocking(move || count(&*engine)).await {
+        Ok(Ok(result)) => Attempt::Done(result),
+        Ok(Err(EngineError::Corrupt { .. })) | Err(_) => Attempt::StateGone,
+        Ok(Err(error)) => {
+            tracing::warn!(%error, doc = "docs/operate/overload.md#large-deletions", "key count failed, retrying");
+            rt::sleep(RETRY_INTERVAL).await;
+            Attempt::Failed
+        }
+    }
 }

@@ -91,9 +91,16 @@ impl Watch for WatchService {
         };
         let (mut stopping, waiting_memory) = (self.stopping.clone(), net::call_memory(&extensions));
         Ok(streamed(async_stream::stream! {
+            // Outside the loop, because it would subscribe again for every event.
+            let mut stopped = std::pin::pin!(stopping.shutdown_requested());
             let failed = loop {
                 // A stream that always has events would never end by itself, and the shutdown would wait for it.
-                match stopping.or_stopped(stream.next()).await {
+                let next = tokio::select! {
+                    biased;
+                    status = &mut stopped => Err(status),
+                    next = stream.next() => next,
+                };
+                match next {
                     Ok(responses) => {
                         // The first is encoded at once. The others wait here if the client does not read.
                         waiting_memory.raise_to(responses.iter().skip(1).map(response_bytes).sum());
@@ -146,7 +153,7 @@ impl ClientStream {
     async fn next(&mut self) -> Result<Vec<WatchResponse>, Status> {
         loop {
             if let Some(relay) = &mut self.relay {
-                match relay.next(&mut self.session.requests).await? {
+                match Box::pin(relay.next(&mut self.session.requests)).await? {
                     Relayed::Response(response) => {
                         self.relay_memory.raise_to(response.encoded_len());
                         let revision = response.header.as_ref().map_or(0, |header| header.revision);

@@ -99,6 +99,8 @@ impl Session {
     }
 
     /// Waits for the next responses, or until `interrupt` resolves. If this future is dropped, the stream must end.
+    ///
+    /// It is built for every event, so its rare paths are boxed.
     pub async fn next(&mut self, mut interrupt: impl Future + Unpin) -> Result<SessionStep, Status> {
         let responses = loop {
             if futures::poll!(&mut interrupt).is_ready() {
@@ -109,7 +111,7 @@ impl Session {
             }
             // So that watchers can be created and canceled on a busy stream.
             if let Some(request) = self.requests.next().now_or_never() {
-                break self.handle(request?).await?;
+                break Box::pin(self.handle(request?)).await?;
             }
             if let Some(revoked) = self.recheck_access().await? {
                 break revoked.into_values().flatten().collect();
@@ -131,7 +133,7 @@ impl Session {
                 _ = &mut interrupt => return Ok(SessionStep::Interrupted),
                 () = alarm => continue,
             };
-            break self.handle(request).await?;
+            break Box::pin(self.handle(request)).await?;
         };
         for canceled in responses.iter().filter(|response| response.canceled) {
             self.authorized_watches.remove(&canceled.watch_id);
@@ -172,8 +174,16 @@ impl Session {
         self.watchers.as_mut().expect("the thread for reads has returned them")
     }
 
-    /// Requests wait meanwhile. Otherwise a stream with frequent ones would always lose its place in the queue.
     async fn step(&mut self) -> Result<Step, Status> {
+        let (reads, now) = (self.context.reads(), || rt::elapsed_since(self.epoch));
+        match self.watchers.as_mut().and_then(|watchers| reads.try_step_watchers(watchers, now)) {
+            Some(step) => Ok(step?),
+            None => Box::pin(self.step_in_pool()).await,
+        }
+    }
+
+    /// Requests wait meanwhile. Otherwise a stream with frequent ones would always lose its place in the queue.
+    async fn step_in_pool(&mut self) -> Result<Step, Status> {
         let (context, now) = (&self.context, || rt::elapsed_since(self.epoch));
         // The watchers cannot move while a thread has them, so the client must resume them.
         let stalled = async {
@@ -256,6 +266,10 @@ impl Session {
         if changes == self.checked_auth_changes {
             return Ok(None);
         }
+        Box::pin(self.reauthorize_all(changes)).await
+    }
+
+    async fn reauthorize_all(&mut self, changes: Option<u64>) -> Result<Option<Revoked>, Status> {
         // The member that had the stream may know of permissions that this one has not applied.
         let mut may_be_stale = self.checked_auth_changes.is_none();
         let mut revoked = Revoked::new();

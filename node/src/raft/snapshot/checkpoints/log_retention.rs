@@ -45,7 +45,7 @@ impl Replica {
         let (inner, mut checkpoint) = (&self.checkpoints.inner, self.raft.watch_snapshot_progress());
         let mut leader_since = None;
         loop {
-            if let Ok(Err(_stopped)) = rt::timeout(CHECK_INTERVAL, checkpoint.changed()).await {
+            if let Ok(Err(_stopped)) = rt::timeout(rt::periodic_pause(CHECK_INTERVAL), checkpoint.changed()).await {
                 // `core_monitor.rs` reports it.
                 return std::future::pending().await;
             }

@@ -1,5 +1,6 @@
 //! Reads of ranges, at the newest revision or at an older one.
 
+pub(super) mod counts;
 pub(super) mod pages;
 pub(super) mod past;
 pub(super) mod range;

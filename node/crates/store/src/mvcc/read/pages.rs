@@ -1,21 +1,20 @@
 //! Pages of a range at one revision, as Kubernetes lists objects.
 //!
-//! Each response has the number of all keys up to the end of the range. Counting them for each page would make a list
-//! quadratic. But the keys at a revision never change, so a page subtracts from the count of an earlier page.
+//! Each response has the number of all keys up to the end of the range. [`RangeCounts`] needs longer for that the more
+//! keys were created and deleted since the revision of the list. But the keys at a revision never change, so a page
+//! subtracts from the count of an earlier page.
 
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use holdfast_base::types::{KeyRange, RangeEnd, Revision};
+use holdfast_base::types::KeyRange;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use parking_lot::Mutex;
 
-use super::range::{range, select};
-use super::scan::scan_keys;
+use super::counts::RangeCounts;
+use super::range::range_counted_by;
 use super::select::KeySelector;
 use crate::mvcc::error::ReadError;
-use crate::mvcc::revision_bounds::RevisionBounds;
 use crate::storage::View;
 
 /// Counts that are kept. The oldest is dropped first.
@@ -38,16 +37,27 @@ struct Count {
 pub struct PageCounts(Mutex<VecDeque<Count>>);
 
 impl PageCounts {
-    /// The same response as [`range()`]. `view` must show committed revisions only. `state_id` must change when
-    /// the state is replaced, because a repair changes the keys of earlier revisions.
-    pub fn range(&self, view: &dyn View, state_id: u64, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
-        if !KeySelector::new(request).is_page() || request.key.len() + request.range_end.len() > BOUNDS_BYTES_MAX {
-            return range(view, request);
+    /// The same response as [`range()`](super::range::range). `view` must show committed revisions only. `state_id`
+    /// must change when the state is replaced, because a repair changes the keys of earlier revisions.
+    pub fn range(
+        &self,
+        view: &dyn View,
+        state_id: u64,
+        counts: &RangeCounts,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, ReadError> {
+        let is_page = KeySelector::new(request).is_page();
+        if !is_page || request.key.len() + request.range_end.len() > BOUNDS_BYTES_MAX {
+            return range_counted_by(view, request, |rest, at| counts.count(view, rest, at));
         }
-        let response = match self.nearest_before(state_id, request) {
-            Some(earlier) => page_after(view, request, earlier)?,
-            None => range(view, request)?,
-        };
+        let response = range_counted_by(view, request, |rest, at| match self.nearest_before(state_id, request) {
+            Some(earlier) => {
+                let passed = KeyRange::between(earlier.start, Some(request.key.clone()));
+                // The page has read one key more than its limit.
+                Ok(earlier.keys - counts.count(view, &passed, at)? - request.limit - 1)
+            }
+            None => counts.count(view, rest, at),
+        })?;
         if let Some(header) = response.header.as_ref().filter(|_| response.more) {
             let revision = if request.revision > 0 { request.revision } else { header.revision };
             // Copied, because they are slices of the request's buffer.
@@ -67,19 +77,4 @@ impl PageCounts {
         });
         same_list.filter(|count| count.start <= request.key).max_by_key(|count| &count.start).cloned()
     }
-}
-
-fn page_after(view: &dyn View, request: &RangeRequest, earlier: Count) -> Result<RangeResponse, ReadError> {
-    let bounds = RevisionBounds::load(view)?;
-    // One key more than the limit shows whether there are more.
-    let mut response = select(view, &bounds, request, request.limit.saturating_add(1))?;
-    if response.more {
-        response.count = earlier.keys;
-        let passed = KeyRange { start: earlier.start, end: RangeEnd::Before(request.key.clone()) };
-        scan_keys(view, &passed, bounds.resolve(Revision(request.revision))?, &mut |_, _| {
-            response.count -= 1;
-            Ok::<_, ReadError>(ControlFlow::Continue(()))
-        })?;
-    }
-    Ok(response)
 }

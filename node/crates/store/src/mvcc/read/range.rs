@@ -4,18 +4,19 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::{Buf as _, Bytes};
-use holdfast_base::types::{KeyRange, Revision};
+use holdfast_base::types::{KeyRange, Revision, key_after};
 use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use holdfast_proto::mvccpb;
 
+use super::counts::count_by_scan;
 use super::scan::{AsOf, scan_keys};
 use super::select::{KeySelector, SelectedKeys};
 use crate::mvcc::error::ReadError;
 use crate::mvcc::revision_bounds::RevisionBounds;
 use crate::mvcc::rows::KeyMeta;
 use crate::mvcc::value::{MatchingKey, read_value, read_values};
-use crate::storage::View;
+use crate::storage::{EngineError, View};
 
 /// Fewer values are read one by one, which needs no allocations and uses the cache of rows.
 const BATCHED_VALUES_MIN: usize = 16;
@@ -24,7 +25,7 @@ const COPIED_KEY_BYTES_MAX: usize = if cfg!(test) { 64 } else { 4 * 1024 * 1024 
 
 /// Sets only the revision in the header. Reads values only for the returned keys, and only if requested.
 pub fn range(view: &dyn View, request: &RangeRequest) -> Result<RangeResponse, ReadError> {
-    select(view, &RevisionBounds::load(view)?, request, i64::MAX)
+    range_counted_by(view, request, |rest, at| count_by_scan(view, rest, at))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,24 +65,30 @@ pub fn range_up_to(
     Ok(Some(RangeResponse { header: None, kvs, more: selected.more, count: selected.count as i64 }))
 }
 
-/// The response if the range ended after `keys_max` keys.
-pub(super) fn select(
+/// Stops at the last key that the response needs. `count` returns the number of keys in the rest of the range.
+pub(super) fn range_counted_by(
     view: &dyn View,
-    bounds: &RevisionBounds,
     request: &RangeRequest,
-    keys_max: i64,
+    count: impl FnOnce(&KeyRange, AsOf) -> Result<i64, EngineError>,
 ) -> Result<RangeResponse, ReadError> {
+    let bounds = RevisionBounds::load(view)?;
     let at = bounds.resolve(Revision(request.revision))?;
-    let mut selected = RangeScan { view, at, request, keys_max }.select()?;
+    let (mut selector, mut rest) = (KeySelector::new(request), None);
+    RangeScan { view, at, request, keys_max: i64::MAX }.visit(|_, key, meta| {
+        selector.add(view, key, meta)?;
+        rest = selector.is_complete().then(|| key_after(key));
+        Ok(rest.is_none())
+    })?;
+    let mut selected = selector.finish();
+    if let Some(start) = rest.filter(|_| !request.range_end.is_empty()) {
+        selected.count += count(&KeyRange::from_wire(start, request.range_end.clone()), at)? as usize;
+    }
     if !request.keys_only && selected.keys.len() >= BATCHED_VALUES_MIN {
         read_values(view, &mut selected.keys)?;
     }
     let kvs = selected.keys.into_iter().map(|candidate| answer(view, request, candidate)).collect::<Result<_, _>>()?;
-    Ok(RangeResponse { header: header(bounds), kvs, more: selected.more, count: selected.count as i64 })
-}
-
-fn header(bounds: &RevisionBounds) -> Option<ResponseHeader> {
-    Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() })
+    let header = Some(ResponseHeader { revision: bounds.revision.0, ..Default::default() });
+    Ok(RangeResponse { header, kvs, more: selected.more, count: selected.count as i64 })
 }
 
 /// The first `keys_max` keys in the range of a request.

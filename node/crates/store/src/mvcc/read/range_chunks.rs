@@ -12,6 +12,8 @@ use holdfast_base::types::{KeyRange, Revision};
 use holdfast_proto::etcdserverpb::range_request::SortTarget;
 use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
+use super::counts::RangeCounts;
+use super::range::range_counted_by;
 use super::scan::scan_keys;
 use crate::mvcc::error::ReadError;
 use crate::mvcc::revision_bounds::RevisionBounds;
@@ -71,7 +73,7 @@ impl RangeChunks {
     }
 
     /// Only the last chunk has a header, with the revision.
-    pub fn next(&mut self, view: &dyn View) -> Result<RangeResponse, ReadError> {
+    pub fn next(&mut self, view: &dyn View, counts: &RangeCounts) -> Result<RangeResponse, ReadError> {
         let bounds = RevisionBounds::load(view)?;
         let requested = Revision(self.request.revision);
         let pinned = *self.pinned.get_or_insert(Pinned {
@@ -81,19 +83,10 @@ impl RangeChunks {
         let at = bounds.resolve(pinned.at)?;
         let keys = KeyRange::from_wire(self.next_key.clone(), self.request.range_end.clone());
         let limit = if self.request.limit > 0 { self.request.limit } else { i64::MAX };
-        let (mut kvs, mut bytes, mut more, mut behind) = (Vec::new(), 0, false, None);
+        let (mut kvs, mut bytes, mut behind) = (Vec::new(), 0, None);
+        let is_complete = |count| self.request.count_only || count >= limit;
         scan_keys(view, &keys, at, &mut |key, meta| {
-            if self.request.count_only {
-                self.count += 1;
-                return Ok(ControlFlow::Continue(()));
-            }
-            if self.count >= limit {
-                // Keys beyond the limit are only counted.
-                more = true;
-                self.count += 1;
-                return Ok(ControlFlow::Continue(()));
-            }
-            if bytes >= CHUNK_BYTES {
+            if is_complete(self.count) || bytes >= CHUNK_BYTES {
                 behind = Some(Bytes::copy_from_slice(key));
                 return Ok(ControlFlow::Break(()));
             }
@@ -103,12 +96,16 @@ impl RangeChunks {
             kvs.push(meta.to_key_value(Bytes::copy_from_slice(key), value));
             Ok::<_, ReadError>(ControlFlow::Continue(()))
         })?;
+        let more = behind.is_some() && !self.request.count_only;
         if let Some(behind) = behind {
-            self.next_key = behind;
-            return Ok(RangeResponse { kvs, ..RangeResponse::default() });
+            if !is_complete(self.count) {
+                self.next_key = behind;
+                return Ok(RangeResponse { kvs, ..RangeResponse::default() });
+            }
+            self.count += counts.count(view, &KeyRange::from_wire(behind, self.request.range_end.clone()), at)?;
         }
         if self.needs_sorting() {
-            return super::range::range(view, &self.request);
+            return range_counted_by(view, &self.request, |rest, at| counts.count(view, rest, at));
         }
         let header = Some(ResponseHeader { revision: pinned.newest.0, ..ResponseHeader::default() });
         Ok(RangeResponse { header, kvs, more, count: self.count })

@@ -1,6 +1,6 @@
 //! Selects and sorts the keys of a range response.
 //!
-//! Every key is offered, for `count`. In key order the first keys are kept. In any other order the best ones are kept,
+//! In key order the first keys are kept. In any other order the best ones are kept,
 //! and the worse half is dropped at twice the limit.
 //!
 //! Equal keys are sorted by key. In etcd their order is unspecified if there are many.
@@ -59,6 +59,12 @@ impl<'r> KeySelector<'r> {
     pub fn is_page(&self) -> bool {
         let request = self.request;
         request.limit > 0 && !request.count_only && !has_filters(request) && self.order.is_by_key_ascending()
+    }
+
+    /// Whether further keys would change only the count.
+    pub fn is_complete(&self) -> bool {
+        let takes_first_keys = self.order.is_by_key_ascending() || self.truncates_before_sort;
+        self.request.count_only || (takes_first_keys && self.matched > self.limit)
     }
 
     /// Keys must be offered in order.

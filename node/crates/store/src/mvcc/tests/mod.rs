@@ -3,6 +3,7 @@
 mod check_current;
 mod chunk_hash;
 mod cost;
+mod counts;
 mod pages;
 mod past;
 mod salvage;

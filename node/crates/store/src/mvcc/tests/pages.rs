@@ -3,7 +3,7 @@
 use holdfast_proto::etcdserverpb::RangeRequest;
 
 use super::{CountingView, write};
-use crate::mvcc::{Overlay, PageCounts, range};
+use crate::mvcc::{Overlay, PageCounts, RangeCounts, range};
 use crate::storage::empty_engine;
 
 const KEYS: usize = 1000;
@@ -24,7 +24,10 @@ fn later_pages_do_not_count_the_rest_again() {
     for page in 0..=KEYS / PAGE {
         let request = RangeRequest { key: key(page * PAGE).into(), ..list.clone() };
         let (member, counted) = (&members[page % 3], CountingView::new(&state));
-        assert_eq!(member.range(&counted, 0, &request).unwrap(), range(&state, &request).unwrap());
+        assert_eq!(
+            member.range(&counted, 0, &RangeCounts::default(), &request).unwrap(),
+            range(&state, &request).unwrap()
+        );
         assert!(page < 3 || counted.rows.get() < 8 * PAGE, "page {page}: {} rows", counted.rows.get());
         write(&mut state, &[(&key(page * 17), None)]);
         // Other lists must not take this one's count.
@@ -33,7 +36,10 @@ fn later_pages_do_not_count_the_rest_again() {
             RangeRequest { range_end: key(700).into(), ..request.clone() },
             RangeRequest { min_mod_revision: 500, ..request.clone() },
         ] {
-            assert_eq!(member.range(&state, 0, &other).unwrap(), range(&state, &other).unwrap());
+            assert_eq!(
+                member.range(&state, 0, &RangeCounts::default(), &other).unwrap(),
+                range(&state, &other).unwrap()
+            );
         }
     }
 }
@@ -46,6 +52,6 @@ fn counts_of_a_replaced_state_are_not_used() {
         let mut state = Overlay::new(&*view);
         let revision = write(&mut state, &keys.iter().map(|key| (*key, Some("1"))).collect::<Vec<_>>()).0;
         let page = RangeRequest { key: "a".into(), range_end: "z".into(), limit: 1, revision, ..Default::default() };
-        assert_eq!(counts.range(&state, state_id, &page).unwrap().count, keys.len() as i64);
+        assert_eq!(counts.range(&state, state_id, &RangeCounts::default(), &page).unwrap().count, keys.len() as i64);
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::random_commands::RandomRequests as _;
 use super::rows;
 use crate::lease;
-use crate::state::{CommittedEntry, CommittedPayload, CountScope, KeyCounts, RevisionEvents, StateMachine, command};
+use crate::state::{CommittedEntry, CommittedPayload, KeyCounts, RevisionEvents, StateMachine, command};
 use crate::storage::{Column, empty_engine};
 
 #[test]
@@ -60,10 +60,10 @@ fn key_counts_follow_the_state() {
             counts.record(&effects);
             if index == counted_at {
                 assert_eq!((counts.total(), counts.lease_weight(LeaseId(1))), (None, None));
-                counts.count(0, CountScope::Leases, &*engine, &Mutex::default()).unwrap();
+                counts.count_leases(0, &*engine, &Mutex::default()).unwrap();
             }
             if index == total_counted_at {
-                counts.count(0, CountScope::Total, &*engine, &Mutex::default()).unwrap();
+                while counts.ranges().split_next(&*engine.view()).unwrap() == crate::mvcc::Split::Done {}
             }
             let view = engine.view();
             for id in (0..10).map(LeaseId).filter(|_| index >= counted_at) {

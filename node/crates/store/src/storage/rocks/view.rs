@@ -109,7 +109,7 @@ impl View for RocksView<'_> {
             return Ok(());
         }
         let mut read = ReadOptions::default();
-        // GC, slow watchers and the count of all keys read each block once, and would displace those of other reads.
+        // GC, slow watchers and checks of all keys read each block once, and would displace those of other reads.
         let is_whole_column = scan.from.is_empty() && scan.to.is_none();
         let is_read_once = column == Column::History || (column == Column::Current && is_whole_column);
         read.fill_cache(self.fills_cache && !is_read_once);

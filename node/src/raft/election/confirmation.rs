@@ -1,0 +1,140 @@
+//! Confirms the leader for linearizable reads (Raft dissertation, §6.4), without a clock.
+//!
+//! A member saves a term before it votes in it. So if a quorum reports the leader's term after a read has arrived, no
+//! later leader was elected before that read, and the leader's commit index covers all acknowledged writes.
+//!
+//! openraft confirms by heartbeats, of which it has only one in flight to each follower, so a read would first wait for
+//! the last one. The leader therefore queries the terms itself, in rounds that may overlap. openraft decides whenever
+//! such a round cannot: before the first commit of a term, or if members do not answer or are of an earlier version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use holdfast_base::env::{mutant_active, sometimes};
+use holdfast_base::rt;
+use holdfast_base::types::{LogId, MemberId};
+use holdfast_proto::peer;
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::ReadPolicy;
+use openraft::{RaftState, ServerState};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::leadership::{is_quorum, read_core};
+use crate::raft::types::TypeConfig;
+use crate::raft::{ReadIndexError, Replica, convert};
+
+/// A member with so many unanswered queries gets no further one.
+const QUERIES_IN_FLIGHT_MAX: usize = 64;
+
+/// Limits the queries to each voter.
+#[derive(Debug, Default)]
+pub struct TermQueries(Mutex<BTreeMap<u64, Arc<Semaphore>>>);
+
+impl TermQueries {
+    fn slots_of(&self, member: u64, voters: &BTreeSet<u64>) -> Arc<Semaphore> {
+        let mut slots = self.0.lock();
+        slots.retain(|member, _| voters.contains(member));
+        Arc::clone(slots.entry(member).or_insert_with(|| Arc::new(Semaphore::new(QUERIES_IN_FLIGHT_MAX))))
+    }
+}
+
+/// What a leader that has committed an entry of its term needs confirmed.
+struct Claim {
+    committed: LogId,
+    /// Of the committed and of the newest membership. A later leader may have been elected by either.
+    voter_sets: Vec<BTreeSet<u64>>,
+}
+
+impl Claim {
+    fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
+        let committed = convert::log_id(state.local_committed()?);
+        let memberships = [state.membership_state.committed(), state.membership_state.effective()];
+        let voter_sets = memberships.iter().flat_map(|stored| stored.membership().get_joint_config()).cloned();
+        let leads = state.server_state == ServerState::Leader && state.vote_ref().leader_id.term == committed.term;
+        leads.then(|| Self { committed, voter_sets: voter_sets.collect() })
+    }
+}
+
+impl Replica {
+    /// The log position that a linearizable read must wait for, after a round of heartbeats. Concurrent calls share the
+    /// rounds, so one may take two round trips.
+    pub async fn read_index(&self) -> Result<LogId, ReadIndexError> {
+        if mutant_active!(StaleReadIndex) && self.is_leader() {
+            return Ok(self.applied());
+        }
+        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+            Ok(linearizer) => Ok(convert::log_id(linearizer.read_log_id().log_id())),
+            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+                Err(ReadIndexError::NotLeader { leader: forward.leader_id.map(MemberId) })
+            }
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                sometimes!(ReadWithoutQuorum);
+                Err(ReadIndexError::NoQuorum)
+            }
+            Err(RaftError::Fatal(fatal)) => Err(ReadIndexError::Stopped(fatal.to_string())),
+        }
+    }
+
+    /// The same position in at most one round trip, for the reads of `member`. Each call has a round of its own.
+    ///
+    /// `term` is the saved term of a follower after its reads arrived, and counts as its answer. So with three voters,
+    /// a follower's request needs no round.
+    pub async fn read_index_for(&self, member: MemberId, term: u64) -> Result<LogId, ReadIndexError> {
+        // Safety does not depend on this check. It ends reads once heartbeats go unanswered, as it does writes.
+        let claim = if self.is_live_leader() { read_core(&self.raft, Claim::of).await.flatten() } else { None };
+        let Some(Claim { committed, voter_sets }) = claim else { return self.read_index().await };
+        let mut confirmed = vec![self.peers.member_id().0];
+        if term == committed.term {
+            confirmed.push(member.0);
+            if is_quorum(&confirmed, &voter_sets) || mutant_active!(MinorityConfirmsRead) {
+                sometimes!(ReadConfirmedByRequest);
+                return Ok(committed);
+            }
+        }
+        let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
+        let others = voters.iter().filter(|voter| !confirmed.contains(voter));
+        let mut answers: FuturesUnordered<_> = others.map(|voter| self.query_term(*voter, &voters)).collect();
+        let (mut by_heartbeats, mut has_failure) = (self.read_index().boxed(), false);
+        while !is_quorum(&confirmed, &voter_sets) && !mutant_active!(StaleReadIndex) {
+            tokio::select! {
+                biased;
+                Some(answer) = answers.next() => match answer {
+                    Some((voter, term)) if term == committed.term || mutant_active!(AnyTermConfirmsRead) => {
+                        confirmed.push(voter);
+                    }
+                    _ => has_failure = true,
+                },
+                position = &mut by_heartbeats, if has_failure => return position,
+                else => has_failure = true,
+            }
+        }
+        Ok(committed)
+    }
+
+    /// The voter and its saved term. The query goes on if the result is dropped: a canceled call costs another message.
+    async fn query_term(&self, voter: u64, voters: &BTreeSet<u64>) -> Option<(u64, u64)> {
+        let slot = self.peers.term_queries().slots_of(voter, voters).try_acquire_owned().ok()?;
+        let mut client = self.peers.forwarding_client(MemberId(voter)).ok()?;
+        let request = peer::SavedTermRequest { envelope: Some(self.peers.envelope(voter)) };
+        let timeout = self.leader_timeout;
+        let query = rt::spawn(async move {
+            let _slot = slot;
+            rt::timeout(timeout, client.saved_term(request)).await
+        });
+        Some((voter, query.await.ok()?.ok()?.ok()?.into_inner().raft_term))
+    }
+
+    /// This member has granted no vote and acknowledged no entry in a later term.
+    pub fn saved_term(&self) -> u64 {
+        self.log.vote().map_or(0, |vote| vote.term)
+    }
+
+    /// The saved term for a request to the leader. 0 without a recent message of the leader, because those messages
+    /// detect an old copy of the disk.
+    pub fn confirming_term(&self, leader: MemberId) -> u64 {
+        if self.peers.has_recent_leader_message(leader.0, self.leader_timeout) { self.saved_term() } else { 0 }
+    }
+}
