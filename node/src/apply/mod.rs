@@ -181,6 +181,8 @@ impl Applier {
     /// Reloads everything derived from the state after a snapshot install.
     pub fn reload_derived_state(&self) -> io::Result<()> {
         let engine = self.store.engine();
+        // First, because reads use the new state already.
+        self.key_counts.recount(&engine, &self.state_lock);
         let view = engine.view();
         let leases = LeaseTable::load(view.as_ref()).map_err(io::Error::other)?;
         let revision = holdfast_store::mvcc::revision(view.as_ref()).map_err(io::Error::other)?;
@@ -191,7 +193,6 @@ impl Applier {
         if !mutant_active!(CacheOutlivesSnapshot) {
             self.row_cache.clear();
         }
-        self.key_counts.recount(&engine, &self.state_lock);
         self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.replace(&auth);
         self.policy.update(policy);

@@ -42,7 +42,8 @@ fn raft_config(timing: &Timing, corrupt_entries: &CorruptEntries, role: MemberRo
         // five stalls forever (openraft #2080). The pause outlasts a follower's wait after a late last heartbeat. A
         // much longer one prevents elections on slow disks: see decisions/0009.
         quorum_loss_probe_interval: Some(2 * election_max + timing.heartbeat_ms),
-        // A restarted leader would campaign at once, without a pre-vote and even with corrupt entries.
+        // A restarted leader would campaign at once, without a pre-vote and even with corrupt entries. It could
+        // also confirm reads with an old commit index of its own term (`election/confirmation.rs`).
         enable_leader_restore: Some(false),
         enable_elect: corrupt_entries.is_empty(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.snapshot_entries),

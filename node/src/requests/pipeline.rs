@@ -41,7 +41,8 @@ impl Pipeline {
         self.last_start = now;
     }
 
-    pub fn record_end(&mut self, started_at: Instant, now: Instant) {
+    /// Not for a failure, which may take no time at all.
+    pub fn record_success(&mut self, started_at: Instant, now: Instant) {
         if now - self.period_start >= PERIOD {
             (self.period_start, self.shortest_flights) = (now, [Duration::MAX, self.shortest_flights[0]]);
         }
@@ -78,7 +79,7 @@ mod tests {
         assert_eq!(depth(&Pipeline::new(now), now), 1, "before the first flight");
         let after = |flight| {
             let mut pipeline = Pipeline::new(now);
-            pipeline.record_end(now, now + flight);
+            pipeline.record_success(now, now + flight);
             pipeline.record_start(now + flight);
             (depth(&pipeline, now + flight), pipeline.pause(1, now + flight))
         };
@@ -91,7 +92,7 @@ mod tests {
         let mut pipeline = Pipeline::new(now);
         let mut run = |flights: &[Duration]| {
             for flight in flights {
-                pipeline.record_end(now, now + *flight);
+                pipeline.record_success(now, now + *flight);
                 now += *flight;
             }
             depth(&pipeline, now)

@@ -80,7 +80,7 @@ impl LargeRun {
         let failure = format!("{}: {}", step.to_string(), why.to_string());
         eprintln!("bench: {}: {failure}", self.kind);
         // The other lines are the end of a log.
-        self.failures.extend(failure.lines().next().map(str::to_owned));
+        self.failures.extend(failure.lines().next().map(|line| line.replace("; the end of its log:", "")));
     }
 
     fn add_time(&mut self, step: &str, took: Result<Duration, BenchError>) {

@@ -149,10 +149,10 @@ impl KvService {
             return tenants.count_response_if_ok(response, convert_key);
         }
         let (kind, context, page_counts) = (kind(), self.context.clone(), Arc::clone(&self.page_counts));
-        let counts = context.reads().range_counts();
         let read = move |view: &CountedView<'_>| {
             context.check_debt(&tenants, &call)?;
             authorize_range(view, &call.caller, &request)?;
+            let counts = context.reads().range_counts();
             let mut response = page_counts.range(view, state_id, &counts, &request).or_status()?;
             context.complete_header(&mut response.header);
             tenants.count_response_if_ok(response, |response| convert(response, view))

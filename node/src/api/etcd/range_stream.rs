@@ -2,6 +2,7 @@
 //!
 //! Permissions, limits, switches, deadline and shutdown are checked for each chunk. No view is held in between.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
@@ -149,7 +150,7 @@ impl RangeStreamReader {
         if let Err(over) = tenants.check_surplus() {
             return Ok(Err(over));
         }
-        let counts = context.reads().range_counts();
+        let reads = Arc::clone(context.reads());
         let read = move |view: &CountedView<'_>| {
             authorize_in(view, &caller, &needs)?;
             // Again, because other reads of the tenant may have run while this one waited.
@@ -157,7 +158,7 @@ impl RangeStreamReader {
                 return Ok(Err(over));
             }
             let mut after = before.clone();
-            let chunk = after.next(view, &counts).or_status()?;
+            let chunk = after.next(view, &reads.range_counts()).or_status()?;
             tenants.count_response(|| chunk.encoded_len());
             Ok(Ok((after, chunk)))
         };

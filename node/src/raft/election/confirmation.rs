@@ -20,13 +20,15 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::ReadPolicy;
 use openraft::{RaftState, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use super::leadership::{is_quorum, read_core};
 use crate::raft::types::TypeConfig;
 use crate::raft::{ReadIndexError, Replica, convert};
 
-/// A member with so many unanswered queries gets no further one.
+/// Heartbeats start beside a round that has taken this part of the leader's timeout: 100 ms by default.
+const FALLBACK_DIVISOR: u32 = 12;
+/// A member with so many queries that are unanswered, or have just failed, gets no further one.
 const QUERIES_IN_FLIGHT_MAX: usize = 64;
 
 /// Limits the queries to each voter.
@@ -97,21 +99,23 @@ impl Replica {
         let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
         let others = voters.iter().filter(|voter| !confirmed.contains(voter));
         let mut answers: FuturesUnordered<_> = others.map(|voter| self.query_term(*voter, &voters)).collect();
-        let (mut by_heartbeats, mut has_failure) = (self.read_index().boxed(), false);
-        while !is_quorum(&confirmed, &voter_sets) && !mutant_active!(StaleReadIndex) {
-            tokio::select! {
-                biased;
-                Some(answer) = answers.next() => match answer {
-                    Some((voter, term)) if term == committed.term || mutant_active!(AnyTermConfirmsRead) => {
-                        confirmed.push(voter);
-                    }
-                    _ => has_failure = true,
-                },
-                position = &mut by_heartbeats, if has_failure => return position,
-                else => has_failure = true,
+        let by_queries = async {
+            while !is_quorum(&confirmed, &voter_sets) && !mutant_active!(StaleReadIndex) {
+                let answer = answers.next().await?;
+                let answer = answer.filter(|(_, term)| *term == committed.term || mutant_active!(AnyTermConfirmsRead));
+                confirmed.extend(answer.map(|(voter, _)| voter));
             }
+            Some(committed)
+        };
+        let mut by_queries = std::pin::pin!(by_queries.fuse());
+        if let Ok(Some(position)) = rt::timeout(self.leader_timeout / FALLBACK_DIVISOR, &mut by_queries).await {
+            return Ok(position);
         }
-        Ok(committed)
+        tokio::select! {
+            biased;
+            Some(position) = by_queries => Ok(position),
+            position = self.read_index() => position,
+        }
     }
 
     /// The voter and its saved term. The query goes on if the result is dropped: a canceled call costs another message.
@@ -119,12 +123,18 @@ impl Replica {
         let slot = self.peers.term_queries().slots_of(voter, voters).try_acquire_owned().ok()?;
         let mut client = self.peers.forwarding_client(MemberId(voter)).ok()?;
         let request = peer::SavedTermRequest { envelope: Some(self.peers.envelope(voter)) };
-        let timeout = self.leader_timeout;
-        let query = rt::spawn(async move {
+        let (timeout, (sender, term)) = (self.leader_timeout, oneshot::channel());
+        rt::spawn(async move {
             let _slot = slot;
-            rt::timeout(timeout, client.saved_term(request)).await
+            if let Ok(Ok(response)) = rt::timeout(timeout, client.saved_term(request)).await {
+                let _round_has_ended = sender.send(response.into_inner().raft_term);
+            } else {
+                drop(sender);
+                // With the slot, so that not every round connects to a member that is down.
+                rt::sleep(timeout).await;
+            }
         });
-        Some((voter, query.await.ok()?.ok()?.ok()?.into_inner().raft_term))
+        Some((voter, term.await.ok()?))
     }
 
     /// This member has granted no vote and acknowledged no entry in a later term.

@@ -135,8 +135,8 @@ impl Reads {
         self.read_unswitched(kind, class, start_by, read).await?.ok_or_else(over_limit)?
     }
 
-    /// For a read that is about to start. While large ranges are switched off, a count visits its keys, so that a list
-    /// of such a range is rejected at its first page.
+    /// Call it in the read, because a repair may replace the state while that waits. While large ranges are switched
+    /// off, a count visits its keys, so that a list of such a range is rejected at its first page.
     pub fn range_counts(&self) -> Arc<RangeCounts> {
         match self.member.switched_off(Feature::LargeRanges) {
             Some(_) => Arc::default(),

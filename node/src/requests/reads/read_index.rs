@@ -97,7 +97,9 @@ pub async fn run(reads: Arc<Reads>, mut readers: ReadIndexReceiver) {
         tokio::select! {
             biased;
             Some((started_at, is_confirmed)) = rounds.next() => {
-                pipeline.record_end(started_at, rt::now());
+                if is_confirmed {
+                    pipeline.record_success(started_at, rt::now());
+                }
                 if is_confirmed && mutant_active!(LateReadersShareRound) {
                     answer_all(readers.take_all(), Ok(()));
                 }

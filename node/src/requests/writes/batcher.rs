@@ -68,19 +68,22 @@ pub async fn run(writes: Arc<Writes>, lane: Lane, mut queued: ProposalReceiver) 
     loop {
         // Commands that arrive while no batch may start join the next one.
         let slots_taken = in_flight.len().saturating_sub(writes.queue(lane).in_flight_without_slot());
-        let pause = if slots_taken < slots(&writes, lane, queued.has_overflow()) {
-            Some(Duration::ZERO)
+        let (pause, commands_left) = if slots_taken < slots(&writes, lane, queued.has_overflow()) {
+            (Some(Duration::ZERO), usize::MAX)
         } else {
-            let is_below_limit = commands_in_flight < writes.member.applier().batch_limit.commands_in_flight();
-            pipeline.pause(slots_taken, rt::now()).filter(|_| is_below_limit)
+            let left = writes.member.applier().batch_limit.commands_in_flight().saturating_sub(commands_in_flight);
+            (pipeline.pause(slots_taken, rt::now()).filter(|_| left > 0), left)
         };
+        let commands_max = || commands_max().min(commands_left);
         let pause = pause.map(|pause| pause.max(writes.batch_pause(lane, slots_taken).unwrap_or_default()));
         let has_space = pause == Some(Duration::ZERO);
         linger_until = linger_until.filter(|_| slots_taken > 0);
         tokio::select! {
             biased;
-            Some((started_at, commands)) = in_flight.next() => {
-                pipeline.record_end(started_at, rt::now());
+            Some((started_at, commands, is_applied)) = in_flight.next() => {
+                if is_applied {
+                    pipeline.record_success(started_at, rt::now());
+                }
                 commands_in_flight -= commands;
             }
             Some(()) = OptionFuture::from(pause.filter(|_| !has_space).map(rt::sleep)) => {}
@@ -93,7 +96,8 @@ pub async fn run(writes: Arc<Writes>, lane: Lane, mut queued: ProposalReceiver) 
                 writes.record_batch(lane, commands);
                 pipeline.record_start(started_at);
                 commands_in_flight += commands;
-                in_flight.push(propose_batch(&writes, lane, units).map(move |()| (started_at, commands)));
+                let proposal = propose_batch(&writes, lane, units);
+                in_flight.push(proposal.map(move |is_applied| (started_at, commands, is_applied)));
             }
         }
     }
@@ -116,8 +120,8 @@ fn slots(writes: &Writes, lane: Lane, is_full: bool) -> usize {
     }
 }
 
-/// Proposes the units. Retries while they were certainly not committed.
-async fn propose_batch(writes: &Writes, lane: Lane, mut units: Vec<PendingProposal>) {
+/// Proposes the units. Retries while they were certainly not committed. Returns whether they were applied.
+async fn propose_batch(writes: &Writes, lane: Lane, mut units: Vec<PendingProposal>) -> bool {
     let mut status_watcher = writes.member.replica().watch_status();
     // The leader's own commands are the first part of an entry.
     units.sort_by_key(|unit| !unit.is_local());
@@ -125,7 +129,7 @@ async fn propose_batch(writes: &Writes, lane: Lane, mut units: Vec<PendingPropos
     loop {
         let now = writes.member.replica().leadership();
         units = reject_forwarded(writes, without_expired(units), &now);
-        let Some(deadline) = latest_deadline(&units) else { return };
+        let Some(deadline) = latest_deadline(&units) else { return false };
         let result = if now.is_leader {
             write_as_leader(writes, lane, &units, now.term, deadline).await
         } else if writes.health.has(Condition::Removed) {
@@ -188,8 +192,9 @@ fn reject_forwarded(writes: &Writes, proposals: Vec<PendingProposal>, now: &Lead
     accepted
 }
 
-/// Sends each unit its results, or the error.
-fn answer(writes: &Writes, proposals: Vec<PendingProposal>, result: Answer) {
+/// Sends each unit its results, or the error. Returns whether they are results.
+fn answer(writes: &Writes, proposals: Vec<PendingProposal>, result: Answer) -> bool {
+    let is_applied = result.is_ok();
     match result {
         Ok(ProposalResult { outcomes, term, index }) => {
             let mut outcomes = outcomes.into_iter();
@@ -220,6 +225,7 @@ fn answer(writes: &Writes, proposals: Vec<PendingProposal>, result: Answer) {
             }
         }
     }
+    is_applied
 }
 
 fn send_answer(to: oneshot::Sender<Answer>, answer: Answer) {

@@ -187,10 +187,10 @@ pub async fn late_write(trace: Trace) {
         assert_eq!(result.is_ok(), key != "late", "{key}: {:?}", result.err());
     };
     send("late", 0, 150).await;
-    // While the early write is in flight, the others leave in one message, which arrives 200 ms later.
+    // The others wait 25 ms behind the early write. They leave in one message, which arrives 200 ms later.
     for timeout_ms in [20, 100, 150, 180] {
         sleep(Duration::from_secs(1)).await;
-        futures::join!(send("early", 0, 5000), send("late", 50, timeout_ms), send("neighbour", 50, 5000));
+        futures::join!(send("early", 0, 5000), send("late", 10, timeout_ms), send("neighbour", 10, 5000));
     }
     sleep(Duration::from_secs(1)).await;
     net::set_link_faults(Default::default(), BTreeSet::new());

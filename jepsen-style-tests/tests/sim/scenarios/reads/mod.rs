@@ -1,5 +1,6 @@
-//! Reads through members other than the leader, and counts of ranges.
+//! Reads through members other than the leader, counts of ranges, and requests on long links.
 
 pub mod counts;
 pub mod follower;
+mod long_links;
 pub mod proxied;

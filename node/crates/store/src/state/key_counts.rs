@@ -24,6 +24,8 @@ const LOCKED_LEASES_MAX: usize = 1024;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Before segments are split, so that one scan covers the keys of many writes.
 const SPLIT_DELAY: Duration = Duration::from_millis(100);
+/// While apply changes more keys during a scan than the log of the counts holds.
+const MISSED_SPLIT_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The counts that one scan yields.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +66,7 @@ impl Counts {
 }
 
 impl KeyCounts {
-    /// Of the current state. Take them before the view that they are used with.
+    /// Of the current state.
     pub fn ranges(&self) -> Arc<RangeCounts> {
         Arc::clone(&self.counts.lock().ranges)
     }
@@ -171,6 +173,7 @@ impl KeyCounts {
 
 /// Splits the segments of a state whenever some are due.
 async fn split_segments(ranges: Arc<RangeCounts>, engine: Weak<dyn Engine>, mut due: rt::watch::Receiver<()>) {
+    let mut backoff = rt::Backoff::new(SPLIT_DELAY, MISSED_SPLIT_DELAY_MAX);
     loop {
         let ranges = Arc::clone(&ranges);
         let split = attempt(&engine, move |engine| {
@@ -179,12 +182,11 @@ async fn split_segments(ranges: Arc<RangeCounts>, engine: Weak<dyn Engine>, mut 
             ranges.split_next(&*view)
         });
         match split.await {
-            Attempt::Done(Split::Done) | Attempt::Failed => continue,
-            Attempt::Done(Split::NoneDue) if due.changed().await.is_ok() => {}
-            Attempt::Done(Split::Missed) => {}
+            Attempt::Done(Split::Done) | Attempt::Failed => backoff.reset(),
+            Attempt::Done(Split::NoneDue) if due.changed().await.is_ok() => rt::sleep(SPLIT_DELAY).await,
+            Attempt::Done(Split::Missed) => rt::sleep(backoff.next_delay()).await,
             Attempt::Done(Split::NoneDue) | Attempt::StateGone => return,
         }
-        rt::sleep(SPLIT_DELAY).await;
     }
 }
 
