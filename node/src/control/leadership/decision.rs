@@ -66,7 +66,7 @@ pub struct VoterStatus {
     pub name: String,
     pub conditions: Conditions,
     pub space: SpaceLevel,
-    /// The longest recent wait for its log's disk. For the leader, the current wait.
+    /// The longest recent wait for its log's disk. For a leader whose disk is stalled, the current wait.
     pub disk_wait: Duration,
     /// Higher for a better zone.
     pub priority: u32,

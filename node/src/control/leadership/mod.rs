@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use holdfast_base::rt;
-use holdfast_base::types::{Conditions, MemberId};
+use holdfast_base::types::{Condition, Conditions, MemberId};
 use holdfast_proto::peer::{HelloRequest, HelloResponse};
 
 pub use self::decision::TransferReason;
@@ -282,7 +282,10 @@ impl LeadershipController {
             last_index: own.last_log_index,
             applied_index: own.applied_index,
             unreachable: ids(&member.peers().unreachable()),
-            disk_wait: replica.fsync_monitor().current_wait(rt::now()),
+            disk_wait: match self.health.has(Condition::DiskStalled) {
+                true => replica.fsync_monitor().current_wait(rt::now()),
+                false => replica.fsync_monitor().recent_max(rt::now()),
+            },
             // No decision depends on these.
             name: String::new(),
             is_following: true,
