@@ -74,14 +74,15 @@ pub(super) fn range_counted_by(
     let bounds = RevisionBounds::load(view)?;
     let at = bounds.resolve(Revision(request.revision))?;
     let (mut selector, mut rest) = (KeySelector::new(request), None);
-    RangeScan { view, at, request, keys_max: i64::MAX }.visit(|_, key, meta| {
+    let keys = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+    scan_keys::<ReadError>(view, &keys, at, &mut |key, meta| {
         selector.add(view, key, meta)?;
         rest = selector.is_complete().then(|| key_after(key));
-        Ok(rest.is_none())
+        Ok(if rest.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     let mut selected = selector.finish();
     if let Some(start) = rest.filter(|_| !request.range_end.is_empty()) {
-        selected.count += count(&KeyRange::from_wire(start, request.range_end.clone()), at)? as usize;
+        selected.count += count(&KeyRange { start, ..keys }, at)? as usize;
     }
     if !request.keys_only && selected.keys.len() >= BATCHED_VALUES_MIN {
         read_values(view, &mut selected.keys)?;

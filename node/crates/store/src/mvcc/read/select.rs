@@ -1,7 +1,7 @@
 //! Selects and sorts the keys of a range response.
 //!
-//! In key order the first keys are kept. In any other order the best ones are kept,
-//! and the worse half is dropped at twice the limit.
+//! In key order the first keys are kept. In any other order the best ones are kept, and the worse half is dropped at
+//! twice the limit.
 //!
 //! Equal keys are sorted by key. In etcd their order is unspecified if there are many.
 
