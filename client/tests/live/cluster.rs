@@ -185,8 +185,17 @@ impl Cluster {
 
     /// Stops a member with SIGSTOP: its connections stay open, but it does not answer.
     pub fn freeze(&self, member: usize) {
+        self.signal(member, "STOP");
+    }
+
+    #[allow(dead_code, reason = "for the tests of holdfastctl")]
+    pub fn resume(&self, member: usize) {
+        self.signal(member, "CONT");
+    }
+
+    fn signal(&self, member: usize, signal: &str) {
         let id = self.members[member].process.as_ref().expect("still running").id();
-        let status = Command::new("sh").args(["-c", &format!("kill -s STOP {id}")]).status().expect("sh runs");
+        let status = Command::new("sh").args(["-c", &format!("kill -s {signal} {id}")]).status().expect("sh runs");
         assert!(status.success());
     }
 }

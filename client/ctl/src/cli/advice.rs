@@ -57,6 +57,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         | Command::Incident(_)
         | Command::Probe(_)
         | Command::Gameday(_)
+        | Command::Wait(_)
         | Command::Completion { .. }
         | Command::Man { .. }
         | Command::Scrub(_)

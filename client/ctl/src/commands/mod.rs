@@ -24,7 +24,7 @@ use self::access::{auth, policy};
 use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
-use self::members::{gameday, member, move_leader, upgrade};
+use self::members::{gameday, member, move_leader, upgrade, wait};
 use self::storage::{backup, compaction, defrag, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
@@ -95,6 +95,8 @@ pub(crate) enum Command {
     /// Rolling upgrades: plan, run, finish
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Waits until members are ready, or until one can be stopped without an outage
+    Wait(wait::WaitArgs),
     /// Compacts the history before a revision
     Compaction(compaction::CompactionArgs),
     /// Defragments members: returns free space to the file system
@@ -149,6 +151,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Probe(args) => probe::probe(session, args).await,
         Command::Gameday(args) => gameday::gameday(session, args).await,
         Command::Upgrade(command) => upgrade::upgrade(session, command).await,
+        Command::Wait(args) => wait::wait(session, args).await,
         Command::Completion { shell } => manual::completion(shell),
         Command::Man { dir } => manual::man(&dir),
         Command::Alarm(command) => alarm::alarm(session, command).await,

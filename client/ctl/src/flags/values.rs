@@ -41,9 +41,3 @@ pub(crate) fn bytes(argument: OsString) -> Vec<u8> {
 pub(crate) fn lease_id(typed: &str) -> Result<i64, Failure> {
     i64::from_str_radix(typed, 16).map_err(|_| Failure::args(format!("bad lease ID {typed:?}, expecting ID in Hex")))
 }
-
-/// Parses a member ID in hexadecimal.
-pub(crate) fn member_id(typed: &str) -> Result<u64, Failure> {
-    u64::from_str_radix(typed, 16)
-        .map_err(|_| Failure::args(format!("bad member ID arg {typed:?}, expecting ID in Hex; see `member list`")))
-}

@@ -42,6 +42,19 @@ impl Session {
         if confirmed.iter().all(|url| known.contains(url)) { Ok(client) } else { self.client_with(confirmed) }
     }
 
+    /// A client that has the leader among its endpoints, if there is one and it answers at its client URL.
+    pub(crate) async fn client_of_leader(&self) -> Result<Client, Failure> {
+        let client = self.client.clone();
+        if client.find_leader().await.is_some() && client.leader_endpoint().is_some() {
+            return Ok(client);
+        }
+        match client.topology().await {
+            Ok(topology) => self.add_members(client, &topology).await,
+            // etcd has no topology. The request itself reports that the leader is missing.
+            Err(_) => Ok(client),
+        }
+    }
+
     fn client_with(&self, urls: Vec<String>) -> Result<Client, Failure> {
         Ok(Client::connect(urls.into_iter().chain(self.endpoints.clone()), self.options.clone())?)
     }

@@ -1,10 +1,12 @@
 //! What every command runs with: a client, the global flags, and the printer.
 //!
 //! Opening a session sends nothing, so commands that need no cluster work without one. `endpoints` and `advertised`
-//! find further members for commands that need more than the given endpoints.
+//! find further members for commands that need more than the given endpoints, and `names` the member that
+//! an argument means.
 
 mod advertised;
 pub(crate) mod endpoints;
+pub(crate) mod names;
 
 use std::time::{Duration, Instant};
 

@@ -7,6 +7,7 @@ mod cluster;
 mod command;
 mod etcdctl;
 mod every_command;
+mod members;
 mod outbox;
 mod policy;
 #[path = "../../../../jepsen-style-tests/src/testbed/process/skip.rs"]

@@ -23,7 +23,11 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 const DETAIL_CHARS_MAX: usize = 500;
 
 pub(crate) fn is_healthy(member: &TopologyMember) -> bool {
-    ["ok", "witness"].contains(&member.health.as_str()) && member.lag_entries <= LAG_ENTRIES_MAX
+    ["ok", "witness"].contains(&member.health.as_str()) && is_caught_up(member)
+}
+
+pub(crate) fn is_caught_up(member: &TopologyMember) -> bool {
+    member.lag_entries <= LAG_ENTRIES_MAX
 }
 
 /// What keeps the cluster from taking a planned fault. Empty if it works and all members are healthy.

@@ -1,4 +1,5 @@
-//! Commands that change or disturb members: `member`, `move-leader`, `upgrade` and `gameday`.
+//! Commands that change or disturb members: `member`, `move-leader`, `upgrade` and `gameday`; and `wait`, for
+//! scripts that do.
 //!
 //! `upgrade run` and `gameday` observe the cluster through `canary`, which also lets only one of them run at a time.
 
@@ -7,3 +8,4 @@ pub(crate) mod gameday;
 pub(crate) mod member;
 pub(crate) mod move_leader;
 pub(crate) mod upgrade;
+pub(crate) mod wait;

@@ -3,20 +3,21 @@
 use clap::Args;
 
 use crate::failure::{Failure, warn};
-use crate::flags::values::member_id;
 use crate::output;
 use crate::session::Session;
+use crate::session::names::Prefer;
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveLeaderArgs {
-    /// ID of the new leader, in hexadecimal
+    /// Name or ID of the new leader
     target: String,
 }
 
 pub(crate) async fn move_leader(session: &Session, args: MoveLeaderArgs) -> Result<(), Failure> {
-    let target = member_id(&args.target)?;
-    let before = session.client.find_leader().await.unwrap_or_default();
-    session.client.move_leader(target).await?;
+    let target = session.member_id(&args.target, Prefer::Voter).await?;
+    let client = session.client_of_leader().await?;
+    let before = client.find_leader().await.unwrap_or_default();
+    client.move_leader(target).await?;
     // The line on stdout stays that of etcdctl.
     if before == target {
         warn(&format!("Note: {target:x} was the leader already"));

@@ -20,6 +20,7 @@ use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
 use crate::output::go;
 use crate::session::Session;
+use crate::session::names::members_named;
 
 const BASELINE: Duration = Duration::from_secs(3);
 /// Members end a fault after three seconds.
@@ -45,7 +46,7 @@ enum FaultName {
 #[derive(Debug, Args)]
 pub(crate) struct GamedayArgs {
     fault: FaultName,
-    /// The name of the member, or of the zone [default: the leader's]
+    /// The name or ID of the member, or the zone [default: the leader's]
     target: Option<String>,
     /// How long the fault lasts
     #[arg(long, default_value = "30s", value_parser = go::parse_duration)]
@@ -70,16 +71,16 @@ impl GamedayArgs {
     }
 
     fn targets(&self, topology: &TopologyResponse) -> Result<Vec<TopologyMember>, Failure> {
+        if let Some(member) = self.target.as_ref().filter(|_| self.fault != FaultName::Zone) {
+            return Ok(members_named(member, topology)?.into_iter().cloned().collect());
+        }
         let name_of =
             |member: &TopologyMember| if self.fault == FaultName::Zone { &member.zone } else { &member.name }.clone();
         let leader = topology.members.iter().find(|member| member.role() == Role::Leader);
         let name = self.target.clone().or(leader.map(name_of)).filter(|name| !name.is_empty());
         let targets: Vec<_> = topology.members.iter().filter(|member| Some(name_of(member)) == name).cloned().collect();
         if targets.is_empty() {
-            return Err(Failure::args(format!(
-                "no such member or zone: {:?}; `topology` lists them",
-                name.unwrap_or_default()
-            )));
+            return Err(Failure::args(format!("no such zone: {:?}; `topology` lists them", name.unwrap_or_default())));
         }
         Ok(targets)
     }

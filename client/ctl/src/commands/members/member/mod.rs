@@ -7,9 +7,9 @@ use holdfast_client::JoinAs;
 
 use self::output::{MemberAdded, MemberChange, MemberChanged};
 use crate::failure::Failure;
-use crate::flags::values::member_id;
 use crate::session::Session;
 use crate::session::endpoints::known_members;
+use crate::session::names::Prefer;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
@@ -26,15 +26,22 @@ pub(crate) enum MemberCommand {
         learner: bool,
     },
     /// Removes a member
-    Remove { id: String },
+    Remove {
+        /// Its name or ID
+        member: String,
+    },
     /// Changes the peer URLs of a member
     Update {
-        id: String,
+        /// Its name or ID
+        member: String,
         #[arg(long, value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
     },
     /// Promotes a learner to voter
-    Promote { id: String },
+    Promote {
+        /// Its name or ID
+        member: String,
+    },
 }
 
 pub(crate) async fn member(session: &Session, command: MemberCommand) -> Result<(), Failure> {
@@ -46,20 +53,20 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Result<
             let answer = client.member_add(peer_urls, role).await?;
             session.printer.show(&MemberAdded { name, answer })
         }
-        MemberCommand::Remove { id } => {
-            let id = member_id(&id)?;
+        MemberCommand::Remove { member } => {
+            let id = session.member_id(&member, Prefer::Neither).await?;
             let answer = client.member_remove(id).await?;
             let change = MemberChange::Removed;
             session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
-        MemberCommand::Update { id, peer_urls } => {
-            let id = member_id(&id)?;
+        MemberCommand::Update { member, peer_urls } => {
+            let id = session.member_id(&member, Prefer::Neither).await?;
             let answer = client.member_update(id, peer_urls).await?;
             let change = MemberChange::Updated;
             session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
-        MemberCommand::Promote { id } => {
-            let id = member_id(&id)?;
+        MemberCommand::Promote { member } => {
+            let id = session.member_id(&member, Prefer::Learner).await?;
             let answer = client.member_promote(id).await?;
             let change = MemberChange::Promoted;
             session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })

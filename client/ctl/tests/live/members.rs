@@ -1,0 +1,81 @@
+//! `wait`, and members by name, while members fail. commands.txt has them on a healthy cluster.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use holdfast_client::Options;
+
+use crate::cluster::Cluster;
+use crate::command::command;
+
+fn holdfastctl(endpoints: &str, words: &str) -> Command {
+    let mut ctl = command(env!("CARGO_BIN_EXE_holdfastctl").as_ref());
+    ctl.args(["--endpoints", endpoints]).args(words.split(' '));
+    ctl
+}
+
+#[track_caller]
+fn expect(endpoints: &str, words: &str, code: i32, expected: &str) {
+    let output = holdfastctl(endpoints, words).output().expect("runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(code) && text.contains(expected), "{words}: {}\n{text}", output.status);
+}
+
+#[tokio::test]
+async fn only_the_member_that_is_down_may_stop() {
+    let Some(mut cluster) = Cluster::start_holdfast(3).await else { return };
+    let first = &cluster.endpoints()[0];
+    expect(first, "wait --ready --timeout 30s", 0, "READY");
+    expect(first, "wait --ok-to-stop m9", 128, "has m0, m1, m2");
+    cluster.kill(2);
+    expect(first, "wait --ok-to-stop m2 --timeout 30s", 0, "OK TO STOP: m2");
+    expect(first, "wait --ready m1 --timeout 30s", 0, "READY: m1");
+    expect(first, "wait --ok-to-stop m1 --timeout 1s", 11, "NOT OK TO STOP: m1: 1 of 3 voters would be left");
+    expect(first, "wait --ready --timeout 0", 11, "NOT READY: member m2 is unreachable");
+    cluster.kill(1);
+    expect(first, "wait --ok-to-stop m2 --timeout 0", 11, "NO QUORUM");
+    expect(first, "member remove m9", 128, "has m0, m1, m2");
+    cluster.kill(0);
+    expect(first, "wait --ready --timeout 1s", 2, "not running");
+}
+
+#[tokio::test]
+async fn wait_outlasts_frozen_members_but_not_a_wrong_password() {
+    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
+    let all = &cluster.endpoints().join(",");
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        expect(all, words, 0, "");
+    }
+    expect(all, "--user root:wrong wait --ready --timeout 30s", 1, "authentication failed");
+    expect(all, "wait --ready --timeout 30s", 1, "use --user");
+
+    (0..3).for_each(|member| cluster.freeze(member));
+    let mut wait = holdfastctl(all, "--user root:secret wait --ready --timeout 60s");
+    let mut wait = wait.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect("runs");
+    let mut reasons = BufReader::new(wait.stderr.take().expect("piped")).lines().map(|line| line.expect("text"));
+    assert!(reasons.next().is_some_and(|line| line.starts_with("Waiting: no answer")));
+    cluster.resume(0);
+    assert!(reasons.any(|line| line.contains("NO QUORUM")));
+    (1..3).for_each(|member| cluster.resume(member));
+    let rest: Vec<_> = reasons.collect();
+    assert!(wait.wait().expect("reaped").success(), "{rest:?}");
+}
+
+#[tokio::test]
+async fn members_are_changed_by_name_through_a_follower() {
+    let Some(cluster) = Cluster::start_holdfast(3).await else { return };
+    let client = cluster.client(Options::default());
+    let leader = cluster.leader(&client).await;
+    let (given, target) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = &cluster.endpoints()[given];
+    expect(follower, "wait --ready --timeout 30s", 0, "READY");
+    expect(follower, &format!("move-leader m{target}"), 0, "Leadership transferred");
+    expect(follower, "status", 10, &format!("leader m{target}"));
+    expect(follower, &format!("member promote m{leader}"), 1, "can only promote a learner");
+
+    let members = client.member_list().await.expect("a list").members;
+    let old = members.iter().find(|member| member.name == format!("m{leader}")).expect("listed");
+    let update = format!("member update m{leader} --peer-urls {},http://127.0.0.1:9", old.peer_ur_ls[0]);
+    expect(follower, &update, 0, &format!("{:x} updated", old.id));
+    expect(follower, &format!("member remove m{leader}"), 0, &format!("{:x} removed", old.id));
+}
