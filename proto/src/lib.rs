@@ -23,6 +23,8 @@
 
 mod member_role;
 pub mod metadata;
+#[doc(hidden)]
+pub mod pod;
 mod progress_line;
 mod restore_target;
 mod size;

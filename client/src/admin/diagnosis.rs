@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use holdfast_proto::pod::adapt_to_pods;
 use holdfast_proto::status_text::{STALE_DISK, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER, STARTING};
 use holdfast_proto::v1::{Problem, TopologyMember, TopologyRequest, TopologyResponse};
 use tonic::{Code, Status};
@@ -103,7 +104,11 @@ impl Client {
             return Err(retry::into_error(RequestKind::Read, status));
         }
         let Some(topology) = best else {
-            let problems = replies.failures.iter().map(|(url, status)| explain(&format!("no answer: {url}"), status));
+            let problems = replies.failures.iter().map(|(url, status)| {
+                let mut problem = explain(&format!("no answer: {url}"), status);
+                problem.adapt_to_url(url);
+                problem
+            });
             return Ok(Diagnosis { topology: None, problems: problems.collect() });
         };
         let mut problems = topology.problems.clone();
@@ -111,7 +116,7 @@ impl Client {
             replies.add_own_view(member, &mut problems);
         }
         problems.extend(replies.strangers(topology));
-        Ok(Diagnosis { topology: Some(topology.clone()), problems })
+        Ok(Diagnosis { topology: Some(topology.clone()), problems: adapt_to_pods(problems, topology) })
     }
 
     async fn query_all_members(&self) -> Replies {
@@ -217,6 +222,14 @@ fn explain(what: &str, status: &Status) -> Problem {
 mod tests {
     use super::*;
     use crate::not_connected;
+
+    #[test]
+    fn every_cause_has_a_command_for_pods() {
+        let pod = holdfast_proto::pod::Pod::from_url("https://kv-0.prod.svc:2379").expect("a pod");
+        for command in CAUSES.iter().chain([&OTHER_CAUSE]).map(|[_, _, command, _]| command).chain([&CUT_OFF[1]]) {
+            assert!(pod.translate(command).is_some(), "add to proto/src/pod.rs: {command}");
+        }
+    }
 
     #[test]
     fn only_silence_is_called_frozen() {

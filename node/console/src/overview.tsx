@@ -63,7 +63,8 @@ export function Problems({ topology: { problems, members } }: { topology: Topolo
             <ol class="card">
                 {problems.map((problem) => {
                     const member = members?.find(({ id }) => id === problem.member_id);
-                    const place = member && !problem.command.startsWith("holdfastctl") ? `On ${nameOf(member)}` : "Run";
+                    const isForMachine = !/^(holdfastctl|kubectl)/.test(problem.command);
+                    const place = member && isForMachine ? `On ${nameOf(member)}` : "Run";
                     return (
                         <li>
                             <p>{problem.text}</p>

@@ -40,6 +40,22 @@ async fn only_the_member_that_is_down_may_stop() {
 }
 
 #[tokio::test]
+async fn advice_for_a_pod_uses_kubectl() {
+    let Some(mut cluster) = Cluster::start_holdfast(3).await else { return };
+    let first = &cluster.endpoints()[0];
+    cluster.kill(2);
+    expect(first, "wait --ok-to-stop m2 --timeout 30s", 0, "");
+    expect(first, "status", 10, "run:   systemctl start holdfast      # on m2\n");
+    expect(first, "member update m2 --peer-urls http://kv-2.prod.svc.invalid:2380", 0, "updated");
+    expect(first, "wait --ready m0 --timeout 30s", 0, "");
+    expect(first, "status", 10, "run:   kubectl -n prod describe pod kv-2\n");
+    // The console shows the member's own answer.
+    let topology = cluster.client(Options::default()).topology().await.expect("an answer");
+    assert!(topology.problems.iter().any(|it| it.command == "kubectl -n prod describe pod kv-2"), "{topology:?}");
+    expect("kv-2.prod.svc.invalid:2379", "status", 2, "run:   kubectl -n prod ");
+}
+
+#[tokio::test]
 async fn wait_outlasts_frozen_members_but_not_a_wrong_password() {
     let Some(cluster) = Cluster::start_holdfast(3).await else { return };
     let all = &cluster.endpoints().join(",");

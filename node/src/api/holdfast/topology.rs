@@ -7,6 +7,7 @@ use holdfast_base::metrics::RpcKind::Unary;
 use holdfast_base::metrics::TlsMetrics;
 use holdfast_base::rt;
 use holdfast_base::tls::PeerPortAccess;
+use holdfast_proto::pod::adapt_to_pods;
 use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
@@ -104,12 +105,12 @@ impl TopologyService {
         let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
         let alarms: BTreeSet<_> =
             context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
-        Ok(TopologyResponse {
+        let topology = TopologyResponse {
             header: Some(context.member().header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
             tolerates_any_zone_loss: assessment.tolerates_any_zone_loss(),
             warnings: found.warnings.iter().chain(&local).map(health::Problem::warning).collect(),
-            problems: problems.collect(),
+            problems: Vec::new(),
             spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
             summary: assessment.summary(),
@@ -122,7 +123,8 @@ impl TopologyService {
             preferred_leader_zones: context.member().placement().leader_zones.clone(),
             standby_delay_s: context.member().placement().standby_delay.as_secs(),
             zones: assessment.zones.into_iter().map(zone_to_wire).collect(),
-        })
+        };
+        Ok(TopologyResponse { problems: adapt_to_pods(problems.collect(), &topology), ..topology })
     }
 }
 

@@ -318,7 +318,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             // Only the member knows whether its log is damaged.
             format!(
                 "stale data directory: member {member}; if it has logged `replacing this member`, it rejoins when it \
-                 runs beside a leader; otherwise run `holdfastctl member remove {id}`, and add it with an empty one"
+                 runs beside a leader; otherwise run `holdfastctl member remove {name}`, and add it with an empty one"
             ),
             Remedy::STALE_DISK,
         ),
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn learner_beside_two_voters_should_be_promoted() {
-        let promote = format!("member promote {}`", MemberId(3));
+        let promote = "member promote n3`".to_owned();
         let replace = format!("{promote}; then replace a voter in a with one in a third zone");
         let replace_two = format!("{promote}; then replace two voters in a, so that each has its own zone");
         for (second_zone, zone, advice) in [

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use holdfast_base::types::{Condition, MemberId};
 
-/// The first command to type, and the section with the procedure.
+/// The first command to type, and the section with the procedure. [`holdfast_proto::pod`] translates the command for
+/// a member in a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remedy {
     pub command: &'static str,
@@ -15,6 +16,8 @@ macro_rules! remedies {
     ($($name:ident $command:literal $doc:literal)*) => {
         impl Remedy {
             $(pub const $name: Self = Self { command: $command, doc: $doc };)*
+            #[cfg(test)]
+            const ALL: &[Self] = &[$(Self::$name),*];
         }
     };
 }
@@ -89,5 +92,20 @@ impl Problem {
     /// On one line, for `holdfastctl topology`.
     pub fn warning(&self) -> String {
         format!("{}; see {}", self.text, self.remedy.doc)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::pod::Pod;
+
+    use super::*;
+
+    #[test]
+    fn every_remedy_has_a_command_for_pods() {
+        let pod = Pod::from_url("https://kv-0.prod.svc:2380").unwrap();
+        for Remedy { command, .. } in Remedy::ALL {
+            assert!(pod.translate(command).is_some_and(|it| !it.contains('<')), "add to proto/src/pod.rs: {command}");
+        }
     }
 }

@@ -32,7 +32,8 @@ fn third_voter_advice(members: &MemberList) -> String {
     let Some(learner) = members.learners().find(|learner| learner.member.role == MemberRole::Data) else {
         return "add a voter in another zone".to_owned();
     };
-    let promote = format!("when the learner has caught up, run `holdfastctl member promote {}`", learner.id);
+    let name = if learner.member.name.is_empty() { &learner.id.to_string() } else { &learner.member.name };
+    let promote = format!("when the learner has caught up, run `holdfastctl member promote {name}`");
     let zones = || members.voters().chain([learner]).map(|it| &it.member.zone).filter(|zone| !zone.is_empty());
     // The promotion comes first, because a second learner is rejected by default.
     match zones().map(|zone| (zones().filter(|other| *other == zone).count(), zone)).max() {

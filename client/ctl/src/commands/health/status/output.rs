@@ -111,7 +111,7 @@ fn since(problem: &Problem) -> Option<u64> {
 
 fn describe(number: usize, problem: &Problem, topology: Option<&TopologyResponse>) -> Vec<String> {
     let member = topology.and_then(|topology| topology.members.iter().find(|member| member.id == problem.member_id));
-    let is_for_machine = !problem.command.starts_with("holdfastctl");
+    let is_for_machine = !["holdfastctl", "kubectl"].iter().any(|tool| problem.command.starts_with(tool));
     let place = member.filter(|_| is_for_machine).map(|member| match member.name.as_str() {
         "" => format!("      # on member {:x}", member.id),
         name => format!("      # on {name}"),
