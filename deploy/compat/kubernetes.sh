@@ -6,6 +6,7 @@
 #   objects     two API servers write custom resources to three members, which are killed and restarted
 #   pods        a whole control plane runs a deployment on simulated nodes, while members are killed and restarted
 #   migration   the data of an API server is migrated from etcd to Holdfast and back
+#   split       an API server keeps events and leases in a second cluster
 #
 #   HOLDFAST_BIN=target/debug/holdfast   the server
 #   PEERS_DIR=target/peers               folder with etcd and etcdutl, built by `make peers`
@@ -26,7 +27,7 @@ dir=$(realpath "${COMPAT_DIR:-$root/target/compat}/kubernetes")
 # Variables for other clusters must not apply here.
 unset "${!ETCD@}" "${!HOLDFAST@}" KUBECONFIG
 parts=("$@")
-[ "${#parts[@]}" -gt 0 ] || parts=(storage objects pods migration)
+[ "${#parts[@]}" -gt 0 ] || parts=(storage objects pods migration split)
 
 command -v go >/dev/null || { echo "SKIPPED: Go is not installed, but is needed to build Kubernetes"; exit 0; }
 [ -x "$holdfast" ] || { echo "no server: $holdfast; cargo build --workspace --bins, or set HOLDFAST_BIN"; exit 1; }
@@ -146,9 +147,14 @@ migration() {
     control_plane migration
 }
 
+split() {
+    build_control_plane
+    PATH=$dir/bin:$(dirname "$holdfast"):$PATH "$here/split.sh"
+}
+
 for part in "${parts[@]}"; do
     case $part in
-        storage | objects | pods | migration) "$part" ;;
+        storage | objects | pods | migration | split) "$part" ;;
         *) echo "unknown part: $part"; exit 1 ;;
     esac
 done
