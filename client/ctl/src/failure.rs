@@ -3,7 +3,9 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use holdfast_client::proto::status_text::{START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER};
+use holdfast_client::proto::status_text::{
+    START_JOINS, START_NEEDS_CLUSTER, START_NEEDS_REPAIR, START_NEEDS_SPACE, START_REPLACES_MEMBER,
+};
 use holdfast_client::{Code, Error};
 
 /// The request failed.
@@ -203,6 +205,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         ("alert: DecryptError", UNTRUSTED_CERT),
         ("login failed", "allow more time with --command-timeout; `topology` shows whether there is a quorum"),
         ("waiting for bootstrap quorum", "start the other initial members, and check the network between them"),
+        (START_NEEDS_CLUSTER, "see docs/runbooks/waiting-to-join.md"),
+        (START_JOINS, "see docs/runbooks/waiting-to-join.md"),
         (START_REPLACES_MEMBER, "that member rejoins by itself; see docs/runbooks/automatic-rejoin.md"),
         (START_NEEDS_SPACE, "free space on that member; see docs/runbooks/disk-full.md"),
         (START_NEEDS_REPAIR, "that member needs a healthy peer; see docs/runbooks/state-corrupt.md"),

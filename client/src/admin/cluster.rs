@@ -6,6 +6,8 @@ use holdfast_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
+use holdfast_proto::v1::members_client::MembersClient;
+use holdfast_proto::v1::{DecommissionRequest, DecommissionResponse};
 
 use crate::call::Route;
 use crate::{Client, Error};
@@ -63,6 +65,16 @@ impl Client {
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse, Error> {
         let send = |channel, request| async move { ClusterClient::new(channel).member_remove(request).await };
         self.unary(Route::write(), MemberRemoveRequest { id }, send).await
+    }
+
+    /// Removes the member of this name, or of this ID in hexadecimal, and keeps the name from joining by itself. Safe to
+    /// repeat. Holdfast only.
+    ///
+    /// # Errors
+    /// Rejected for an unknown name, or if the remaining members would have no quorum; see [`Error`].
+    pub async fn member_decommission(&self, name: &str) -> Result<DecommissionResponse, Error> {
+        let send = |channel, request| async move { MembersClient::new(channel).decommission(request).await };
+        self.unary(Route::write(), DecommissionRequest { name: name.to_owned() }, send).await
     }
 
     /// Changes the peer URLs of a member.

@@ -3,7 +3,7 @@
 //! | purpose | modules |
 //! |---|---|
 //! | observe a cluster | `diagnosis`, `topology`, `operations`, `scrub` |
-//! | change members or settings | `cluster`, `maintenance`, `upgrade`, `policy` |
+//! | change members or settings | `bootstrap`, `cluster`, `maintenance`, `upgrade`, `policy` |
 //! | save and restore data | `archive`, `snapshot`, `restore` |
 //!
 //! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
@@ -11,6 +11,7 @@
 //! `crate::auth`, with the login.
 
 mod archive;
+mod bootstrap;
 pub(crate) mod cluster;
 pub(crate) mod diagnosis;
 mod long_operation;

@@ -39,8 +39,14 @@ use crate::{Client, Error, rt};
 
 /// A response with a header, which names the member that sent it.
 pub(crate) trait HasHeader {
-    fn header(&self) -> Option<&ResponseHeader>;
+    fn header(&self) -> Option<&ResponseHeader> {
+        None
+    }
 }
+
+// An empty member has no cluster to describe.
+impl HasHeader for holdfast_proto::peer::EmptyMember {}
+impl HasHeader for holdfast_proto::peer::InitResponse {}
 
 macro_rules! answers {
     ($($answer:ty),* $(,)?) => {
@@ -89,6 +95,7 @@ answers!(
     pb::AuthRoleDeleteResponse,
     pb::AuthRoleGrantPermissionResponse,
     pb::AuthRoleRevokePermissionResponse,
+    v1::DecommissionResponse,
     FinishUpgradeResponse,
     v1::RotateTokensResponse,
     LastScrubResponse,

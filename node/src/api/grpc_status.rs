@@ -326,6 +326,10 @@ impl From<MemberChangeError> for Status {
             MemberChangeError::NotFound => member_not_found(),
             MemberChangeError::IdExists => member_id_exists(),
             MemberChangeError::PeerUrlExists => peer_urls_exist(),
+            MemberChangeError::Decommissioned => Status::failed_precondition("holdfast: member was decommissioned"),
+            MemberChangeError::AmbiguousName => {
+                Status::failed_precondition("holdfast: several voters have this name; use the member's ID")
+            }
             MemberChangeError::NotLearner => not_a_learner(),
             MemberChangeError::LearnerNotReady => learner_not_ready(),
             MemberChangeError::TooManyLearners => too_many_learners(),

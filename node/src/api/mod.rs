@@ -49,6 +49,7 @@ use holdfast_proto::peer::raft_server::RaftServer;
 use holdfast_proto::peer::repair_server::RepairServer;
 use holdfast_proto::v1::backup_server::BackupServer;
 use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
+use holdfast_proto::v1::members_server::MembersServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
 use holdfast_proto::v1::scrub_server::ScrubServer;
@@ -169,6 +170,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
     let maintenance = MaintenanceServer::new(etcd::maintenance::MaintenanceService::new(&context, options));
     let auth = AuthServer::new(etcd::auth::AuthService::new(&context, options));
     let topology = TopologyServer::new(holdfast::topology::TopologyService::new(&context, options));
+    let members = MembersServer::new(holdfast::members::MembersService::new(&context, options));
     let upgrade = UpgradeServer::new(holdfast::upgrade::UpgradeService::new(&context, options));
     let policy = PolicyServer::new(holdfast::policy::PolicyService::new(&context));
     let scrub = ScrubServer::new(holdfast::scrub::ScrubService::new(&context, options));
@@ -196,6 +198,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(auth))
         .add_service(configured!(TokensServer::new(holdfast::tokens::TokensService::new(&context))))
         .add_service(configured!(topology))
+        .add_service(configured!(members).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(upgrade))
         .add_service(configured!(policy))
         .add_service(configured!(scrub))

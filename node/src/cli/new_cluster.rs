@@ -1,17 +1,14 @@
 //! The flags that `restore` and `snapshot restore` share: the member to create, and the revisions of its cluster.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches};
-use holdfast_base::rt;
-use holdfast_base::types::{MemberRole, Revision};
-use holdfast_node::archive::{Archive, ArchiveError, ObjectStore, StoreLocation};
+use holdfast_base::types::MemberRole;
+use holdfast_node::archive::{ObjectStore, StoreLocation};
 use holdfast_node::config::{CompatMode, peer_urls_by_name};
-use holdfast_node::node::NewRevisions;
+use holdfast_node::node::{NewCluster, NewRevisions};
 
 use super::snapshot::{text, value};
 use super::{print, serve};
@@ -19,8 +16,6 @@ use super::{print, serve};
 const URL_DEFAULT: &str = "http://localhost:2380";
 /// The flags that override `--config-file`: the new cluster may have other members than the old one.
 const CLUSTER_FLAGS: [&str; 3] = ["initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
-/// A restore goes on without the revisions of the archive after this time.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn arguments() -> [Arg; 9] {
     let switch = |name, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
@@ -46,8 +41,7 @@ pub struct NewMember {
     /// `None`: the default of the command.
     pub data_dir: Option<PathBuf>,
     pub wal_dir: Option<PathBuf>,
-    pub initial_cluster: BTreeMap<String, Vec<String>>,
-    pub token: String,
+    pub cluster: NewCluster,
     pub archive: Option<StoreLocation>,
 }
 
@@ -60,12 +54,13 @@ impl NewMember {
         let own = text(matches, "initial-advertise-peer-urls").unwrap_or_default();
         let alone = || own.split(',').map(|url| format!("{name}={}", url.trim())).collect::<Vec<_>>().join(",");
         let members = peer_urls_by_name(&text(matches, "initial-cluster").unwrap_or_else(alone), &name, &own);
+        let members = members.map_err(|wrong| format!("--initial-cluster: {wrong}"))?;
+        let token = text(matches, "initial-cluster-token").unwrap_or_default();
         Ok(Self {
-            initial_cluster: members.map_err(|wrong| format!("--initial-cluster: {wrong}"))?,
+            cluster: NewCluster { members, awaited: Vec::new(), token },
             name,
             data_dir: text(matches, "data-dir").map(PathBuf::from),
             wal_dir: text(matches, "wal-dir").map(PathBuf::from),
-            token: text(matches, "initial-cluster-token").unwrap_or_default(),
             archive: None,
         })
     }
@@ -77,6 +72,12 @@ impl NewMember {
         let flags: Vec<_> = given.filter_map(|name| Some((name, text(matches, name)?))).collect();
         let config = serve::configure(CompatMode::Holdfast, &flags, &serve::environment(), Some(file));
         let settings = config.map_err(|error| error.to_string())?.settings;
+        // Each member would become a cluster of its own.
+        if !settings.join_urls.is_empty() && !matches.try_get_one::<bool>("list").is_ok_and(|it| it == Some(&true)) {
+            return Err(
+                "members with `join` are restored by `holdfastctl init`; see docs/runbooks/cluster-lost.md".to_owned()
+            );
+        }
         if settings.role == MemberRole::Witness {
             return Err(
                 "a witness is not restored: add it to the new cluster, see docs/operate/zones.md#witness".to_owned()
@@ -86,8 +87,11 @@ impl NewMember {
             name: settings.name,
             data_dir: Some(settings.data_dir),
             wal_dir: Some(settings.wal_dir),
-            initial_cluster: settings.initial_cluster,
-            token: settings.initial_cluster_token,
+            cluster: NewCluster {
+                members: settings.initial_cluster,
+                awaited: Vec::new(),
+                token: settings.initial_cluster_token,
+            },
             archive: settings.archive.map(|archive| archive.location),
         })
     }
@@ -99,30 +103,11 @@ pub async fn revisions(matches: &ArgMatches, archive: Option<&Arc<dyn ObjectStor
     if matches.get_flag("keep-revisions") || (bump == Some(0) && !matches.get_flag("mark-compacted")) {
         return NewRevisions::Kept;
     }
-    let mut archived = Revision(0);
-    if let Some(store) = archive {
-        let reason = match rt::timeout(ARCHIVE_TIMEOUT, raise_to_archived(store, &mut archived)).await {
-            Ok(read) => read.err().map(|error| error.to_string()),
-            Err(_elapsed) => Some(format!("no answer in {ARCHIVE_TIMEOUT:?}")),
-        };
-        if let Some(reason) = reason {
-            print::error(&format!("holdfast: warning: clock not compared with the archive's revisions: {reason}"));
-        }
+    let (revisions, warning) = NewRevisions::jump(bump.unwrap_or(0), archive).await;
+    if let Some(warning) = warning {
+        print::error(&format!("holdfast: warning: {warning}"));
     }
-    NewRevisions::Jump { bump: bump.unwrap_or(0), archived }
-}
-
-/// Reads all timelines, because those of earlier restores have the highest revisions.
-async fn raise_to_archived(store: &Arc<dyn ObjectStore>, highest: &mut Revision) -> Result<(), ArchiveError> {
-    for timeline in Archive::timelines(store).await? {
-        let archive = Archive::new(Arc::clone(store), &timeline).passing_unreadable();
-        let catalog = archive.catalog().await?;
-        let listing = archive.listing(&catalog, catalog.recorded_end).await?;
-        let (bases, ranges) = (listing.bases.iter(), listing.ranges.iter());
-        let revisions = bases.map(|base| base.revision).chain(ranges.map(|range| range.last_revision));
-        highest.0 = revisions.fold(highest.0, i64::max);
-    }
-    Ok(())
+    revisions
 }
 
 /// A line for the output of a restore.

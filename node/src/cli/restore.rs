@@ -11,7 +11,7 @@ use holdfast_base::types::ByteSize;
 use holdfast_node::archive::{Archive, ObjectStore, Progress, StoreLocation, Verified, check_url};
 use holdfast_node::config::all_peer_urls_by_name;
 use holdfast_node::node::io::Io;
-use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, restore_archive};
+use holdfast_node::node::{ArchiveRestoreOptions, ArchiveRestoreSummary, NewCluster, NewRevisions, restore_archive};
 use holdfast_proto::ProgressLine;
 use holdfast_proto::v1::{ArchiveListing, RestoreTarget};
 
@@ -119,9 +119,9 @@ fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestore
     let Some(words) = matches.get_many::<String>("to").filter(|_| !matches.get_flag("list")) else { return Ok(None) };
     let target = RestoreTarget::parse(&words.map(String::as_str).collect::<Vec<_>>().join(" "));
     let target = target.map_err(|wrong| format!("--to: {wrong}"))?;
-    let NewMember { name, data_dir, wal_dir, initial_cluster, token, .. } = member;
+    let NewMember { name, data_dir, wal_dir, cluster, .. } = member;
     let default_dir = |name: &str| PathBuf::from(format!("{name}.holdfast"));
-    let (initial_cluster, data_dirs): (BTreeMap<_, _>, _) = match text(matches, "members") {
+    let (members, data_dirs): (BTreeMap<_, _>, _) = match text(matches, "members") {
         Some(members) => {
             let members = all_peer_urls_by_name(&members).map_err(|wrong| format!("--members: {wrong}"))?;
             let dir = |name: &String| data_dir.as_ref().map_or_else(|| default_dir(name), |parent| parent.join(name));
@@ -130,15 +130,14 @@ fn plan(matches: &ArgMatches, member: NewMember) -> Result<Option<ArchiveRestore
         }
         None => {
             let dir = data_dir.unwrap_or_else(|| default_dir(&name));
-            (initial_cluster, vec![(name, dir)])
+            (cluster.members, vec![(name, dir)])
         }
     };
     Ok(Some(ArchiveRestoreOptions {
         target,
         data_dirs,
         wal_dir,
-        initial_cluster,
-        token,
+        cluster: NewCluster { members, ..cluster },
         revisions: NewRevisions::Kept,
     }))
 }
@@ -245,7 +244,7 @@ fn report(
     lines.extend(
         plan.data_dirs.iter().map(|(name, dir)| format!("{name} of cluster {}: {}", done.cluster, dir.display())),
     );
-    if plan.data_dirs.len() < plan.initial_cluster.len() {
+    if plan.data_dirs.len() < plan.cluster.members.len() {
         // Not the restored revision, which would leave out later changes of users.
         lines.push(format!("Restore the other members with --to '{}'.", plan.target));
     }
@@ -260,8 +259,8 @@ fn start_commands(plan: &ArchiveRestoreOptions, from: &StoreLocation) -> Vec<Str
     let mut lines = vec!["Start each member with its usual flags for clients and TLS, and these:".to_owned()];
     let options = from.options_file.as_ref().map(|file| format!(" --archive-options-file {}", quoted(file.display())));
     for (name, dir) in &plan.data_dirs {
-        let urls = plan.initial_cluster[name].join(",");
-        let listen = listen_urls(&plan.initial_cluster[name]);
+        let urls = plan.cluster.members[name].join(",");
+        let listen = listen_urls(&plan.cluster.members[name]);
         lines.push(format!(
             "  holdfast serve --name {name} --data-dir {} --listen-peer-urls {listen} \
              --initial-advertise-peer-urls {urls} --archive-url {}{}",

@@ -86,8 +86,7 @@ fn run_restore(matches: &ArgMatches) -> u8 {
         data_dir: member.data_dir.unwrap_or_else(|| format!("{}.etcd", member.name).into()),
         wal_dir: member.wal_dir,
         name: member.name,
-        initial_cluster: member.initial_cluster,
-        token: member.token,
+        cluster: member.cluster,
         revisions,
     };
     match restore(&io, &plan) {

@@ -85,17 +85,28 @@ pub const SETTINGS: &[FlagSpec] = &[
     value(ADDRESSES, "host-whitelist", "HOSTS", "Accepted host names over HTTP without TLS; * is all [default: *]"),
     value(
         CLUSTER,
+        "join",
+        "URLS",
+        "Peer URLs of the members. An empty member joins their cluster, or waits for `holdfastctl init` [default: none]",
+    ),
+    value(
+        CLUSTER,
         "initial-cluster",
         "MEMBERS",
-        "Initial members: name=url,name=url,... Ignored once the member has data [default: this member alone]",
+        "In place of --join, as in etcd: name=url,name=url,... Ignored once the member has data [default: this member alone]",
     ),
     value(
         CLUSTER,
         "initial-cluster-token",
         "TOKEN",
-        "Token of the cluster, different for each cluster [default: holdfast-cluster]",
+        "Name of the cluster, different for each cluster [default: holdfast-cluster]",
     ),
-    value(CLUSTER, "initial-cluster-state", "new|existing", "Create a cluster, or join one [default: new]"),
+    value(
+        CLUSTER,
+        "initial-cluster-state",
+        "new|existing",
+        "With --initial-cluster: create a cluster, or join one [default: new]",
+    ),
     value(
         CLUSTER,
         "confirm-new-cluster",

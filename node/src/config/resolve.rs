@@ -11,6 +11,7 @@ use holdfast_store::auth::{AuthSettings, TokenSettings};
 use holdfast_store::wal::WalOptions;
 
 use super::flags::{SETTINGS, has_no_effect, setting};
+use super::initial_cluster::InitialFlags;
 use super::sources::{RawValue, Sources};
 use super::urls::{self, Callers};
 use super::values::{self, InvalidValue, Switch};
@@ -35,24 +36,29 @@ const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 /// etcd's default.
 const ETCD_QUOTA_BYTES: u64 = 2 * 1024 * 1024 * 1024;
 
-/// Whether `--initial-cluster` and `--initial-advertise-peer-urls` must be right. As in etcd, they have no effect on a
-/// member that has data: the member list is in the data, and these flags are often outdated or removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum InitialFlags {
-    Required,
-    Ignored,
-}
-
 /// Checks all settings. Returns the first error. `has_data` returns whether a data directory belongs to a member.
 pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Config, ConfigError> {
     let reader = FlagReader { sources };
     let name = reader.read("name", "default", member_name)?;
     let data_dir = reader.read("data-dir", &sources.compat_mode().data_dir(&name), path)?;
-    let initial_flags = if has_data(&data_dir) { InitialFlags::Ignored } else { InitialFlags::Required };
+    // With --join, a member that has data may have to join again.
+    let initial_flags = if has_data(&data_dir) && sources.get("join").is_none() {
+        InitialFlags::Ignored
+    } else {
+        InitialFlags::Required
+    };
     let addresses = addresses(&reader, initial_flags)?;
-    let initial_cluster = initial_members(&reader, &name, &addresses.advertise_peer, initial_flags)?;
+    let join_urls = initial_cluster::join_urls(&reader)?;
+    let (initial_cluster, initial_cluster_state) = match join_urls.is_empty() {
+        true => (
+            initial_cluster::members(&reader, &name, &addresses.advertise_peer, initial_flags)?,
+            reader.read("initial-cluster-state", "new", cluster_state)?,
+        ),
+        false => (BTreeMap::new(), ClusterState::Existing),
+    };
+    let peer_urls = initial_cluster.values().flatten().chain(&join_urls);
     let mut warnings = collect_warnings(sources);
-    let tls = tls::tls(&reader, &addresses, &initial_cluster, &mut warnings)?;
+    let tls = tls::tls(&reader, &addresses, peer_urls, &mut warnings)?;
     let wal_dir = match sources.get("wal-dir") {
         Some(given) => reader.parse("wal-dir", given, path)?,
         None => data_dir.join("wal"),
@@ -73,9 +79,10 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         listen_metrics_urls: addresses.listen_metrics,
         advertise_client_urls: addresses.advertise_client,
         advertise_peer_urls: addresses.advertise_peer,
+        join_urls,
         initial_cluster,
         initial_cluster_token: reader.read("initial-cluster-token", sources.compat_mode().cluster_token(), token)?,
-        initial_cluster_state: reader.read("initial-cluster-state", "new", cluster_state)?,
+        initial_cluster_state,
         confirmed_new_cluster: reader.read("confirm-new-cluster", "", |text| Ok(text.to_owned()))?,
         known_peer_urls: std::collections::BTreeSet::new(),
         rejoins: reader.read("auto-rejoin", "true", values::switch)? == Switch::On,
@@ -178,27 +185,6 @@ impl FlagReader<'_> {
                 Duration::ZERO => values::expected("a length of time above 0, like 10s"),
                 duration => Ok(duration),
             }),
-        }
-    }
-}
-
-/// The initial members by name, with their peer URLs. By default this member alone.
-fn initial_members(
-    reader: &FlagReader<'_>,
-    name: &str,
-    advertised: &[String],
-    initial_flags: InitialFlags,
-) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-    let alone = || BTreeMap::from([(name.to_owned(), advertised.to_vec())]);
-    let Some(given) = reader.sources.get("initial-cluster") else { return Ok(alone()) };
-    let members = reader.parse("initial-cluster", given, initial_cluster::parse);
-    match initial_flags {
-        // Outdated members still help to find the others.
-        InitialFlags::Ignored => Ok(members.unwrap_or_else(|_| alone())),
-        InitialFlags::Required => {
-            let members = members?;
-            initial_cluster::check_own(&members, name, advertised).map_err(ConfigError::Conflict)?;
-            Ok(members)
         }
     }
 }

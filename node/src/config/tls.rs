@@ -1,6 +1,5 @@
 //! TLS settings of each port. The files are not read here.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -58,15 +57,15 @@ const PEER: TlsFlagNames = TlsFlagNames {
 
 /// Reads the TLS settings and checks them against the URLs: `https` requires a certificate, and without `https` a
 /// certificate is unused.
-pub fn tls(
+pub fn tls<'u>(
     reader: &FlagReader<'_>,
     addresses: &Addresses,
-    initial_cluster: &BTreeMap<String, Vec<String>>,
+    mut peer_urls: impl Iterator<Item = &'u String>,
     warnings: &mut Vec<String>,
 ) -> Result<TlsSettings, ConfigError> {
     let listen_client: Vec<&String> = addresses.listen_client.iter().chain(&addresses.listen_metrics).collect();
     let listen_peer: Vec<&String> = addresses.listen_peer.iter().collect();
-    let dials_https = initial_cluster.values().flatten().any(|url| has_tls(url));
+    let dials_https = peer_urls.any(|url| has_tls(url));
     let client = Port { reader, names: &CLIENT, listen: &listen_client, dials_https: false }.read(warnings)?;
     let peer = Port { reader, names: &PEER, listen: &listen_peer, dials_https }.read(warnings)?;
     let oldest = reader.read("tls-min-version", "TLS1.2", version)?;

@@ -78,6 +78,7 @@ impl Health {
             clock_ms: self.member.clocks().own_ms(),
             wall_unix_ms: rt::wall_unix_ms(),
             cluster_id: self.member.peers().cluster().0,
+            cluster_name: self.member.cluster_name().to_owned(),
             member_id: self.member.member_id().0,
             leader: status.leader.map_or(0, |leader| leader.0),
             members: members.members.iter().map(|view| member_to_wire(view.id.0, &view.member)).collect(),

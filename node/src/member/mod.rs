@@ -71,6 +71,14 @@ impl Member {
         self.peers().member_id()
     }
 
+    pub fn cluster_name(&self) -> &str {
+        &self.settings.cluster_name
+    }
+
+    pub fn may_rejoin(&self) -> bool {
+        self.settings.may_rejoin
+    }
+
     pub fn is_witness(&self) -> bool {
         self.peers().is_witness()
     }

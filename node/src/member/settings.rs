@@ -52,6 +52,9 @@ impl Placement {
 }
 
 pub struct MemberSettings {
+    pub cluster_name: String,
+    /// Whether it has `--join`, and may replace itself: then it waits after its removal until it is added again.
+    pub may_rejoin: bool,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
     pub zone: String,

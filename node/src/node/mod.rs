@@ -55,17 +55,17 @@ pub use offline::verify::{Finding, Integrity, bytes_to_verify, verify};
 #[cfg(not(madsim))]
 pub use offline::{ReplayStop, SaveError, SavedSnapshot, save_snapshot};
 pub use restore::{
-    ArchiveRestoreOptions, ArchiveRestoreSummary, NewRevisions, RestoreError, RestoreOptions, RestoreSummary, restore,
-    restore_archive,
+    ArchiveRestoreOptions, ArchiveRestoreSummary, NewCluster, NewRevisions, RestoreError, RestoreOptions,
+    RestoreSummary, restore, restore_archive,
 };
 
 use holdfast_base::env::{Disk, DiskLock};
 use holdfast_base::memory::Share;
 use holdfast_base::metrics::{self, EarlyMetrics, Metrics};
 use holdfast_base::rt;
-use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
+use holdfast_base::rt::watch::WatchReceiver as _;
 use holdfast_base::tls::{NodeTls, PeerPortAccess};
-use holdfast_base::types::{FeatureLevel, LogId, MemberId, MemberRole};
+use holdfast_base::types::{LogId, MemberId, MemberRole};
 use holdfast_proto::status_text::START_REPLACES_MEMBER;
 use holdfast_store::auth::TokenProvider;
 use holdfast_store::state::{self, KeyCounts};
@@ -78,10 +78,12 @@ use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::raft::{self, AckSaver, MemberAttributes, PeerPool, PurgeHold, Replica};
 use crate::{admin, api, gateway, journal};
+use bootstrap::self_join;
 use data_dir::identity::NodeIdentity;
 use listeners::{Listeners, PortOptions, RunningServers, ServerBuilder, self_signed_hosts};
 use open::{OpenContext, OpenedData, ResolvedIdentity, open_all, resolve_identity};
 use startup::ports::StartupPorts;
+use startup::publish;
 use startup::router::SwappableRouter;
 
 /// Whether the data directory belongs to a member, which ran before or was restored from a snapshot file. A directory
@@ -132,6 +134,33 @@ async fn open_member(
     Ok((resolved, opened, peers))
 }
 
+/// Empties a member that cannot take part under its id any more, and restarts it. Returns only if that is no remedy for
+/// `error`, or has failed.
+async fn start_as_new_member(
+    settings: &Settings,
+    io: &Io,
+    (dial, router): (&Dialer, &SwappableRouter),
+    startup: &StartupPorts,
+    error: StartError,
+) -> StartError {
+    let emptying = async {
+        if matches!(error, StartError::Removed { .. }) && settings.may_rejoin() {
+            self_join::wait_until_added(settings, dial, startup.status()).await?;
+            self_replacement::remove_member_files(settings, io).await
+        } else if settings.rejoins && self_replacement::is_needed(&error) {
+            startup.status().set_waiting(START_REPLACES_MEMBER, "waiting for a healthy leader");
+            self_replacement::run(settings, io, (dial, router), error).await
+        } else {
+            Err(error)
+        }
+    };
+    if let Err(error) = Box::pin(emptying).await {
+        return error;
+    }
+    io.halt.restart("member replaced", "docs/runbooks/automatic-rejoin.md");
+    std::future::pending().await
+}
+
 pub struct Node {
     components: Components,
     archiver: Option<Archiver>,
@@ -153,9 +182,12 @@ impl Node {
         // Certificates first: if they are invalid, no directory has been created yet.
         let tls = NodeTls::open(&settings.tls, &self_signed_hosts(&settings), &settings.data_dir, &io.disk).await?;
         let locks = data_dir::directories::lock_directories(&settings, &io).await?;
-        let settings = open::apply_markers(settings, &io).await?;
+        let mut settings = open::apply_markers(settings, &io).await?;
         open_journal(&settings, &io).await;
         let (dial, access) = (Dialer::new(tls.dial()), tls.peer_port_access(&settings.listen_peer_urls, &settings.tls));
+        if let Some(reason) = access.open_reason().filter(|_| !settings.join_urls.is_empty()) {
+            tracing::warn!(reason, doc = "docs/runbooks/open-peer-port.md", "peer port open: anyone may join or init");
+        }
         let (stopping, stopping_seen) = rt::watch::channel(false);
         if net::KEEPS_CONNECTIONS {
             data_dir::peer_addresses::run_saving(&settings.data_dir, &io, dial.resolver(), stopping_seen.clone()).await;
@@ -175,15 +207,13 @@ impl Node {
         let mut peer_port = ServerBuilder::new(&io.halt);
         peer_port.add_all(listeners.peer, &options.peer, &router.routes());
         let tokens = jwt_keys::read(&settings.auth.tokens, &io).await?;
+        if !settings.join_urls.is_empty() {
+            settings = Box::pin(self_join::run(settings, &io, (&dial, &router), &startup)).await?;
+        }
         let opening = open_member(&settings, &io, (&dial, &router), &startup, &early_metrics);
         let (resolved, opened, peers) = match opening.await {
-            Err(error) if settings.rejoins && self_replacement::is_needed(&error) => {
-                startup.status().set_waiting(START_REPLACES_MEMBER, "waiting for a healthy leader");
-                self_replacement::run(&settings, &io, (&dial, &router), error).await?;
-                io.halt.restart("member replaced", "docs/runbooks/automatic-rejoin.md");
-                std::future::pending().await
-            }
-            opened => opened?,
+            Ok(opened) => opened,
+            Err(error) => return Err(start_as_new_member(&settings, &io, (&dial, &router), &startup, error).await),
         };
         let ack_saver =
             AckSaver::start(peers.acknowledged(), Arc::clone(&io.disk), settings.data_dir.clone(), &io.halt);
@@ -195,7 +225,7 @@ impl Node {
         let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
         let publish =
-            publish(components.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
+            publish::run(components.clone(), (settings, options.peer_port), ready_sender, resolved.bootstraps_cluster);
         io.halt.supervise_job("publish", publish);
         let (clients, peers) = (clients.finish(), peer_port.finish());
         Ok(Self { components, archiver, ack_saver, stopping, clients, inbound_calls, peers, client_addresses, ready })
@@ -347,7 +377,10 @@ async fn build(
     let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let membership = holdfast_store::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
-    let has_published = raft::MemberList::at_start(&opened.log, membership).has_published(peers.member_id());
+    // While the cluster forms, only the applied members show when that has ended.
+    let is_forming = membership.clone().is_some_and(|(_, applied)| raft::MemberList::from_wire(applied).is_forming());
+    let members = raft::MemberList::at_start(&opened.log, membership);
+    let has_published = members.has_published(peers.member_id());
     let replica = Replica::start(raft::ReplicaDeps {
         purge_hold: purge_hold.clone(),
         peers,
@@ -362,6 +395,8 @@ async fn build(
     })
     .await?;
     let member_settings = MemberSettings {
+        cluster_name: settings.cluster_name().to_owned(),
+        may_rejoin: settings.may_rejoin(),
         data_dir: settings.data_dir.clone(),
         wal_dir: settings.wal_dir.clone(),
         zone: settings.zone.clone(),
@@ -371,7 +406,7 @@ async fn build(
     };
     let (disk, record) = ((Arc::clone(&io.disk), locks), Arc::clone(&resolved.bootstrap_record));
     let member = Arc::new(Member::new(member_settings, replica, applier, disk, record, metrics.clone()));
-    let has_joined = resolved.bootstraps_cluster || has_published;
+    let has_joined = (resolved.bootstraps_cluster || has_published) && !is_forming && !members.is_forming();
     let components = components::start(&member, settings, &resolved.identity, has_joined);
     let archiver = start_archiver(settings, io, &components, purge_hold, metrics).await;
     Ok((components, archiver))
@@ -385,8 +420,7 @@ async fn start_archiver(
     purge_hold: PurgeHold,
     metrics: &Metrics,
 ) -> Option<Archiver> {
-    // A restore appends its source to the token.
-    let cluster_name = settings.initial_cluster_token.split('@').next().unwrap_or_default().to_owned();
+    let cluster_name = settings.cluster_name().to_owned();
     let settings = settings.archive.clone()?;
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
     let (Components { member, health, reads, .. }, metrics) = (components.clone(), metrics.add_archive());
@@ -404,56 +438,4 @@ async fn start_archiver(
         })
         .await,
     )
-}
-
-/// Publishes this member's attributes in the cluster, then reports the node as ready. Sets the feature level of a new
-/// cluster.
-async fn publish(
-    components: Components,
-    (settings, peer_port): (Settings, PeerPortAccess),
-    ready_sender: rt::watch::Sender<bool>,
-    is_new_cluster: bool,
-) {
-    let attributes = MemberAttributes {
-        name: settings.name.clone(),
-        peer_urls: settings.advertise_peer_urls.clone(),
-        client_urls: settings.advertise_client_urls.clone(),
-        zone: settings.zone.clone(),
-        feature_level: settings.feature_level,
-        role: settings.role,
-        incarnation: components.member.bootstrap_record().incarnation().0,
-        ..MemberAttributes::default()
-    };
-    let started = rt::now();
-    tracing::info!("waiting for leader");
-    components.membership.publish(attributes.clone()).await;
-    // These log lines are etcd's: its own tests, and scripts, wait for them.
-    tracing::info!(
-        "local-member-id" = %components.member.member_id(),
-        "cluster-id" = %components.member.peers().cluster(),
-        took_ms = rt::elapsed_since(started).as_millis(),
-        "published local member to cluster through raft"
-    );
-    tracing::info!("cluster-version" = api::ETCD_CLUSTER_VERSION, "enabled capabilities for version");
-    components.health.wait_for_replay().await;
-    components.membership.jump_revision().await;
-    if components.member.auth_cache().is_enabled() {
-        peer_port.warn_if_open();
-    }
-    let urls = settings.advertise_client_urls.join(",");
-    tracing::info!(event = "member", name = settings.name, urls, "ready to serve client requests");
-    for url in &settings.listen_client_urls {
-        let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
-        if holdfast_base::types::has_tls(url) {
-            tracing::info!(address, "serving client traffic securely");
-        } else {
-            tracing::info!(address, "serving client traffic insecurely; this is strongly discouraged!");
-        }
-    }
-    // There may be no receiver.
-    let _no_receiver = ready_sender.send(true);
-    if is_new_cluster && settings.feature_level > FeatureLevel::FIRST {
-        components.membership.raise_initial_level().await;
-    }
-    components.membership.publish_role(attributes).await;
 }

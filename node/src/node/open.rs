@@ -18,7 +18,7 @@ use holdfast_store::wal::{self, Origin, Wal};
 use holdfast_store::{auth, mvcc, state};
 
 use super::bootstrap::join::{Joined, join};
-use super::bootstrap::wait::{self, InitialMember};
+use super::bootstrap::wait::{self, InitialMember, Start};
 use super::bootstrap::{self, earlier_data};
 use super::data_dir::directories::check_log_exists;
 use super::data_dir::identity::{IdentityError, NodeIdentity};
@@ -113,38 +113,54 @@ pub async fn resolve_identity(
         });
     }
     earlier_data::reject_old_wal(settings, io).await?;
-    let resolved = match settings.initial_cluster_state {
-        ClusterState::Existing => {
+    let initial = match settings.initial_cluster_state {
+        ClusterState::New => resolve_initial_member(settings, io, dialer, (router, acknowledged), status).await?,
+        ClusterState::Existing => None,
+    };
+    let resolved = match initial {
+        Some(resolved) => resolved,
+        None => {
             let Joined { identity, addresses } = join(settings, dialer).await?;
             let bootstrap_record = load_bootstrap_record(settings, io, &identity, None).await?;
-            ResolvedIdentity {
-                joined_addresses: addresses,
-                ..new_resolved_identity(settings, identity, bootstrap_record)
-            }
-        }
-        ClusterState::New => {
-            let earlier_data = earlier_data::check(settings, io).await?;
-            let identity = bootstrap::initial_member_identity(settings);
-            // Zero means none.
-            let drawn = Incarnation(rt::random_u64().max(1));
-            let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
-            let answer_peers =
-                || router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
-            // A member that will not bootstrap must not count for the bootstrap quorum of the others.
-            if earlier_data.is_none() {
-                answer_peers();
-            }
-            let initial_member = InitialMember::new(settings, &bootstrap_record, &identity);
-            let bootstraps_cluster =
-                wait::wait_for_bootstrap_quorum(settings, dialer, &initial_member, earlier_data, status).await?;
-            answer_peers();
-            status.clear();
-            ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }
+            let resolved = new_resolved_identity(settings, identity, bootstrap_record);
+            ResolvedIdentity { joined_addresses: addresses, ..resolved }
         }
     };
     let (disk, data_dir, to_store) = (Arc::clone(&io.disk), settings.data_dir.clone(), resolved.identity.clone());
     spawn_disk_work(move || Ok(to_store.store(disk.as_ref(), &data_dir)?)).await?;
     Ok(resolved)
+}
+
+/// `None` if the member was added to a cluster that exists.
+async fn resolve_initial_member(
+    settings: &Settings,
+    io: &Io,
+    dialer: &Dialer,
+    (router, acknowledged): (&SwappableRouter, &Arc<Acknowledged>),
+    status: &StartupStatus,
+) -> Result<Option<ResolvedIdentity>, StartError> {
+    let earlier_data = earlier_data::check(settings, io).await?;
+    let identity = bootstrap::initial_member_identity(settings);
+    // Zero means none.
+    let drawn = Incarnation(rt::random_u64().max(1));
+    let bootstrap_record = load_bootstrap_record(settings, io, &identity, Some(drawn)).await?;
+    let answer_peers = || router.replace(bootstrap_peer_routes(Arc::clone(&bootstrap_record), &identity, acknowledged));
+    // A member that will not bootstrap must not count for the bootstrap quorum of the others.
+    if earlier_data.is_none() {
+        answer_peers();
+    }
+    let (disk, dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
+    let is_restored = spawn_disk_work(move || Ok(marker::is_restored(&*disk, &dir).unwrap_or(true))).await?;
+    let initial_member = InitialMember::new(settings, &bootstrap_record, &identity, is_restored);
+    let start = wait::wait_for_bootstrap_quorum(settings, dialer, &initial_member, earlier_data, status).await?;
+    status.clear();
+    if start == Start::Added {
+        router.close();
+        return Ok(None);
+    }
+    answer_peers();
+    let bootstraps_cluster = start == Start::WithNewCluster;
+    Ok(Some(ResolvedIdentity { bootstraps_cluster, ..new_resolved_identity(settings, identity, bootstrap_record) }))
 }
 
 fn new_resolved_identity(

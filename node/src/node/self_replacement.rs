@@ -29,7 +29,7 @@ use holdfast_store::wal::{self, WalOpenError};
 
 use super::data_dir::identity::{IdentityError, NodeIdentity};
 use super::open::spawn_disk_work;
-use super::startup::router::{SwappableRouter, reject_early_request};
+use super::startup::router::SwappableRouter;
 use super::startup::salvage::salvage_routes;
 use super::{StartError, bootstrap};
 use crate::control::STILL_RUNNING;
@@ -82,9 +82,10 @@ pub async fn run(
     tracing::error!(event = "membership", %error, doc, "data lost, replacing this member");
     let (disk, data_dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
     let known = spawn_disk_work(move || Ok(NodeIdentity::load(disk.as_ref(), &data_dir).ok().flatten())).await?;
-    let closed = || axum::Router::new().fallback(reject_early_request);
-    let salvage = |known| salvage_routes(Arc::clone(&io.disk), settings.wal_dir.clone(), known);
-    router.replace(known.as_ref().map_or_else(closed, salvage));
+    match &known {
+        Some(known) => router.replace(salvage_routes(Arc::clone(&io.disk), settings.wal_dir.clone(), known)),
+        None => router.close(),
+    }
     let mut reported = "no answer of the other members".to_owned();
     let replacing = async {
         loop {
@@ -102,15 +103,20 @@ pub async fn run(
     if rt::timeout(LEADER_TIMEOUT, Box::pin(replacing)).await.is_err() {
         return Err(StartError::RejoinFailed { reason: reported, loss: Box::new(error) });
     }
+    remove_member_files(settings, io).await?;
+    sometimes!(MemberReplacedItself);
+    tracing::warn!(event = "membership", doc, "member replaced");
+    Ok(())
+}
+
+/// The next start is that of an empty member.
+pub async fn remove_member_files(settings: &Settings, io: &Io) -> Result<(), StartError> {
     let (disk, dirs) = (Arc::clone(&io.disk), [settings.data_dir.clone(), settings.wal_dir.clone()]);
     spawn_disk_work(move || {
         let failed = |source| StartError::Directory { path: dirs[0].clone(), source };
         begin_emptying(disk.as_ref(), &dirs[0]).and_then(|()| empty(disk.as_ref(), &dirs)).map_err(failed)
     })
-    .await?;
-    sometimes!(MemberReplacedItself);
-    tracing::warn!(event = "membership", doc, "member replaced");
-    Ok(())
+    .await
 }
 
 /// Finishes an interrupted replacement, and prevents a bootstrap after one.

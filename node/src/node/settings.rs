@@ -55,7 +55,9 @@ pub struct Settings {
     /// URLs that other members and clients use to reach this node.
     pub advertise_client_urls: Vec<String>,
     pub advertise_peer_urls: Vec<String>,
-    /// Names and peer URLs of the initial members, including this one.
+    /// Sorted peer URLs at which an empty member finds its cluster. Empty without `--join`.
+    pub join_urls: Vec<String>,
+    /// Names and peer URLs of the initial members, including this one. Empty with `--join`.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     /// Peer URLs of the other members when this one last ran. The node reads them from its data directory.
     pub known_peer_urls: BTreeSet<String>,
@@ -83,4 +85,16 @@ pub struct Settings {
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which
     /// the node represents an earlier or later version.
     pub feature_level: FeatureLevel,
+}
+
+impl Settings {
+    /// Whether the member waits after its removal, and empties itself when it is added again.
+    pub fn may_rejoin(&self) -> bool {
+        self.rejoins && !self.join_urls.is_empty()
+    }
+
+    /// The token without what `init` or a restore has appended.
+    pub fn cluster_name(&self) -> &str {
+        self.initial_cluster_token.split('@').next().unwrap_or_default()
+    }
 }

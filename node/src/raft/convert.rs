@@ -84,6 +84,8 @@ pub fn member_to_wire(id: u64, member: &MemberAttributes) -> peer::MemberInfo {
         history_id: member.history_id,
         feature_level: member.feature_level.0,
         role: member.role.into(),
+        is_awaited: member.is_awaited,
+        decommissioned: member.decommissioned.clone(),
     }
 }
 
@@ -98,6 +100,8 @@ pub fn member_from_wire(wire: peer::MemberInfo) -> MemberAttributes {
         is_pending_voter: wire.is_pending_voter,
         history_id: wire.history_id,
         feature_level: FeatureLevel(wire.feature_level),
+        is_awaited: wire.is_awaited,
+        decommissioned: wire.decommissioned,
     }
 }
 

@@ -47,6 +47,7 @@ pub use log::purge_hold::PurgeHold;
 pub use log::snapshot_fallback::is_applied;
 pub use membership::acknowledged::{AckSaver, Acknowledged, HistoryMismatch, StaleDisk};
 pub use membership::bootstrap_record::{BootstrapRecord, Incarnation};
+pub use membership::joining::Joiner;
 pub use membership::reconciler::PendingMemberChange;
 pub use membership::standbys::{choose_standby, standbys};
 pub use membership::{CriticalZone, MemberChange, MemberChangeError, MemberEntry, MemberList};

@@ -38,6 +38,10 @@ pub struct MemberAttributes {
     pub feature_level: FeatureLevel,
     /// `Data` until the member has published another one, which needs [`FeatureLevel::MEMBER_ROLES`].
     pub role: MemberRole,
+    /// An initial member of `init` that has no vote yet; see `MemberList::is_forming`.
+    pub is_awaited: bool,
+    /// Belongs to the cluster, like `history_id`: openraft's membership has no other place for it.
+    pub decommissioned: Vec<String>,
 }
 
 openraft::declare_raft_types!(

@@ -30,7 +30,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Compaction(_) | Command::Defrag(_) | Command::Alarm(AlarmCommand::Disarm) | Command::Upgrade(_) => {
             REPEAT
         }
-        Command::Limits(_) | Command::Switch(_) => REPEAT,
+        Command::Limits(_) | Command::Switch(_) | Command::Init(_) => REPEAT,
         Command::Lock(_) | Command::Elect(_) => EXPIRES,
         Command::Lease(lease) => match lease {
             LeaseCommand::Grant { .. } => "repeat the command: without keep-alives, the first lease expires",
@@ -38,6 +38,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
             LeaseCommand::Timetolive { .. } | LeaseCommand::List => "",
         },
         Command::Member(MemberCommand::List) => "",
+        Command::Member(MemberCommand::Decommission { .. }) => REPEAT,
         Command::Member(_) => MEMBERS,
         Command::Auth(AuthCommand::Status) => "",
         Command::Auth(_) => "`auth status` shows whether the change was made",

@@ -61,7 +61,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Members",
         &[
+            "init",
+            "init --restore-from s3://backups/prod --to latest",
             "member list -w table",
+            "member decommission n4",
             "member add n4 --learner --peer-urls https://n4.example.internal:2380",
             "member remove n2",
             "member update n2 --peer-urls https://n5.example.internal:2380",

@@ -24,7 +24,7 @@ use self::access::{auth, policy};
 use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
-use self::members::{gameday, member, move_leader, upgrade, wait};
+use self::members::{gameday, init, member, move_leader, upgrade, wait};
 use self::storage::{backup, compaction, defrag, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
@@ -55,7 +55,10 @@ pub(crate) enum Command {
     Lock(lock::LockArgs),
     /// Campaigns in an election and leads until interrupted, or shows the leader
     Elect(lock::ElectArgs),
-    /// Membership: list, add, remove, update, promote
+    /// Creates a cluster from empty members that were started with --join, or restores one into them
+    #[command(after_help = init::HELP)]
+    Init(init::InitArgs),
+    /// Membership: list, add, decommission, remove, update, promote
     #[command(subcommand)]
     Member(member::MemberCommand),
     /// Single members: status, health, hashkv
@@ -135,6 +138,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Lease(command) => lease::lease(session, command).await,
         Command::Lock(args) => lock::lock(session, args).await,
         Command::Elect(args) => lock::elect(session, args).await,
+        Command::Init(args) => init::init(session, &args).await,
         Command::Member(command) => member::member(session, command).await,
         Command::Endpoint(args) => endpoint::endpoint(session, args).await,
         Command::Auth(command) => auth::auth(session, command).await,

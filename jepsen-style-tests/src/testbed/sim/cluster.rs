@@ -133,6 +133,7 @@ fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings 
         listen_metrics_urls: Vec::new(),
         advertise_client_urls: vec![url(index, CLIENT_PORT)],
         advertise_peer_urls: vec![url(index, PEER_PORT)],
+        join_urls: Vec::new(),
         initial_cluster: peers,
         initial_cluster_token: "sim".to_owned(),
         initial_cluster_state: match role {

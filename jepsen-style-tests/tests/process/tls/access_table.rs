@@ -232,6 +232,7 @@ fn operator_rows(peer_url: &str) -> Vec<Row> {
         ("holdfast.v1.Backup", "Status List Verify CreateBase Prune Doctor Drill ReadKeys", Needs::Root),
         ("holdfast.v1.Policy", "SetLimit SetSwitch Get", Needs::Root),
         ("holdfast.v1.Scrub", "Run Last", Needs::Root),
+        ("holdfast.v1.Members", "Decommission", Needs::Root),
         ("holdfast.v1.Upgrade", "Finish", Needs::Root),
         ("holdfast.v1.Tokens", "Rotate", Needs::Root),
     ];

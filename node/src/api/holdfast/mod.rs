@@ -4,6 +4,7 @@
 
 pub(super) mod backup;
 pub(super) mod guarded_kv;
+pub(super) mod members;
 pub(super) mod operations;
 pub(super) mod policy;
 pub(super) mod scrub;

@@ -9,10 +9,10 @@ pub(super) mod scrub;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use holdfast_base::types::{LeaseId, MemberId};
 use holdfast_proto::etcdserverpb::Member as WireMember;
 use holdfast_proto::peer;
-use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::peer_server::Peer;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -23,7 +23,7 @@ use crate::control::{Membership, STILL_RUNNING, change_error_name, change_from_w
 use crate::health::Health;
 use crate::member::{Deadline, Member, RequestError};
 use crate::net;
-use crate::raft::{MemberChangeError, PeerError};
+use crate::raft::{MemberChange, MemberChangeError, PeerError};
 use crate::requests::{CommandBatch, Leases, Writes};
 
 /// Maximum deadline of a forwarded request.
@@ -63,8 +63,8 @@ impl PeerService {
     }
 
     /// Returns the name of the rejection, or an empty string on success.
-    async fn change(&self, change: Change) -> Result<&'static str, Status> {
-        match self.membership.change_members_as_leader(change_from_wire(change)).await {
+    async fn change(&self, change: MemberChange) -> Result<&'static str, Status> {
+        match self.membership.change_members_as_leader(change).await {
             Ok(()) => Ok(""),
             Err(RequestError::Member(rejection)) => Ok(change_error_name(&rejection)),
             Err(RequestError::NotLeader { leader }) => Ok(change_error_name(&MemberChangeError::NotLeader { leader })),
@@ -161,15 +161,18 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.member.peers().check(request.envelope.as_ref())?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("holdfast: empty membership change"))?;
+        let change = change_from_wire(change);
         let replaced = match &change {
-            Change::Replace(replacement) => Some(replacement.old_id),
-            Change::Remove(member) if request.is_replacement => Some(*member),
-            _ => None,
+            MemberChange::Replace { old, .. } => vec![*old],
+            MemberChange::Remove(member) if request.is_replacement => vec![*member],
+            MemberChange::Join(joiner) => {
+                joiner.predecessors(&self.member.members()).iter().map(|old| old.id).collect()
+            }
+            _ => Vec::new(),
         };
-        if let Some(member) = replaced
-            && self.health.is_running(MemberId(member)).await
-        {
-            let (peer_id, peer_name) = (MemberId(member), self.member.peers().name_of(MemberId(member)));
+        let running = join_all(replaced.iter().map(|member| self.health.is_running(*member))).await;
+        if let Some((peer_id, _)) = replaced.into_iter().zip(running).find(|(_, is_running)| *is_running) {
+            let peer_name = self.member.peers().name_of(peer_id);
             let doc = "docs/runbooks/automatic-rejoin.md";
             tracing::warn!(%peer_id, peer_name, doc, "replacement of a running member rejected");
             let rejection = STILL_RUNNING.to_owned();

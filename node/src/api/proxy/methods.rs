@@ -39,6 +39,7 @@ pub(super) fn kind_of(path: &str) -> Option<MethodKind> {
             | "etcdserverpb.Cluster"
             | "v3lockpb.Lock"
             | "v3electionpb.Election"
+            | "holdfast.v1.Members"
             | "holdfast.v1.Policy",
             _,
         ) => MethodKind::Compound,
@@ -53,7 +54,7 @@ pub(super) fn is_one_compressed_message<B>(request: &http::Request<B>) -> bool {
 
 /// False for the methods that an operator needs to log in and to look at the cluster.
 pub(super) fn needs_keys(path: &str) -> bool {
-    !path.starts_with("/etcdserverpb.Cluster/") && !path.starts_with("/etcdserverpb.Auth/")
+    !["/etcdserverpb.Cluster/", "/etcdserverpb.Auth/", "/holdfast.v1.Members/"].iter().any(|it| path.starts_with(it))
 }
 
 #[cfg(test)]

@@ -18,9 +18,9 @@ const TICK: Duration = Duration::from_secs(1);
 const LAG_ENTRIES_MAX: u64 = 1000;
 const IN_SYNC_CHECKS: u32 = 3;
 
-/// A learner publishes its role together with its name.
+/// A learner's role is known once it has published.
 fn is_to_vote(learner: &&MemberEntry) -> bool {
-    !learner.member.name.is_empty() && matches!(learner.member.role, MemberRole::Data | MemberRole::Witness)
+    learner.has_published() && matches!(learner.member.role, MemberRole::Data | MemberRole::Witness)
 }
 
 pub async fn run(membership: Arc<Membership>) {

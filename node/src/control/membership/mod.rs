@@ -29,7 +29,9 @@ use holdfast_proto::peer::change_members_request::Change;
 use crate::health::Health;
 use crate::member::{Deadline, Member, RequestError, WhenReplaced, with_timeout};
 use crate::net;
-use crate::raft::{MemberAttributes, MemberChange, MemberChangeError, MemberList, member_from_wire, member_to_wire};
+use crate::raft::{
+    Joiner, MemberAttributes, MemberChange, MemberChangeError, MemberList, member_from_wire, member_to_wire,
+};
 use crate::requests::{Reads, Writes};
 
 /// How long the leader has to confirm a restarted member.
@@ -109,9 +111,11 @@ impl Membership {
 
     pub async fn change_members_as_leader(&self, change: MemberChange) -> Result<(), RequestError> {
         let description = change.to_string();
-        let is_publication = matches!(change, MemberChange::Publish(..));
+        // Members repeat these until they succeed, and log the reasons themselves.
+        let is_repeated = matches!(change, MemberChange::Publish(..) | MemberChange::Join(_));
         match &change {
             MemberChange::Publish(id, member) => self.check_published_level(*id, member)?,
+            MemberChange::Join(_) => {}
             _ => tracing::info!(event = "membership", change = description, "membership change started"),
         }
         let promotes = matches!(change, MemberChange::Promote(_));
@@ -119,7 +123,7 @@ impl Membership {
         let (replica, learners_max) = (self.member.replica().clone(), self.member.limits().learners_max);
         let changing = rt::spawn(async move { replica.change_members(change, learners_max).await });
         let result = changing.await.unwrap_or(Err(MemberChangeError::Unknown));
-        if let Some(error) = result.as_ref().err().filter(|_| !is_publication) {
+        if let Some(error) = result.as_ref().err().filter(|_| !is_repeated) {
             let doc = "docs/operate/members.md#adding-a-member";
             tracing::info!(change = description, %error, doc, "membership change failed");
         }
@@ -181,6 +185,7 @@ impl Membership {
                     match self.reads.confirm_membership(Deadline::after_ms(CONFIRM_TIMEOUT_MS)).await {
                         Ok(()) => return,
                         Err(_) if self.health.query_removal().await => {
+                            self.health.restart_to_rejoin();
                             return self.member.halt().trigger(REMOVED_ADVICE);
                         }
                         Err(_no_leader_yet) => {
@@ -229,6 +234,12 @@ pub fn publish_change(id: MemberId, member: &MemberAttributes) -> Change {
     Change::Publish(member_to_wire(id.0, member))
 }
 
+/// For a member that has not started yet.
+pub fn join_change(joiner: &Joiner) -> Change {
+    let Joiner { id, name, peer_urls, role, was_removed } = joiner.clone();
+    Change::Join(peer::Joiner { id: id.0, name, peer_urls, role: role.into(), was_removed })
+}
+
 fn change_to_wire(change: &MemberChange) -> Change {
     match change {
         MemberChange::AddVoter(id, member) => Change::AddVoter(member_to_wire(id.0, member)),
@@ -238,6 +249,8 @@ fn change_to_wire(change: &MemberChange) -> Change {
         MemberChange::Replace { old, new, peer_urls } => {
             Change::Replace(peer::Replacement { old_id: old.0, new_id: new.0, peer_urls: peer_urls.clone() })
         }
+        MemberChange::Join(joiner) => join_change(joiner),
+        MemberChange::Decommission(name) => Change::Decommission(name.clone()),
         MemberChange::UpdatePeerUrls(id, peer_urls) => Change::UpdatePeerUrls(member_to_wire(
             id.0,
             &MemberAttributes { peer_urls: peer_urls.clone(), ..MemberAttributes::default() },
@@ -256,6 +269,14 @@ pub fn change_from_wire(change: Change) -> MemberChange {
         Change::Replace(peer::Replacement { old_id, new_id, peer_urls }) => {
             MemberChange::Replace { old: MemberId(old_id), new: MemberId(new_id), peer_urls }
         }
+        Change::Join(joiner) => MemberChange::Join(Joiner {
+            id: MemberId(joiner.id),
+            role: joiner.role(),
+            name: joiner.name,
+            peer_urls: joiner.peer_urls,
+            was_removed: joiner.was_removed,
+        }),
+        Change::Decommission(name) => MemberChange::Decommission(name),
         Change::UpdatePeerUrls(info) => MemberChange::UpdatePeerUrls(id_of(&info), info.peer_urls),
         Change::Publish(info) => MemberChange::Publish(id_of(&info), member_from_wire(info)),
     }
@@ -268,6 +289,8 @@ pub fn change_error_name(rejection: &MemberChangeError) -> &'static str {
         MemberChangeError::NotFound => "not-found",
         MemberChangeError::IdExists => "id-exists",
         MemberChangeError::PeerUrlExists => "peer-url-exists",
+        MemberChangeError::Decommissioned => "decommissioned",
+        MemberChangeError::AmbiguousName => "ambiguous-name",
         MemberChangeError::NotLearner => "not-learner",
         MemberChangeError::LearnerNotReady => "learner-not-ready",
         MemberChangeError::TooManyLearners => "too-many-learners",
@@ -282,13 +305,16 @@ pub fn change_error_name(rejection: &MemberChangeError) -> &'static str {
     }
 }
 
-fn change_error_from_name(name: &str) -> Option<MemberChangeError> {
+/// `None` for the empty name, which means success.
+pub fn change_error_from_name(name: &str) -> Option<MemberChangeError> {
     let rejection = match name {
         "" => return None,
         "not-leader" => MemberChangeError::NotLeader { leader: None },
         "not-found" => MemberChangeError::NotFound,
         "id-exists" => MemberChangeError::IdExists,
         "peer-url-exists" => MemberChangeError::PeerUrlExists,
+        "decommissioned" => MemberChangeError::Decommissioned,
+        "ambiguous-name" => MemberChangeError::AmbiguousName,
         "not-learner" => MemberChangeError::NotLearner,
         "learner-not-ready" => MemberChangeError::LearnerNotReady,
         "too-many-learners" => MemberChangeError::TooManyLearners,
@@ -316,6 +342,8 @@ mod tests {
             MemberChangeError::NotFound,
             MemberChangeError::IdExists,
             MemberChangeError::PeerUrlExists,
+            MemberChangeError::Decommissioned,
+            MemberChangeError::AmbiguousName,
             MemberChangeError::NotLearner,
             MemberChangeError::LearnerNotReady,
             MemberChangeError::TooManyLearners,

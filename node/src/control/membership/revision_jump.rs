@@ -51,7 +51,8 @@ impl Membership {
     /// The median of the voters' wall clocks, so that one wrong clock does not decide. Of two in the middle the later,
     /// which repeats no revision. `None` if too few have answered.
     async fn median_unix_ms(&self, started: rt::Instant) -> Option<u64> {
-        let voters: Vec<_> = self.member.members().voters().map(|voter| voter.id).collect();
+        let members = Some(self.member.members()).filter(|members| !members.is_forming())?;
+        let voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
         let deadline = Deadline::after(self.member.timing().answer_timeout());
         let answers = join_all(voters.iter().map(|id| self.health.query_status(*id, deadline))).await;
         let mut clocks: Vec<u64> =

@@ -2,7 +2,8 @@
 //!
 //! Before that, its state is empty or of any age: keys are missing, and authentication may not be enabled yet. An added
 //! member waits for the entry that added it. An initial member is in the very first entry, so it waits for the one with
-//! its client URLs. A restored member also waits for the first revision of its cluster.
+//! its client URLs. A restored member also waits for the first revision of its cluster, and after `init`
+//! all members wait until a majority votes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,6 +33,7 @@ impl Health {
         let members = applied.map(|(_, members)| MemberList::from_wire(members)).unwrap_or_default();
         let (id, is_initial) = (self.member.member_id(), self.member.bootstrap_record().incarnation().0 != 0);
         let has_joined = if is_initial { members.has_published(id) } else { members.get(id).is_some() };
+        let has_joined = has_joined && !members.is_forming();
         self.has_joined.fetch_or(has_joined, Ordering::Relaxed);
         !has_joined
     }

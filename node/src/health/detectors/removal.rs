@@ -2,8 +2,8 @@
 //!
 //! The leader sends a removed member neither entries nor heartbeats, so it may never apply its own removal. Therefore a
 //! member without a leader queries the others. A removed member ends all streams and rejects requests, so that clients
-//! use another one, and serves only its own status until an operator stops it. A member whose data belongs to an
-//! earlier bootstrap halts, instead of serving that data beside the new cluster.
+//! use another one, and serves only its own status until an operator stops it. One with `--join` restarts instead.
+//! A member whose data belongs to an earlier bootstrap halts, instead of serving that data beside the new cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +24,13 @@ impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
     pub async fn query_removal(&self) -> bool {
         self.is_removal_confirmed(&self.query_members().await)
+    }
+
+    /// For a removed member. With `--join`, its next start waits until it is added again.
+    pub fn restart_to_rejoin(&self) {
+        if self.member.may_rejoin() {
+            self.member.halt().restart("member removed", "docs/operate/members.md#removing-a-member");
+        }
     }
 
     fn is_removal_confirmed(&self, answers: &[peer::HelloResponse]) -> bool {
@@ -69,4 +76,5 @@ pub async fn run(health: Arc<Health>) {
     );
     // Final, because a machine that is added again gets a new member ID.
     health.is_removed.store(true, Ordering::Relaxed);
+    health.restart_to_rejoin();
 }

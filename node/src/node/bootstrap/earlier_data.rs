@@ -7,6 +7,8 @@
 //! | the member's old data directory beside `--data-dir` | a bootstrap | move it back, restore, or confirm |
 //! | a timeline at `--archive-url`, or no answer from there | a bootstrap | restore, or confirm |
 //!
+//! With `--join`, all but the first sign stop only an `init` without a restore.
+//!
 //! The confirmation is a checksum of the signs, so one that stays in a configuration file does not cover the next loss.
 
 use std::path::{Path, PathBuf};
@@ -66,16 +68,44 @@ pub async fn check(settings: &Settings, io: &Io) -> Result<Option<EarlierData>, 
         Ok((!is_restored).then(|| data_dirs_near(&*disk, &own)))
     });
     let Some((misplaced, moved)) = finding.await? else { return Ok(None) };
-    let dirs = misplaced.iter().chain(&moved);
-    let mut signs: Vec<String> = dirs.map(|dir| format!("{} is a data directory", dir.display())).collect();
+    let found = unconfirmed(settings, io, dir_signs(&misplaced, &moved), &settings.confirmed_new_cluster).await;
+    match found {
+        Some(found) if !misplaced.is_empty() => Err(found.into()),
+        found => Ok(found),
+    }
+}
+
+/// For a member with `--join`, which reports them to the one that executes `init`.
+pub async fn signs_on_disk(settings: &Settings, io: &Io) -> Result<Vec<String>, StartError> {
+    let (disk, own) = (Arc::clone(&io.disk), settings.clone());
+    let (misplaced, moved) = spawn_disk_work(move || Ok(data_dirs_near(&*disk, &own))).await?;
+    Ok(dir_signs(&misplaced, &moved))
+}
+
+/// For an `init` without a restore. `signs` are those on the disks of all members.
+pub async fn check_init(settings: &Settings, io: &Io, signs: Vec<String>, confirmation: &str) -> Result<(), String> {
+    if [confirmation, &settings.confirmed_new_cluster].contains(&CONFIRM_ALWAYS) {
+        return Ok(());
+    }
+    unconfirmed(settings, io, signs, confirmation).await.map_or(Ok(()), |EarlierData { signs, code }| {
+        Err(format!(
+            "earlier data found: {signs}; restore it with --restore-from, or correct the members' settings, see \
+             docs/runbooks/earlier-data-found.md; for an empty cluster add --confirm-new-cluster {code}"
+        ))
+    })
+}
+
+fn dir_signs(misplaced: &[PathBuf], moved: &[PathBuf]) -> Vec<String> {
+    misplaced.iter().chain(moved).map(|dir| format!("{} is a data directory", dir.display())).collect()
+}
+
+/// Adds the sign of the archive. `None` if there is no sign, or if `confirmation` is their code.
+async fn unconfirmed(settings: &Settings, io: &Io, mut signs: Vec<String>, confirmation: &str) -> Option<EarlierData> {
     let (archive_sign, detail) = archive_sign(settings, io).await.unzip();
     signs.extend(archive_sign);
     let code = format!("new-{:08x}", crc32fast::hash(signs.join("\n").as_bytes()));
-    if signs.is_empty() || code == settings.confirmed_new_cluster {
-        return Ok(None);
-    }
     let found = EarlierData { signs: signs.join(", ") + &detail.unwrap_or_default(), code };
-    if misplaced.is_empty() { Ok(Some(found)) } else { Err(found.into()) }
+    (!signs.is_empty() && found.code != confirmation).then_some(found)
 }
 
 /// Any timeline counts, because a restore or a change of members gives a cluster another id than its settings do. The
@@ -123,12 +153,13 @@ fn is_restored_for(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
 /// with the same settings, in directories with random names.
 ///
 /// For `data` and the member `n1`, `data.old` counts in any cluster, as a restore changes the cluster's id. `data-old`
-/// and `n1` count in the cluster of these settings.
+/// and `n1` count in the cluster of these settings, which may be any with `--join`.
 fn is_moved(disk: &dyn Disk, other: &Path, settings: &Settings) -> bool {
     let Ok(Some(found)) = NodeIdentity::load(disk, other) else { return false };
     let path = other.to_string_lossy();
     let suffix = path.strip_prefix(&*settings.data_dir.to_string_lossy());
-    let is_same_cluster = found.cluster == super::initial_member_identity(settings).cluster;
+    let is_same_cluster =
+        !settings.join_urls.is_empty() || found.cluster == super::initial_member_identity(settings).cluster;
     found.name == settings.name
         && (suffix.is_some_and(|suffix| suffix.starts_with('.'))
             || (is_same_cluster && (suffix.is_some() || other.ends_with(&settings.name))))

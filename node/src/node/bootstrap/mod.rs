@@ -1,10 +1,19 @@
-//! Determines the identity of a new node: an initial member of a new cluster, or a member added to an existing one.
+//! Determines the identity of an empty node.
 //!
-//! Initial members compute all IDs from `--initial-cluster`, so they agree without communication. `wait.rs` decides
-//! when such a member may start. An added member gets its ID from the others (`join.rs`).
+//! ```text
+//!   --join               self_join.rs   adds itself to the cluster of its peers, or waits for
+//!                        init.rs        `holdfastctl init`, which arrives through service.rs
+//!   --initial-cluster    wait.rs        decides when an initial member may start; all compute the same ids
+//!                        join.rs        finds the id that `member add` has given it
+//! ```
+//!
+//! `earlier_data.rs` keeps both ways from creating an empty cluster in the place of a lost one.
 
 pub(super) mod earlier_data;
+mod init;
 pub(crate) mod join;
+pub(super) mod self_join;
+pub(super) mod service;
 pub(super) mod wait;
 
 use std::collections::BTreeMap;
@@ -26,9 +35,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_millis(1500);
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error(
-        "member {name} has already been bootstrapped: ID {member}, data directory empty; remove it from the cluster, \
-         add it again, and start it with --initial-cluster-state existing; if too few other members are up for that, \
-         see docs/runbooks/quorum-loss.md"
+        "member {name} has already been bootstrapped: ID {member}, data directory empty; start it with --join in place \
+         of --initial-cluster, or remove it from the cluster and add it again; if too few other members are up for \
+         that, see docs/runbooks/quorum-loss.md"
     )]
     AlreadyBootstrapped { name: String, member: MemberId },
     #[error("no peer reachable: {urls:?}; check the URLs, or use --initial-cluster-state new for a new cluster")]
@@ -41,11 +50,15 @@ pub enum BootstrapError {
     #[error(
         "cluster ID mismatch: {url} has {found}, this member {wanted}; all need the same --initial-cluster and \
          --initial-cluster-token, and after a restore the same snapshot and flags; to join a running \
-         cluster, use `holdfastctl member add` and --initial-cluster-state existing"
+         cluster, use --join, or `holdfastctl member add`"
     )]
     ClusterMismatch { url: String, found: ClusterId, wanted: ClusterId },
-    #[error("cluster ID mismatch: members of --initial-cluster have {first} and {second}")]
+    #[error("cluster ID mismatch: the listed peers have {first} and {second}; list only the members of one cluster")]
     ConflictingClusters { first: ClusterId, second: ClusterId },
+    #[error("wrong cluster: {url} belongs to {found:?}, not to {wanted:?}; correct --join or --initial-cluster-token")]
+    WrongCluster { url: String, found: String, wanted: String },
+    #[error("name in use: a member called {name} is running, at {urls:?}; use another --name, or stop that member")]
+    NameInUse { name: String, urls: Vec<String> },
     #[error(
         "member name mismatch: data directory of {found} ({member}), started as {given}; use another --data-dir, or \
          --name {found}"
@@ -73,8 +86,9 @@ pub fn check_known(settings: &Settings, identity: &NodeIdentity) -> Result<(), B
 /// The initial members, if this node is one of them.
 pub fn first_members(settings: &Settings, identity: &NodeIdentity) -> Option<BTreeMap<u64, MemberAttributes>> {
     let initial = initial_cluster(settings);
-    (settings.initial_cluster_state == ClusterState::New && initial.cluster == identity.cluster)
-        .then_some(initial.members)
+    // One that was removed and added again has the cluster's id, but another id of its own.
+    let is_initial = initial.cluster == identity.cluster && initial.members.contains_key(&identity.member.0);
+    (settings.initial_cluster_state == ClusterState::New && is_initial).then_some(initial.members)
 }
 
 /// A new cluster, as computed by each initial member.
@@ -124,13 +138,15 @@ pub fn learn_addresses<'a>(peers: &PeerPool, answers: impl Iterator<Item = &'a H
     }
 }
 
-/// Of the other members in `--initial-cluster`, and of those when this member last ran.
+/// Of the other members in `--join` or `--initial-cluster`, and of those when this member last ran.
 pub fn other_urls(settings: &Settings) -> Vec<String> {
     let others = settings.initial_cluster.iter().filter(|(name, _)| **name != settings.name);
     let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.clone()).collect();
-    let is_new = |url: &&String| !urls.contains(url) && !settings.advertise_peer_urls.contains(url);
-    let known: Vec<String> = settings.known_peer_urls.iter().filter(is_new).cloned().collect();
-    urls.extend(known);
+    for url in settings.join_urls.iter().chain(&settings.known_peer_urls) {
+        if !urls.contains(url) && !settings.advertise_peer_urls.contains(url) {
+            urls.push(url.clone());
+        }
+    }
     urls
 }
 

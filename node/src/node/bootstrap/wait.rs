@@ -46,6 +46,8 @@ pub struct InitialMember {
     pub incarnation: Incarnation,
     /// IDs of all initial members, including this one.
     pub initial_members: BTreeSet<u64>,
+    /// Its state belongs to a new cluster, so it must not join another one.
+    pub is_restored: bool,
 }
 
 /// The decision that follows from the answers.
@@ -71,13 +73,19 @@ enum StartRejection {
 }
 
 impl InitialMember {
-    pub fn new(settings: &Settings, bootstrap_record: &BootstrapRecord, identity: &NodeIdentity) -> Self {
+    pub fn new(
+        settings: &Settings,
+        bootstrap_record: &BootstrapRecord,
+        identity: &NodeIdentity,
+        is_restored: bool,
+    ) -> Self {
         let initial_members = initial_cluster(settings).members.keys().copied().collect();
         Self {
             cluster: identity.cluster,
             member: identity.member,
             incarnation: bootstrap_record.incarnation(),
             initial_members,
+            is_restored,
         }
     }
 
@@ -127,6 +135,24 @@ impl InitialMember {
             Some((leader.id, leader.peer_urls.clone()))
         });
         Ok(StartDecision::Register { leader })
+    }
+
+    /// The answers of the other members, and the errors of those that have none, by URL.
+    async fn query(
+        &self,
+        settings: &Settings,
+        dialer: &Dialer,
+    ) -> (Vec<(String, HelloResponse)>, Vec<(String, String)>) {
+        let (mut answers, mut failed) = (Vec::new(), Vec::new());
+        if self.initial_members.len() > 1 {
+            for (url, answer) in query_all_peers(settings, dialer, self.hello_request()).await {
+                match answer {
+                    Ok(hello) => answers.push((url, hello)),
+                    Err(error) => failed.push((url, error)),
+                }
+            }
+        }
+        (answers, failed)
     }
 
     /// Requests admission from the leader. True if it was granted.
@@ -213,26 +239,36 @@ fn describe_silent(settings: &Settings, failed: &[(String, String)]) -> String {
     failed.iter().map(describe).collect::<Vec<_>>().join("; ")
 }
 
-/// Returns when this initial member may start: true if it bootstraps the cluster, false if the cluster exists. `status`
-/// reports to clients and probes why it waits. With `earlier_data`, it may only join a cluster that exists.
+/// How a member with the flags of an initial one starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Start {
+    WithNewCluster,
+    /// As an initial member of a cluster that exists.
+    Late,
+    /// As the member that `member add` has announced at its URL.
+    Added,
+}
+
+fn is_added(settings: &Settings, hello: &HelloResponse) -> bool {
+    let unstarted = hello.members.iter().filter(|it| it.client_urls.is_empty() && !hello.voters.contains(&it.id));
+    unstarted.flat_map(|member| &member.peer_urls).any(|url| settings.advertise_peer_urls.contains(url))
+}
+
+/// Returns when this member may start. `status` reports to clients and probes why it waits. With `earlier_data`, it may
+/// only join a cluster that exists.
 pub async fn wait_for_bootstrap_quorum(
     settings: &Settings,
     dialer: &Dialer,
     initial_member: &InitialMember,
     earlier_data: Option<EarlierData>,
     status: &StartupStatus,
-) -> Result<bool, StartError> {
+) -> Result<Start, StartError> {
     let waiting = WaitLog::default();
     let started = rt::now();
     loop {
-        let (mut answers, mut failed) = (Vec::new(), Vec::new());
-        if initial_member.initial_members.len() > 1 {
-            for (url, answer) in query_all_peers(settings, dialer, initial_member.hello_request()).await {
-                match answer {
-                    Ok(hello) => answers.push((url, hello)),
-                    Err(error) => failed.push((url, error)),
-                }
-            }
+        let (answers, failed) = initial_member.query(settings, dialer).await;
+        if !initial_member.is_restored && answers.iter().any(|(_, hello)| is_added(settings, hello)) {
+            return Ok(Start::Added);
         }
         // With different cluster IDs, this member would wait forever for votes, or form a second cluster with others
         // like it.
@@ -255,7 +291,7 @@ pub async fn wait_for_bootstrap_quorum(
                     Ok(true) => {
                         // An old candidate may still count a vote that this member gave before it lost its disk.
                         rt::sleep(settings.timing.leader_timeout()).await;
-                        return Ok(false);
+                        return Ok(Start::Late);
                     }
                     Ok(false) => Ok(StartDecision::Register { leader: Some((leader, urls)) }),
                     Err(rejection) => Err(rejection),
@@ -264,7 +300,9 @@ pub async fn wait_for_bootstrap_quorum(
             other => other,
         };
         match step {
-            Ok(StartDecision::Start) if is_final => return Ok(is_new_cluster),
+            Ok(StartDecision::Start) if is_final => {
+                return Ok(if is_new_cluster { Start::WithNewCluster } else { Start::Late });
+            }
             Ok(StartDecision::Start) => {}
             Ok(decision @ (StartDecision::Register { .. } | StartDecision::Wait { .. })) => {
                 let silent = describe_silent(settings, &failed);
@@ -299,6 +337,7 @@ mod tests {
             member: MemberId(1),
             incarnation: Incarnation(OWN),
             initial_members: (1..=initial_members).collect(),
+            is_restored: false,
         }
     }
 

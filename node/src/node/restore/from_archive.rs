@@ -2,20 +2,19 @@
 //!
 //! The state is restored once, inside the first directory, and copied to the others. Hard links would share damage.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use holdfast_base::env::{Disk, OpenMode};
 use holdfast_base::rt;
-use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id};
+use holdfast_base::types::{ClusterId, FeatureLevel, Revision};
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_store::state;
 use holdfast_store::storage::Store;
 
-use super::marker::{BOOTSTRAP_LOG_ID, RestoreMarker};
-use super::{NewDataDir, NewRevisions, RestoreError, check_member, membership, reject_old_wal, write_marker};
+use super::marker::BOOTSTRAP_LOG_ID;
+use super::{NewCluster, NewDataDir, NewRevisions, RestoreError, reject_old_wal};
 use crate::archive::{Archive, ArchiveError, Progress, Restored, Workspace};
 use crate::node::io::Io;
 
@@ -30,8 +29,7 @@ pub struct ArchiveRestoreOptions {
     pub data_dirs: Vec<(String, PathBuf)>,
     /// The directory of the log, if it is known. Only checked.
     pub wal_dir: Option<PathBuf>,
-    pub initial_cluster: BTreeMap<String, Vec<String>>,
-    pub token: String,
+    pub cluster: NewCluster,
     pub revisions: NewRevisions,
 }
 
@@ -59,7 +57,7 @@ pub async fn restore_archive(
 ) -> Result<ArchiveRestoreSummary, RestoreError> {
     let mut dirs = Vec::new();
     for (name, path) in &plan.data_dirs {
-        check_member(name, &plan.initial_cluster)?;
+        plan.cluster.check_member(name)?;
         dirs.push(NewDataDir::create(&io.disk, path)?);
     }
     reject_old_wal(io.disk.as_ref(), plan.wal_dir.as_deref())?;
@@ -86,15 +84,9 @@ fn begin_cluster(
     progress.begin("writing the state", 0);
     let (point, Restored { engine, applied, revision, downloaded_bytes, problems, warnings, is_complete, .. }) =
         (restored.point(), restored);
-    // Members that were restored to different states get different ids, and reject each other.
-    let token = format!("{}@{timeline}/{}/{revision}{}", plan.token, applied.index, plan.revisions.token_suffix());
-    let marker = |name: &str| RestoreMarker {
-        name: name.to_owned(),
-        token: token.clone(),
-        members: plan.initial_cluster.clone(),
-    };
-    let membership = membership(&marker(""));
-    state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &membership))?;
+    let source = format!("{timeline}/{}/{revision}{}", applied.index, plan.revisions.token_suffix());
+    let cluster = plan.cluster.with_source(&source);
+    state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &cluster.membership()))?;
     plan.revisions.store(&*engine, revision)?;
     state::set_parent_timeline(&*engine, timeline, revision)?;
     engine.flush()?;
@@ -108,13 +100,12 @@ fn begin_cluster(
             copy_dir(&*io.disk, &source, &state, progress)?;
         }
         Store::open(io.engines.clone(), io.disk.clone(), dir, FeatureLevel::SUPPORTED)?.install(&state)?;
-        write_marker(&*io.disk, dir, &marker(name))?;
+        cluster.write_marker(&*io.disk, name, dir)?;
     }
-    let cluster = derive_cluster_id(&membership.members.iter().map(|member| MemberId(member.id)).collect::<Vec<_>>());
     Ok(ArchiveRestoreSummary {
         point,
         restored_revision: revision,
-        cluster,
+        cluster: cluster.id(),
         downloaded_bytes,
         problems,
         warnings,

@@ -1,4 +1,5 @@
-//! The marker file of a restored data directory. It describes the new cluster until the member has started once.
+//! The marker file of a data directory that a restore or `init` has written. It describes the new cluster until the
+//! member has started once.
 //!
 //! `RESTORE` in the data directory, integers little-endian:
 //!
@@ -107,7 +108,9 @@ pub fn apply_marker(settings: Settings, disk: &dyn Disk) -> Result<Settings, Sta
     if restored.name != settings.name {
         return Err(StartError::RestoredAs { dir: data_dir, name: restored.name, given: settings.name });
     }
-    tracing::info!(event = "restore", members = ?restored.members, "bootstrapping from restored snapshot");
+    if settings.join_urls.is_empty() {
+        tracing::info!(event = "restore", members = ?restored.members, "bootstrapping from restored snapshot");
+    }
     let own = restored.members.get(&restored.name).cloned().unwrap_or_default();
     Ok(Settings {
         advertise_peer_urls: own,

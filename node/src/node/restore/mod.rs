@@ -19,7 +19,7 @@ mod from_archive;
 pub(super) mod marker;
 mod revisions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use holdfast_base::env::{Disk, LOST_AND_FOUND, OpenMode};
 use holdfast_base::types::{ClusterId, FeatureLevel, MemberId, Revision, derive_cluster_id, derive_member_id};
 use holdfast_proto::peer::{MemberInfo, Membership, VoterSet};
 use holdfast_store::state::{self, ApplyError, ClockBehind, CommittedPayload, StateMachine};
-use holdfast_store::storage::{EngineError, Store};
+use holdfast_store::storage::{Engine, EngineError, Store};
 use holdfast_store::wal::Wal;
 
 use crate::archive::ArchiveError;
@@ -42,6 +42,56 @@ pub use revisions::NewRevisions;
 /// An empty file that exists while the directory is incomplete.
 const UNFINISHED_MARKER: &str = "RESTORING";
 
+/// The cluster that begins with a restored state.
+#[derive(Clone, Debug)]
+pub struct NewCluster {
+    /// Names and peer URLs of the voters, each of which gets the state from a restore.
+    pub members: BTreeMap<String, Vec<String>>,
+    /// Members that will join, and copy the state from these.
+    pub awaited: Vec<MemberInfo>,
+    pub token: String,
+}
+
+impl NewCluster {
+    fn check_member(&self, name: &str) -> Result<(), RestoreError> {
+        if self.members.contains_key(name) {
+            return Ok(());
+        }
+        Err(RestoreError::NotAMember { name: name.to_owned(), known: self.members.keys().cloned().collect() })
+    }
+
+    /// Members with different sources get different ids, and reject each other.
+    fn with_source(&self, source: &str) -> Self {
+        Self { token: format!("{}@{source}", self.token), ..self.clone() }
+    }
+
+    fn id(&self) -> ClusterId {
+        let ids: Vec<MemberId> = self.members.values().map(|urls| derive_member_id(urls, &self.token, None)).collect();
+        derive_cluster_id(&ids)
+    }
+
+    /// With the IDs that initial members compute.
+    fn membership(&self) -> Membership {
+        let voter = |(name, urls): (&String, &Vec<String>)| MemberInfo {
+            id: derive_member_id(urls, &self.token, None).0,
+            name: name.clone(),
+            peer_urls: urls.clone(),
+            ..MemberInfo::default()
+        };
+        let mut members: Vec<MemberInfo> = self.members.iter().map(voter).collect();
+        let member_ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
+        members.extend(self.awaited.iter().cloned());
+        members.sort_by_key(|member| member.id);
+        Membership { configs: vec![VoterSet { member_ids: member_ids.into_iter().collect() }], members }
+    }
+
+    fn write_marker(&self, disk: &dyn Disk, name: &str, dir: &Path) -> Result<(), RestoreError> {
+        let marker = RestoreMarker { name: name.to_owned(), token: self.token.clone(), members: self.members.clone() };
+        let path = dir.join(FILE);
+        create_synced(disk, &path, &marker.encode()).map_err(|source| RestoreError::Io { path, source })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     pub file: PathBuf,
@@ -50,8 +100,7 @@ pub struct RestoreOptions {
     /// The directory of the log, if it is known. Only checked.
     pub wal_dir: Option<PathBuf>,
     pub name: String,
-    pub initial_cluster: BTreeMap<String, Vec<String>>,
-    pub token: String,
+    pub cluster: NewCluster,
     pub revisions: NewRevisions,
 }
 
@@ -94,19 +143,26 @@ pub enum RestoreError {
 }
 
 pub fn restore(io: &Io, plan: &RestoreOptions) -> Result<RestoreSummary, RestoreError> {
-    check_member(&plan.name, &plan.initial_cluster)?;
+    plan.cluster.check_member(&plan.name)?;
     let mut dir = NewDataDir::create(&io.disk, &plan.data_dir)?;
     reject_old_wal(io.disk.as_ref(), plan.wal_dir.as_deref())?;
     let snapshot = SnapshotReader::open(io.disk.as_ref(), &plan.file, plan.check)?;
-    let done = write_restored_state(io, plan, &snapshot)?;
-    dir.complete().map(|()| done)
+    let cluster = plan.cluster.with_source(&(hex(&snapshot.digest()[..]) + &plan.revisions.token_suffix()));
+    let imported = write_state(io, &plan.data_dir, &cluster, |engine| {
+        let imported = import(&snapshot, engine)?;
+        plan.revisions.store(engine, Revision(imported.revision)).map(|()| imported)
+    })?;
+    cluster.write_marker(io.disk.as_ref(), &plan.name, &plan.data_dir)?;
+    let member = derive_member_id(&cluster.members[&plan.name], &cluster.token, None);
+    dir.complete().map(|()| RestoreSummary { imported, cluster: cluster.id(), member })
 }
 
-fn check_member(name: &str, initial_cluster: &BTreeMap<String, Vec<String>>) -> Result<(), RestoreError> {
-    if initial_cluster.contains_key(name) {
-        return Ok(());
-    }
-    Err(RestoreError::NotAMember { name: name.to_owned(), known: initial_cluster.keys().cloned().collect() })
+/// The same without a snapshot, for `init`.
+pub(super) fn create_empty(io: &Io, name: &str, path: &Path, cluster: &NewCluster) -> Result<ClusterId, RestoreError> {
+    let mut dir = NewDataDir::create(&io.disk, path)?;
+    write_state(io, path, cluster, |_| Ok(()))?;
+    cluster.write_marker(io.disk.as_ref(), name, path)?;
+    dir.complete().map(|()| cluster.id())
 }
 
 /// The member would not start beside it (`bootstrap/earlier_data.rs`).
@@ -195,63 +251,22 @@ pub fn is_unfinished(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
     disk.exists(&data_dir.join(UNFINISHED_MARKER))
 }
 
-fn write_restored_state(
+/// Creates a state with the rows of `fill`, and the membership as its first entry.
+fn write_state<T>(
     io: &Io,
-    plan: &RestoreOptions,
-    snapshot: &SnapshotReader,
-) -> Result<RestoreSummary, RestoreError> {
-    let (dir, restored) = (plan.data_dir.as_path(), new_marker(plan, snapshot));
+    dir: &Path,
+    cluster: &NewCluster,
+    fill: impl FnOnce(&dyn Engine) -> Result<T, RestoreError>,
+) -> Result<T, RestoreError> {
     let store = Store::open(io.engines.clone(), io.disk.clone(), dir, FeatureLevel::SUPPORTED)?;
     let engine = store.engine();
-    let imported = import(snapshot, engine.as_ref())?;
-    plan.revisions.store(engine.as_ref(), Revision(imported.revision))?;
-    let membership = membership(&restored);
-    let ids: Vec<MemberId> = membership.members.iter().map(|member| MemberId(member.id)).collect();
-    let bootstrap_entry =
-        state::CommittedEntry { log_id: BOOTSTRAP_LOG_ID, payload: CommittedPayload::Membership(membership) };
-    let effects = {
-        let view = engine.view();
-        StateMachine::default().apply(view.as_ref(), &[bootstrap_entry])?
-    };
+    let filled = fill(engine.as_ref())?;
+    let payload = CommittedPayload::Membership(cluster.membership());
+    let first_entry = state::CommittedEntry { log_id: BOOTSTRAP_LOG_ID, payload };
+    let effects = StateMachine::default().apply(engine.view().as_ref(), &[first_entry])?;
     engine.write(effects.batch)?;
     engine.flush()?;
-    drop(engine);
-    drop(store);
-    write_marker(io.disk.as_ref(), dir, &restored)?;
-    let own = restored.members.get(&restored.name).cloned().unwrap_or_default();
-    let member = derive_member_id(&own, &restored.token, None);
-    Ok(RestoreSummary { imported, cluster: derive_cluster_id(&ids), member })
-}
-
-fn write_marker(disk: &dyn Disk, dir: &Path, marker: &RestoreMarker) -> Result<(), RestoreError> {
-    let path = dir.join(FILE);
-    create_synced(disk, &path, &marker.encode()).map_err(|source| RestoreError::Io { path, source })
-}
-
-fn new_marker(plan: &RestoreOptions, snapshot: &SnapshotReader) -> RestoreMarker {
-    let digest = hex(&snapshot.digest()[..]);
-    RestoreMarker {
-        name: plan.name.clone(),
-        token: format!("{}@{digest}{}", plan.token, plan.revisions.token_suffix()),
-        members: plan.initial_cluster.clone(),
-    }
-}
-
-/// The membership, with the IDs that initial members compute.
-fn membership(restored: &RestoreMarker) -> Membership {
-    let mut members: Vec<MemberInfo> = restored
-        .members
-        .iter()
-        .map(|(name, urls)| MemberInfo {
-            id: derive_member_id(urls, &restored.token, None).0,
-            name: name.clone(),
-            peer_urls: urls.clone(),
-            ..MemberInfo::default()
-        })
-        .collect();
-    members.sort_by_key(|member| member.id);
-    let member_ids = members.iter().map(|member| member.id).collect();
-    Membership { configs: vec![VoterSet { member_ids }], members }
+    Ok(filled)
 }
 
 /// Creates a file and syncs it and its directory.

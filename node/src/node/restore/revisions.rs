@@ -1,12 +1,18 @@
 //! The operator's choice of the revisions of a restored cluster.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
 use holdfast_store::state::RevisionJump;
 use holdfast_store::storage::Engine;
 
 use super::RestoreError;
+use crate::archive::{Archive, ArchiveError, ObjectStore};
 
+/// A restore goes on without the revisions of the archive after this time.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Of a suggested `--bump-revision`, for the writes that no backup has.
 const LOST_REVISIONS_MAX: i64 = 1_000_000_000;
 /// Leaves half of all revisions to the new cluster.
@@ -26,6 +32,19 @@ pub enum NewRevisions {
 }
 
 impl NewRevisions {
+    /// A jump above all revisions in `archive`, with a warning if that cannot be read.
+    pub async fn jump(bump: u64, archive: Option<&Arc<dyn ObjectStore>>) -> (Self, Option<String>) {
+        let (mut archived, mut reason) = (Revision(0), None);
+        if let Some(store) = archive {
+            reason = match rt::timeout(ARCHIVE_TIMEOUT, Box::pin(raise_to_archived(store, &mut archived))).await {
+                Ok(read) => read.err().map(|error| error.to_string()),
+                Err(_elapsed) => Some(format!("no answer in {ARCHIVE_TIMEOUT:?}")),
+            };
+        }
+        let warning = reason.map(|reason| format!("clock not compared with the archive's revisions: {reason}"));
+        (Self::Jump { bump, archived }, warning)
+    }
+
     /// For the cluster's token, so that members that were restored with different choices reject each other.
     pub(super) fn token_suffix(self) -> String {
         match self {
@@ -44,4 +63,17 @@ impl NewRevisions {
         jump.target(rt::wall_unix_ms()).map_err(|behind| RestoreError::Clock { behind, bump })?;
         Ok(jump.store(engine)?)
     }
+}
+
+/// Reads all timelines, because those of earlier restores have the highest revisions.
+async fn raise_to_archived(store: &Arc<dyn ObjectStore>, highest: &mut Revision) -> Result<(), ArchiveError> {
+    for timeline in Archive::timelines(store).await? {
+        let archive = Archive::new(Arc::clone(store), &timeline).passing_unreadable();
+        let catalog = archive.catalog().await?;
+        let listing = archive.listing(&catalog, catalog.recorded_end).await?;
+        let (bases, ranges) = (listing.bases.iter(), listing.ranges.iter());
+        let revisions = bases.map(|base| base.revision).chain(ranges.map(|range| range.last_revision));
+        highest.0 = revisions.fold(highest.0, i64::max);
+    }
+    Ok(())
 }

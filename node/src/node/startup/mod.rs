@@ -3,6 +3,7 @@
 //! `ports.rs` listens from the start and answers probes; `router.rs` replaces the handlers once the node is open.
 
 pub(super) mod ports;
+pub(super) mod publish;
 pub(super) mod replay;
 pub(super) mod router;
 pub(super) mod salvage;

@@ -14,12 +14,14 @@ use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::health_server::{Health, HealthServer};
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
+use holdfast_proto::peer::bootstrap_server::{BootstrapServer, SERVICE_NAME};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::router::{SwappableRouter, reject, reject_early_request};
 use super::status::StartupStatus;
 use crate::api::ClientKind;
+use crate::node::bootstrap::service::BootstrapService;
 use crate::{admin, net};
 
 /// How long a request may wait for the node to open.
@@ -33,6 +35,8 @@ type OpenRoutes = Option<net::Handler>;
 /// Routers of the client and metrics ports, served from the start. Connections made early remain valid.
 pub struct StartupPorts {
     clients: SwappableRouter,
+    /// The routes of the client port until the node is open.
+    early: axum::Router,
     metrics: SwappableRouter,
     opened: rt::watch::Sender<OpenRoutes>,
     status: StartupStatus,
@@ -48,7 +52,8 @@ impl StartupPorts {
         let probes = admin::unready_routes(move || shown.message());
         let client = Routes::new(health).prepare().into_axum_router().merge(probes.clone()).fallback_service(early);
         Self {
-            clients: SwappableRouter::with(client),
+            clients: SwappableRouter::with(client.clone()),
+            early: client,
             metrics: SwappableRouter::with(probes.fallback(reject_early_request)),
             opened,
             status,
@@ -58,6 +63,12 @@ impl StartupPorts {
     /// The response to requests until the node is open.
     pub fn status(&self) -> &StartupStatus {
         &self.status
+    }
+
+    /// Serves Bootstrap on the client port too, or no longer.
+    pub fn set_bootstrap(&self, service: Option<BootstrapServer<BootstrapService>>) {
+        let (routes, path) = (self.early.clone(), format!("/{SERVICE_NAME}/{{method}}"));
+        self.clients.replace(service.into_iter().fold(routes, |routes, service| routes.route_service(&path, service)));
     }
 
     pub fn client_routes(&self) -> net::Handler {

@@ -40,6 +40,11 @@ impl SwappableRouter {
         *self.routes.write() = routes.into();
     }
 
+    /// Rejects all requests from now on.
+    pub fn close(&self) {
+        self.replace(axum::Router::new().fallback(reject_early_request));
+    }
+
     /// The handler for the server. It always uses the current routes.
     pub fn routes(&self) -> net::Handler {
         let routes = Arc::clone(&self.routes);

@@ -37,9 +37,13 @@ impl StartupStatus {
         self.set("member is starting; see its log".to_owned());
     }
 
+    pub fn step(&self) -> String {
+        self.step.read().trim_start_matches("no leader: ").to_owned()
+    }
+
     /// etcd's error, so that clients repeat the request on another member.
     pub fn rejection(&self) -> Status {
-        api::starting(self.step.read().trim_start_matches("no leader: "))
+        api::starting(&self.step())
     }
 
     /// The same with its detail, for probes and for other members.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_base::mutant_active;
 use holdfast_base::types::{LogId, MemberId, MemberRole};
 use holdfast_proto::peer;
 use holdfast_store::wal::Wal;
@@ -33,6 +34,11 @@ impl MemberEntry {
     /// A learner that rejects most requests of clients: any but a read replica or a standby.
     pub fn is_plain_learner(&self) -> bool {
         !self.is_voter && stays_plain_learner(&self.member)
+    }
+
+    /// Whether it has run, and published its attributes.
+    pub fn has_published(&self) -> bool {
+        !self.member.client_urls.is_empty()
     }
 
     pub fn is_witness(&self) -> bool {
@@ -105,7 +111,19 @@ impl MemberList {
 
     /// Whether the member has published its attributes in this list.
     pub fn has_published(&self, id: MemberId) -> bool {
-        self.get(id).is_some_and(|entry| !entry.member.client_urls.is_empty())
+        self.get(id).is_some_and(MemberEntry::has_published)
+    }
+
+    /// Whether `init` has created this cluster, and less than a majority of its initial members vote yet. It serves no
+    /// client then, because a write would have too few copies.
+    pub fn is_forming(&self) -> bool {
+        self.members.iter().any(|entry| entry.member.is_awaited) && !mutant_active!(FirstMemberServesAlone)
+    }
+
+    /// The names that may not join by themselves, oldest first.
+    pub fn decommissioned(&self) -> &[String] {
+        let lists = self.members.iter().map(|entry| entry.member.decommissioned.as_slice());
+        lists.max_by_key(|names| names.len()).unwrap_or_default()
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &MemberEntry> {

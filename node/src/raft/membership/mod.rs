@@ -8,10 +8,12 @@
 //! disk (decisions/0013).
 //!
 //! A member that has lost data must not vote as if it had it. `bootstrap_record.rs`, `acknowledged.rs` and
-//! `second_bootstrap.rs` detect that, and `replacement.rs` gives its place to a new member.
+//! `second_bootstrap.rs` detect that, and `replacement.rs` gives its place to a new member. `joining.rs` has the
+//! rules for members that add themselves.
 
 pub(super) mod acknowledged;
 pub(super) mod bootstrap_record;
+pub(super) mod joining;
 pub(super) mod joint_consensus;
 mod list;
 pub(super) mod reconciler;
@@ -33,6 +35,7 @@ use self::list::voter_sets;
 pub use self::list::{CriticalZone, MemberEntry, MemberList};
 use super::Replica;
 use super::types::{MemberAttributes, TypeConfig};
+use joining::{JoinStep, Joiner};
 use joint_consensus::{MembershipStep, is_joint};
 
 /// A membership change.
@@ -48,6 +51,10 @@ pub enum MemberChange {
         new: MemberId,
         peer_urls: Vec<String>,
     },
+    /// Adds an empty member, or lets it take the place of its former self (`joining.rs`).
+    Join(Joiner),
+    /// Removes the member of this name or id for good.
+    Decommission(String),
     /// New peer URLs, set by an operator.
     UpdatePeerUrls(MemberId, Vec<String>),
     /// Name, zone, client URLs and feature level, published by the member at startup.
@@ -62,6 +69,8 @@ impl std::fmt::Display for MemberChange {
             Self::Promote(id) => write!(f, "promote {id}"),
             Self::Remove(id) => write!(f, "remove {id}"),
             Self::Replace { old, new, .. } => write!(f, "replace {old} by {new}"),
+            Self::Join(joiner) => write!(f, "join {} as {} at {}", joiner.name, joiner.id, joiner.peer_urls.join(",")),
+            Self::Decommission(name) => write!(f, "decommission {name}"),
             Self::UpdatePeerUrls(id, urls) => write!(f, "update {id} to {}", urls.join(",")),
             Self::Publish(id, _) => write!(f, "publish {id}"),
         }
@@ -79,6 +88,10 @@ pub enum MemberChangeError {
     IdExists,
     #[error("peer URLs already exist")]
     PeerUrlExists,
+    #[error("member was decommissioned")]
+    Decommissioned,
+    #[error("several voters have this name")]
+    AmbiguousName,
     #[error("member is not a learner")]
     NotLearner,
     #[error("learner not in sync")]
@@ -166,67 +179,79 @@ impl Replica {
             // Only the leader has the data for the checks.
             return Err(MemberChangeError::NotLeader { leader: self.leader() });
         }
-        // One at a time, so that two members that publish first do not get different history ids.
+        // One at a time, so that two members that publish first do not get different history ids, and two joiners do not
+        // get one name.
         let _publishing = match &change {
-            MemberChange::Publish(..) => Some(self.publishing.begin_exclusive().ok_or(MemberChangeError::InProgress)?),
+            MemberChange::Publish(..) | MemberChange::Join(_) => {
+                Some(self.publishing.begin_exclusive().ok_or(MemberChangeError::InProgress)?)
+            }
             _ => None,
         };
         let members = self.members_to_change().await?;
         let _changing = self.active_changes.begin();
-        match change {
-            MemberChange::AddVoter(id, member) => {
-                check_not_known(&members, id, &member)?;
-                self.check_started_quorum(&members)?;
-                let member = MemberAttributes { is_pending_voter: true, ..member };
-                self.propose(ChangeMembers::AddNodes(BTreeMap::from([(id.0, member)]))).await?;
+        match self.checked_change(&members, change, learners_max)? {
+            Some(change) => self.propose(change).await,
+            None => Ok(()),
+        }
+    }
+
+    /// `None` if nothing is left to do.
+    fn checked_change(
+        &self,
+        members: &MemberList,
+        change: MemberChange,
+        learners_max: usize,
+    ) -> Result<Option<ChangeMembers<u64, MemberAttributes>>, MemberChangeError> {
+        let add = |id: MemberId, member: MemberAttributes| {
+            check_not_known(members, id, &member)?;
+            if member.is_pending_voter {
+                self.check_started_quorum(members)?;
+            } else if members.learners().count() >= learners_max {
+                return Err(MemberChangeError::TooManyLearners);
             }
-            MemberChange::AddLearner(id, member) => {
-                check_not_known(&members, id, &member)?;
-                if members.learners().count() >= learners_max {
-                    return Err(MemberChangeError::TooManyLearners);
-                }
-                self.propose(ChangeMembers::AddNodes(BTreeMap::from([(id.0, member)]))).await?;
-            }
+            Ok(ChangeMembers::AddNodes(BTreeMap::from([(id.0, member)])))
+        };
+        Ok(match change {
+            MemberChange::AddVoter(id, member) => Some(add(id, MemberAttributes { is_pending_voter: true, ..member })?),
+            MemberChange::AddLearner(id, member) => Some(add(id, member)?),
+            MemberChange::Join(joiner) => match joining::join(members, &joiner)? {
+                JoinStep::Done => None,
+                JoinStep::Add(member) => Some(add(joiner.id, member)?),
+                JoinStep::Replace(change) => Some(change),
+            },
             MemberChange::Promote(id) => {
-                let learner = members.get(id).ok_or(MemberChangeError::NotFound)?;
-                if !learner.is_learner() {
+                if !members.get(id).ok_or(MemberChangeError::NotFound)?.is_learner() {
                     return Err(MemberChangeError::NotLearner);
                 }
                 self.check_learner_ready(id)?;
-                self.propose(ChangeMembers::AddVoterIds(BTreeSet::from([id.0]))).await?;
+                Some(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])))
             }
-            MemberChange::Remove(id) => {
-                let leaving = members.get(id).ok_or(MemberChangeError::NotFound)?;
-                if leaving.is_voter {
-                    self.check_removal(&members, id)?;
-                    self.propose(ChangeMembers::RemoveVoters(BTreeSet::from([id.0]))).await?;
-                } else {
-                    self.propose(ChangeMembers::RemoveNodes(BTreeSet::from([id.0]))).await?;
-                }
+            MemberChange::Remove(id) if members.get(id).ok_or(MemberChangeError::NotFound)?.is_voter => {
+                self.check_removal(members, id)?;
+                Some(ChangeMembers::RemoveVoters(BTreeSet::from([id.0])))
             }
-            MemberChange::Replace { old, new, peer_urls } => {
-                if let Some(change) = replacement::add_successor(&members, old, new, peer_urls)? {
-                    self.propose(change).await?;
-                }
+            MemberChange::Remove(id) => Some(ChangeMembers::RemoveNodes(BTreeSet::from([id.0]))),
+            MemberChange::Decommission(name) => {
+                let Some(departure) = joining::decommission(members, &name)? else { return Ok(None) };
+                departure.voter.map_or(Ok(()), |voter| self.check_removal(members, voter))?;
+                Some(departure.change)
             }
+            MemberChange::Replace { old, new, peer_urls } => replacement::add_successor(members, old, new, peer_urls)?,
             MemberChange::UpdatePeerUrls(id, peer_urls) => {
                 let known = members.get(id).ok_or(MemberChangeError::NotFound)?;
                 if members.has_peer_url_of_other(id, &peer_urls) {
                     return Err(MemberChangeError::PeerUrlExists);
                 }
                 let member = MemberAttributes { peer_urls, ..known.member.clone() };
-                self.propose(ChangeMembers::SetNodes(BTreeMap::from([(id.0, member)]))).await?;
+                Some(ChangeMembers::SetNodes(BTreeMap::from([(id.0, member)])))
             }
             MemberChange::Publish(id, published) => {
                 let known = members.get(id).ok_or(MemberChangeError::NotFound)?;
                 check_incarnation(&known.member, published.incarnation)?;
-                let member = merge_published(&members, &known.member, published);
-                if member != known.member {
-                    self.propose(ChangeMembers::SetNodes(BTreeMap::from([(id.0, member)]))).await?;
-                }
+                let member = merge_published(members, &known.member, published);
+                (member != known.member).then(|| ChangeMembers::SetNodes(BTreeMap::from([(id.0, member)])))
             }
-        }
-        Ok(())
+        })
     }
 
     pub(super) async fn propose(&self, change: ChangeMembers<u64, MemberAttributes>) -> Result<(), MemberChangeError> {
@@ -315,6 +340,8 @@ fn merge_published(members: &MemberList, known: &MemberAttributes, published: Me
     MemberAttributes {
         peer_urls: known.peer_urls.clone(),
         is_pending_voter: known.is_pending_voter,
+        is_awaited: known.is_awaited,
+        decommissioned: members.decommissioned().to_vec(),
         incarnation: published.incarnation.max(known.incarnation),
         history_id: Some(members.history_id()).filter(|id| *id != 0).unwrap_or_else(|| rt::random_u64().max(1)),
         ..published

@@ -69,11 +69,17 @@ fn pending_change(members: &MemberList) -> Option<PendingMemberChange> {
     (!joining.is_empty()).then_some(PendingMemberChange::PendingVoters(joining))
 }
 
-/// One change that gives all these members their vote.
+/// One change that gives all these members their vote. If a majority of the initial members votes then, the others are
+/// no longer awaited.
 fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64, MemberAttributes> {
-    let done = |view: &&MemberEntry| (view.id.0, MemberAttributes { is_pending_voter: false, ..view.member.clone() });
+    let late = || members.members.iter().filter(|view| view.member.is_awaited && !ready.contains(view));
+    let is_formed = members.voters().count() + ready.len() > late().count();
+    let settled = |view: &MemberEntry, is_pending_voter| {
+        (view.id.0, MemberAttributes { is_pending_voter, is_awaited: false, ..view.member.clone() })
+    };
+    let released = late().filter(|_| is_formed).map(|view| settled(view, true));
     ChangeMembers::Batch(vec![
-        ChangeMembers::SetNodes(ready.iter().map(done).collect()),
+        ChangeMembers::SetNodes(ready.iter().map(|view| settled(view, false)).chain(released).collect()),
         ChangeMembers::AddVoterIds(ready.iter().map(|view| view.id.0).collect()),
         ChangeMembers::RemoveVoters(replaced_voters(members, ready)),
     ])
@@ -111,9 +117,8 @@ impl Replica {
         let members = self.members();
         let ready: Vec<&MemberEntry> =
             joining.iter().filter(|id| self.is_ready(**id)).filter_map(|id| members.get(*id)).collect();
-        // Wait for its name, which it publishes together with its incarnation: later, that reveals the loss of its
-        // disk.
-        let ready: Vec<&MemberEntry> = ready.into_iter().filter(|view| !view.member.name.is_empty()).collect();
+        // Wait until it has published: later, that reveals the loss of its disk.
+        let ready: Vec<&MemberEntry> = ready.into_iter().filter(|view| view.has_published()).collect();
         if ready.is_empty() {
             return Ok(());
         }
@@ -178,6 +183,23 @@ mod tests {
         let done = |id: u64| (id, MemberAttributes { name: format!("n{id}"), ..MemberAttributes::default() });
         let nodes: BTreeMap<u64, MemberAttributes> = BTreeMap::from([done(4), done(5)]);
         assert_eq!(changes[..2], [ChangeMembers::SetNodes(nodes), ChangeMembers::AddVoterIds(BTreeSet::from([4, 5]))]);
+    }
+
+    #[test]
+    fn initial_members_are_awaited_until_a_majority_votes() {
+        let awaited =
+            |id| MemberEntry { member: MemberAttributes { is_awaited: true, ..joining(id).member }, ..joining(id) };
+        let first = MemberEntry { is_voter: true, ..joining(1) };
+        let members =
+            MemberList { members: [first].into_iter().chain((2..=5).map(awaited)).collect(), joint_voters: None };
+        let changed_with = |ready: &[&MemberEntry]| {
+            let ChangeMembers::Batch(changes) = promotion(&members, ready) else { panic!("not one change") };
+            let ChangeMembers::SetNodes(nodes) = &changes[0] else { panic!("no attributes") };
+            assert!(nodes.values().all(|member| !member.is_awaited));
+            nodes.keys().copied().collect::<Vec<_>>()
+        };
+        assert_eq!(changed_with(&[&awaited(2)]), [2]);
+        assert_eq!(changed_with(&[&awaited(2), &awaited(3)]), [2, 3, 4, 5]);
     }
 
     #[test]

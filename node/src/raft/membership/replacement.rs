@@ -33,6 +33,7 @@ pub(super) fn add_successor(
     let successor = MemberAttributes {
         peer_urls: peer_urls.clone(),
         is_pending_voter: !old.is_learner(),
+        is_awaited: old.member.is_awaited,
         ..MemberAttributes::default()
     };
     let added = ChangeMembers::AddNodes(BTreeMap::from([(new.0, successor)]));

@@ -26,6 +26,8 @@ impl FeatureLevel {
     pub const MEMBER_KEYS: Self = Self(5);
     /// Adds the time to the archive's records of the log's end.
     pub const LOG_END_TIME: Self = Self(5);
+    /// Adds the names of decommissioned members to the membership.
+    pub const DECOMMISSIONING: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(5);
 }

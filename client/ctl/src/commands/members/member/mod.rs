@@ -1,21 +1,24 @@
-//! `member`: list, add, remove, update, promote.
+//! `member`: list, add, decommission, remove, update, promote.
 
 mod output;
 
 use clap::Subcommand;
-use holdfast_client::JoinAs;
+use holdfast_client::proto::v1::TopologyMember;
+use holdfast_client::proto::v1::topology_member::Role;
+use holdfast_client::{Code, JoinAs};
 
-use self::output::{MemberAdded, MemberChange, MemberChanged};
-use crate::failure::Failure;
+use self::output::{MemberAdded, MemberChange, MemberChanged, MemberDecommissioned};
+use super::canary::is_healthy;
+use crate::failure::{Failure, warn};
 use crate::session::Session;
 use crate::session::endpoints::known_members;
-use crate::session::names::Prefer;
+use crate::session::names::{Prefer, members_named};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// Lists the members
     List,
-    /// Adds a member; do this before starting it
+    /// Announces a member. One with --join needs this only after it was decommissioned or removed
     Add {
         name: String,
         /// Peer URLs, separated by commas
@@ -25,7 +28,12 @@ pub(crate) enum MemberCommand {
         #[arg(long)]
         learner: bool,
     },
-    /// Removes a member
+    /// Takes a member out for good: moves leadership away, removes it, and keeps its name from joining again
+    Decommission {
+        /// Its name or ID
+        member: String,
+    },
+    /// Removes a member. With --join, it joins again once it is empty
     Remove {
         /// Its name or ID
         member: String,
@@ -53,6 +61,10 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Result<
             let answer = client.member_add(peer_urls, role).await?;
             session.printer.show(&MemberAdded { name, answer })
         }
+        MemberCommand::Decommission { member } => {
+            session.printer.reject_table()?;
+            session.printer.show(&decommission(session, &member).await?)
+        }
         MemberCommand::Remove { member } => {
             let id = session.member_id(&member, Prefer::Neither).await?;
             let answer = client.member_remove(id).await?;
@@ -71,5 +83,26 @@ pub(crate) async fn member(session: &Session, command: MemberCommand) -> Result<
             let change = MemberChange::Promoted;
             session.printer.show(&MemberChanged { id, change, header: answer.header, members: answer.members })
         }
+    }
+}
+
+/// Succeeds if the member was decommissioned before.
+pub(crate) async fn decommission(session: &Session, name: &str) -> Result<MemberDecommissioned, Failure> {
+    let topology = session.client.topology().await?;
+    let leaving = members_named(name, &topology);
+    // A leader that is removed costs an election.
+    if leaving.as_ref().is_ok_and(|leaving| leaving.iter().any(|member| member.role() == Role::Leader)) {
+        let can_lead = |it: &&TopologyMember| it.role() == Role::Follower && it.health == "ok" && is_healthy(it);
+        if let Some(successor) = topology.members.iter().find(can_lead)
+            && let Err(error) = session.client_of_leader().await?.move_leader(successor.id).await
+        {
+            warn(&format!("Note: leadership not moved to {}: {error}", successor.name));
+        }
+    }
+    match (session.client.member_decommission(name).await, leaving) {
+        (Ok(answer), _) => Ok(MemberDecommissioned { name: name.to_owned(), header: answer.header }),
+        // This error lists the names.
+        (Err(error), Err(unknown)) if error.code() == Some(Code::NotFound) => Err(unknown),
+        (Err(error), _) => Err(error.into()),
     }
 }

@@ -24,6 +24,11 @@ pub(super) struct MemberChanged {
     pub(super) members: Vec<Member>,
 }
 
+pub(crate) struct MemberDecommissioned {
+    pub(super) name: String,
+    pub(super) header: Option<ResponseHeader>,
+}
+
 /// A member that never started has no name.
 fn has_started(member: &Member) -> bool {
     !member.name.is_empty()
@@ -97,7 +102,18 @@ impl Simple for MemberChanged {
 
 impl Tabular for MemberChanged {}
 
+impl Simple for MemberDecommissioned {
+    fn simple(&self, _: ByteStyle) -> Vec<u8> {
+        format!("Member {} decommissioned from cluster {:x}\n", self.name, cluster_id(self.header.as_ref()))
+            .into_bytes()
+    }
+}
+
+impl Tabular for MemberDecommissioned {}
+
 to_json!(
+    MemberDecommissioned: done => Object::default().message("header", done.header.as_ref()),
+
     Member: member => Object::default()
         .unless_zero("ID", member.id)
         .unless_zero("name", &member.name)

@@ -1,0 +1,277 @@
+//! `init`: creates a cluster from empty members, unless they have one.
+//!
+//! The endpoints only name a peer URL. The request goes there, so `init` needs what a member needs to join, and the
+//! member makes all checks (`node/bootstrap/init.rs`).
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use futures::future::join_all;
+use holdfast_client::proto::peer::init_request::{Archive, Source};
+use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
+use holdfast_client::proto::peer::{EmptyMember, InitRequest};
+use holdfast_client::proto::v1::RestoreTarget;
+use holdfast_client::{Client, Code, Error, Options, Tls};
+use tokio::time::sleep;
+
+use super::wait::{Goal, wait_until};
+use crate::failure::{Failure, warn};
+use crate::output::{ByteStyle, Object, Simple, Tabular, go, to_json};
+use crate::session::Session;
+
+pub(crate) const HELP: &str = "\
+All members of --join must answer, and be empty. If they have a cluster, nothing is done and the exit code is 0, so
+`init` can run at every deployment. It connects to a peer port: run it on a member's machine.";
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct InitArgs {
+    /// Begin with the state in this archive: the --archive-url of the old cluster
+    #[arg(long, value_name = "URL", requires = "to", group = "source")]
+    pub(crate) restore_from: Option<String>,
+    /// latest, revision N, or a time: 14:31 (today, local), 2025-06-30T14:31:05Z
+    #[arg(long, value_name = "TARGET", num_args = 1..=3, requires = "restore_from")]
+    pub(crate) to: Vec<String>,
+    /// The old cluster, if the archive has several
+    #[arg(long, value_name = "ID", requires = "restore_from")]
+    pub(crate) timeline: Option<String>,
+    /// Begin with this snapshot of Holdfast or etcd. The member that is first in the sorted --join reads it
+    #[arg(long, value_name = "FILE", group = "source")]
+    pub(crate) restore_snapshot: Option<PathBuf>,
+    /// Keep revisions and history; only if the source took no write after the backup
+    #[arg(long, requires = "source")]
+    pub(crate) keep_revisions: bool,
+    /// Create an empty cluster in spite of `earlier data found`: the code in that error
+    #[arg(long, value_name = "CODE", conflicts_with = "source")]
+    pub(crate) confirm_new_cluster: Option<String>,
+    /// Create no cluster, and fail unless the members have this one
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub(crate) cluster_id: Option<u64>,
+    /// How long to wait for members that do not answer yet. A restore may take longer
+    #[arg(long, default_value = "15s", value_parser = go::parse_duration)]
+    pub(crate) timeout: Duration,
+    /// CA of the members' peer certificates [default: --cacert]
+    #[arg(long, env = "HOLDFASTCTL_PEER_CACERT", value_name = "FILE")]
+    pub(crate) peer_cacert: Option<PathBuf>,
+    /// A member's peer certificate [default: --cert]
+    #[arg(long, env = "HOLDFASTCTL_PEER_CERT", value_name = "FILE", requires = "peer_key")]
+    pub(crate) peer_cert: Option<PathBuf>,
+    /// Its private key [default: --key]
+    #[arg(long, env = "HOLDFASTCTL_PEER_KEY", value_name = "FILE", requires = "peer_cert")]
+    pub(crate) peer_key: Option<PathBuf>,
+}
+
+fn parse_cluster_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16).map_err(|_| "expected a cluster ID in hexadecimal".to_owned())
+}
+
+impl InitArgs {
+    fn request(&self) -> Result<InitRequest, Failure> {
+        let source = match (&self.restore_from, &self.restore_snapshot) {
+            (Some(url), _) => {
+                let target = RestoreTarget::parse(&self.to.join(" "));
+                let target = Some(target.map_err(|wrong| Failure::args(format!("--to: {wrong}")))?);
+                let (url, timeline) = (absolute_if_path(url), self.timeline.clone().unwrap_or_default());
+                Some(Source::Archive(Archive { url, timeline, target }))
+            }
+            (None, Some(file)) => Some(Source::SnapshotFile(absolute_if_path(&file.to_string_lossy()))),
+            (None, None) => None,
+        };
+        let confirmation = self.confirm_new_cluster.clone().unwrap_or_default();
+        Ok(InitRequest { source, keeps_revisions: self.keep_revisions, confirmation })
+    }
+
+    fn peer_client(&self, session: &Session, url: &str) -> Result<Client, Failure> {
+        let mut tls = session.options.tls.clone().unwrap_or_default();
+        if let Some(cacert) = &self.peer_cacert {
+            tls = tls.ca_file(cacert);
+        }
+        if let Some((cert, key)) = self.peer_cert.as_ref().zip(self.peer_key.as_ref()) {
+            tls = tls.identity_files(cert, key);
+        }
+        let tls = Some(tls).filter(|_| url.starts_with("https:"));
+        Ok(Client::connect([url], Options { tls, login: None, ..session.options.clone() })?)
+    }
+}
+
+/// The member has another working directory.
+fn absolute_if_path(source: &str) -> String {
+    let path = std::path::absolute(source).ok().filter(|_| !source.contains("://"));
+    path.map_or_else(|| source.to_owned(), |path| path.to_string_lossy().into_owned())
+}
+
+pub(crate) struct Initialized {
+    pub(crate) cluster_id: u64,
+    /// Whether this call has created it.
+    pub(crate) is_new: bool,
+    /// What was restored; empty if nothing was.
+    point: String,
+}
+
+pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failure> {
+    session.printer.reject_table()?;
+    let initialized = initialize(session, args).await?;
+    session.printer.show(&initialized)?;
+    // A restored cluster may need a login, and its members a long time to copy the state.
+    if initialized.is_new && wait_until(session, Goal::AllReady, args.timeout).await.is_err() {
+        warn("Note: the cluster exists, but was not seen ready yet; run `holdfastctl wait --ready`");
+    }
+    Ok(())
+}
+
+/// Returns when the members have a cluster, which may not serve yet.
+pub(crate) async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, Failure> {
+    let (request, mut deadline, mut printed) = (args.request()?, Instant::now() + args.timeout, String::new());
+    loop {
+        let obstacle = match (survey(session).await?, args.cluster_id) {
+            (Found::Cluster(found), Some(wanted)) if found != wanted => {
+                return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
+            }
+            (Found::Cluster(cluster_id), _) => {
+                return Ok(Initialized { cluster_id, is_new: false, point: String::new() });
+            }
+            (Found::Nothing(reason), _) => reason,
+            (Found::Empty(_), Some(wanted)) => format!(
+                "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or see \
+                 docs/runbooks/cluster-lost.md"
+            ),
+            (Found::Empty(member), None) => match create(session, args, &request, &member).await? {
+                Attempt::Created(Created { cluster_id, point, warnings }) => {
+                    warnings.iter().for_each(|warning| warn(&format!("WARNING: {warning}")));
+                    return Ok(Initialized { cluster_id, is_new: true, point });
+                }
+                Attempt::Obstacle(obstacle) => obstacle,
+                Attempt::OtherInitRuns => {
+                    deadline = Instant::now() + args.timeout;
+                    "another `init` is creating the cluster".to_owned()
+                }
+            },
+        };
+        if Instant::now() >= deadline {
+            return Err(Failure::error(format!("no cluster after {}: {obstacle}", go::duration(args.timeout))));
+        }
+        if obstacle != printed {
+            warn(&format!("Waiting: {obstacle}"));
+            printed = obstacle;
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+enum Found {
+    Cluster(u64),
+    Empty(EmptyMember),
+    /// With the errors.
+    Nothing(String),
+}
+
+/// What the endpoints have.
+async fn survey(session: &Session) -> Result<Found, Failure> {
+    let client = &session.client;
+    let query = async |endpoint: &String| {
+        Ok::<_, Error>(match client.empty_member(endpoint).await? {
+            Some(member) if member.cluster_id == 0 => Found::Empty(member),
+            Some(member) => Found::Cluster(member.cluster_id),
+            None => Found::Cluster(client.status(endpoint).await?.header.unwrap_or_default().cluster_id),
+        })
+    };
+    let (mut clusters, mut empty, mut errors) = (BTreeSet::new(), None, Vec::new());
+    for (endpoint, found) in session.endpoints.iter().zip(join_all(session.endpoints.iter().map(query)).await) {
+        match found {
+            Ok(Found::Cluster(id)) => drop(clusters.insert(id)),
+            Ok(found) => empty = empty.or(Some(found)),
+            Err(error) => errors.push(format!("{endpoint}: {}", error.message())),
+        }
+    }
+    match Vec::from_iter(clusters)[..] {
+        [] => Ok(empty.unwrap_or_else(|| Found::Nothing(errors.join("; ")))),
+        [id] => Ok(Found::Cluster(id)),
+        [first, second, ..] => Err(Failure::error(format!(
+            "cluster ID mismatch: the endpoints have {first:x} and {second:x}; were all members started with --join?"
+        ))),
+    }
+}
+
+enum Attempt {
+    Created(Created),
+    Obstacle(String),
+    OtherInitRuns,
+}
+
+/// Sends the request to `member`, and then to the one that it names.
+async fn create(
+    session: &Session,
+    args: &InitArgs,
+    request: &InitRequest,
+    member: &EmptyMember,
+) -> Result<Attempt, Failure> {
+    let mut url = member.peer_urls.first().cloned().unwrap_or_default();
+    for _ in 0..2 {
+        let client = args.peer_client(session, &url)?;
+        match client.empty_member(&url).await {
+            Ok(Some(member)) if member.is_creating => return Ok(Attempt::OtherInitRuns),
+            Ok(_) => {}
+            Err(error) => {
+                let tls =
+                    if url.starts_with("https:") { ", with --peer-cacert, --peer-cert and --peer-key" } else { "" };
+                let reason = error.message();
+                return Ok(Attempt::Obstacle(format!(
+                    "peer port {url}: {reason}; run this on a member's machine{tls}"
+                )));
+            }
+        }
+        let answer = tokio::select! {
+            biased;
+            answer = client.init(&url, request.clone()) => answer,
+            never = show_progress(&client, &url) => never,
+        };
+        match answer.map(|answer| answer.result) {
+            Ok(Some(InitResult::Created(created))) => return Ok(Attempt::Created(created)),
+            Ok(Some(InitResult::FirstMemberUrl(first))) => url = first,
+            Ok(Some(InitResult::Obstacle(obstacle))) => return Ok(Attempt::Obstacle(obstacle)),
+            Ok(None) => break,
+            Err(error) if error.code() == Some(Code::FailedPrecondition) => {
+                return Err(Failure::error(error.message().trim_start_matches("holdfast: ")));
+            }
+            // The next survey shows whether the cluster was created.
+            Err(error) => return Ok(Attempt::Obstacle(format!("{url}: {}", error.message()))),
+        }
+    }
+    Ok(Attempt::Obstacle("the members disagree on which of them creates the cluster".to_owned()))
+}
+
+async fn show_progress<T>(client: &Client, url: &str) -> T {
+    loop {
+        sleep(PROGRESS_INTERVAL).await;
+        if let Ok(Some(member)) = client.empty_member(url).await
+            && member.is_creating
+        {
+            warn(&member.step);
+        }
+    }
+}
+
+impl Simple for Initialized {
+    fn simple(&self, _: ByteStyle) -> Vec<u8> {
+        let id = self.cluster_id;
+        match (self.is_new, self.point.as_str()) {
+            (false, _) => format!("Cluster {id:x} exists already; nothing was created or restored\n"),
+            (true, "") => format!("Cluster {id:x} created\n"),
+            (true, point) => format!("Cluster {id:x} created from {point}\n"),
+        }
+        .into_bytes()
+    }
+}
+
+impl Tabular for Initialized {}
+
+to_json!(
+    Initialized: it => Object::default()
+        .always("cluster_id", it.cluster_id)
+        .always("is_new", it.is_new)
+        .unless_zero("restored", &it.point),
+);

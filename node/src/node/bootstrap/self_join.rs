@@ -1,0 +1,274 @@
+//! The start of an empty member with `--join`. It never creates a cluster by itself.
+//!
+//! ```text
+//!   queries the peers --> they have a leader --> the leader adds it under a new id --> stores its identity
+//!          ^      |
+//!          '------+-----> `holdfastctl init` arrives, and all are empty (init.rs)  --> stores the first state
+//! ```
+//!
+//! Then it starts like any member that has data. `raft/membership/joining.rs` has the leader's rules. See
+//! decisions/0035.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_base::types::{ClusterId, Conditions, FeatureLevel, MemberId, MemberRole};
+use holdfast_base::{mutant_active, rt};
+use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse, MemberInfo};
+use holdfast_proto::status_text::{START_JOINS, START_NEEDS_CLUSTER};
+
+use super::service::BootstrapService;
+use super::{BootstrapError, check_feature_level, earlier_data, init, query_all_peers, recency};
+use crate::control::{STILL_RUNNING, change_error_from_name, join_change};
+use crate::net::{self, Dialer};
+use crate::node::data_dir::identity::NodeIdentity;
+use crate::node::io::Io;
+use crate::node::open::{load_identity, spawn_disk_work};
+use crate::node::restore::marker;
+use crate::node::settings::Settings;
+use crate::node::startup::ports::StartupPorts;
+use crate::node::startup::router::SwappableRouter;
+use crate::node::startup::status::StartupStatus;
+use crate::node::{StartError, has_data};
+use crate::raft::{Joiner, MemberChangeError, peer_client};
+
+const QUERY_INTERVAL: Duration = Duration::from_millis(250);
+/// The leader first gives the member of the same name two seconds to answer.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
+const DOC: &str = "docs/runbooks/waiting-to-join.md";
+
+/// Returns when the data directory has an identity or the first state of a new cluster. `Settings` are then those of
+/// that cluster.
+pub async fn run(
+    settings: Settings,
+    io: &Io,
+    (dialer, peer_port): (&Dialer, &SwappableRouter),
+    ports: &StartupPorts,
+) -> Result<Settings, StartError> {
+    let (disk, dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
+    let is_empty = spawn_disk_work(move || {
+        init::install(&*disk, &dir).map_err(|source| StartError::Directory { path: dir.clone(), source })?;
+        // A lost identity is reported when the member opens.
+        Ok(!has_data(&*disk, &dir) && load_identity(&*disk, &dir).is_ok())
+    });
+    if is_empty.await? {
+        earlier_data::reject_old_wal(&settings, io).await?;
+        let signs = earlier_data::signs_on_disk(&settings, io).await?;
+        let (service, mut init_calls) = BootstrapService::new(&settings, ports.status(), signs);
+        peer_port.replace(service.peer_routes());
+        ports.set_bootstrap(Some(service.for_clients()));
+        let mut attempts = Attempts::new(&settings, dialer, ports.status(), false);
+        let identity = loop {
+            let joined = attempts.next().await?;
+            service.set_cluster(attempts.cluster);
+            if joined.is_some() {
+                break joined;
+            }
+            if let Ok(Some(call)) = rt::timeout(QUERY_INTERVAL, init_calls.recv()).await
+                && Box::pin(init::answer(&settings, io, dialer, &service, call)).await?
+            {
+                break None;
+            }
+        };
+        peer_port.close();
+        ports.set_bootstrap(None);
+        ports.status().clear();
+        if let Some(identity) = identity {
+            let (disk, dir) = (Arc::clone(&io.disk), settings.data_dir.clone());
+            spawn_disk_work(move || Ok(identity.store(&*disk, &dir)?)).await?;
+        }
+    }
+    let disk = Arc::clone(&io.disk);
+    spawn_disk_work(move || marker::apply_marker(settings, &*disk)).await
+}
+
+/// For a removed member that still has its data. Returns when a healthy leader has a place for it again.
+pub async fn wait_until_added(settings: &Settings, dialer: &Dialer, status: &StartupStatus) -> Result<(), StartError> {
+    let mut attempts = Attempts::new(settings, dialer, status, true);
+    while attempts.next().await?.is_none() {
+        rt::sleep(QUERY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Repeated attempts to join, with one id.
+struct Attempts<'a> {
+    settings: &'a Settings,
+    dialer: &'a Dialer,
+    status: &'a StartupStatus,
+    joiner: Joiner,
+    /// The cluster that the last attempt has found.
+    cluster: Option<ClusterId>,
+    logged: rt::KeyedLogLimit<()>,
+}
+
+/// Why an attempt has failed, if a later one may succeed.
+type Obstacle = String;
+
+impl<'a> Attempts<'a> {
+    fn new(settings: &'a Settings, dialer: &'a Dialer, status: &'a StartupStatus, was_removed: bool) -> Self {
+        let joiner = Joiner {
+            // Zero means none.
+            id: MemberId(rt::random_u64().max(1)),
+            name: settings.name.clone(),
+            peer_urls: settings.advertise_peer_urls.clone(),
+            role: settings.role,
+            was_removed,
+        };
+        Self { settings, dialer, status, joiner, cluster: None, logged: rt::KeyedLogLimit::default() }
+    }
+
+    /// `None` if the member must wait. The reason goes to the log and to the probes.
+    async fn next(&mut self) -> Result<Option<NodeIdentity>, StartError> {
+        let (mut answers, mut silent) = (Vec::new(), Vec::new());
+        for (url, answer) in query_all_peers(self.settings, self.dialer, HelloRequest::default()).await {
+            match answer {
+                Ok(hello) => answers.push((url, hello)),
+                Err(error) => silent.push(format!("{url}: {error}")),
+            }
+        }
+        let newest = newest_answer(self.settings.cluster_name(), &answers)?;
+        self.cluster = newest.map(|hello| ClusterId(hello.cluster_id));
+        let (cause, obstacle) = match newest {
+            None => (
+                START_NEEDS_CLUSTER,
+                "for a new cluster, run `holdfastctl init`; else start the members that have the data".to_owned(),
+            ),
+            Some(hello) => match self.join(hello).await? {
+                Ok(member) => {
+                    let (cluster, name) = (ClusterId(hello.cluster_id), self.settings.name.clone());
+                    tracing::info!(event = "membership", cluster_id = %cluster, member_id = %member, "join accepted");
+                    return Ok(Some(NodeIdentity { cluster, member, name }));
+                }
+                Err(obstacle) => (START_JOINS, obstacle),
+            },
+        };
+        self.status.set_waiting(cause, &obstacle);
+        if self.logged.admit((), &obstacle, rt::now()).is_some() {
+            tracing::warn!(reason = obstacle, no_answer = silent.join("; "), doc = DOC, "waiting to join");
+        }
+        Ok(None)
+    }
+
+    /// Sends the request to the leader that `hello` names, which need not be in `--join`.
+    async fn join(&self, hello: &HelloResponse) -> Result<Result<MemberId, Obstacle>, StartError> {
+        let (settings, name) = (self.settings, &self.settings.name);
+        check_feature_level(settings, hello)?;
+        let former = || hello.members.iter().find(|it| it.name == *name && !it.client_urls.is_empty());
+        if let Some(former) = former().filter(|_| mutant_active!(EmptiedMemberKeepsVote)) {
+            return Ok(Ok(MemberId(former.id)));
+        }
+        let Some(leader) = hello.members.iter().find(|member| member.id == hello.leader) else {
+            let cluster = ClusterId(hello.cluster_id);
+            return Ok(Err(format!(
+                "cluster {cluster} has no leader, and a join needs a quorum of the members that have their data; start \
+                 them, or see docs/runbooks/quorum-loss.md"
+            )));
+        };
+        if settings.role != MemberRole::Data && hello.feature_level < FeatureLevel::MEMBER_ROLES.0 {
+            return Ok(Err("--role needs feature level 4; run `holdfastctl upgrade finish`".to_owned()));
+        }
+        if self.joiner.was_removed && !Conditions::from_state_name(&hello.state).can_lead() {
+            return Ok(Err(format!("a member is {}, and this one may have the last copy of some keys", hello.state)));
+        }
+        let rejection = match self.request(hello, leader).await {
+            Ok(rejection) => rejection,
+            Err(error) => return Ok(Err(format!("no answer from the leader {}: {error}", leader.name))),
+        };
+        if rejection == STILL_RUNNING {
+            let urls = former().map(|former| former.peer_urls.clone()).unwrap_or_default();
+            return Err(BootstrapError::NameInUse { name: name.clone(), urls }.into());
+        }
+        let add = format!("`holdfastctl member add {name} --peer-urls {}`", self.joiner.peer_urls.join(","));
+        Ok(Err(match change_error_from_name(&rejection) {
+            None => return Ok(Ok(self.joiner.id)),
+            Some(MemberChangeError::Decommissioned) => format!("{name} was decommissioned; stop it, or run {add}"),
+            Some(MemberChangeError::NotFound) => format!("{name} was removed; stop it, or run {add}"),
+            Some(MemberChangeError::PeerUrlExists) => {
+                "a member of another name has this peer URL; decommission that one, or use its --name".to_owned()
+            }
+            Some(MemberChangeError::TooManyLearners) => {
+                "too many learners; raise --max-learners on all members".to_owned()
+            }
+            Some(MemberChangeError::UnhealthyCluster | MemberChangeError::TooFewStarted) => {
+                "too few members are up for one more voter; start the others, or decommission them".to_owned()
+            }
+            Some(other) => other.to_string(),
+        }))
+    }
+
+    /// Returns the name of the rejection, which is empty on success.
+    async fn request(&self, hello: &HelloResponse, leader: &MemberInfo) -> Result<String, String> {
+        let envelope = Envelope {
+            cluster_id: hello.cluster_id,
+            from_member: self.joiner.id.0,
+            to_member: leader.id,
+            acknowledged: None,
+            history_id: hello.history_id,
+        };
+        let (envelope, change) = (Some(envelope), Some(join_change(&self.joiner)));
+        let mut error = "no peer URL".to_owned();
+        for url in &leader.peer_urls {
+            let request = ChangeMembersRequest { envelope, change: change.clone(), is_replacement: false };
+            let call = async { peer_client(net::connect(url, self.dialer)?).change_members(request).await };
+            match rt::timeout(JOIN_TIMEOUT, Box::pin(call)).await {
+                Ok(Ok(answer)) => return Ok(answer.into_inner().rejection),
+                Ok(Err(status)) => status.message().clone_into(&mut error),
+                Err(_elapsed) => "timeout".clone_into(&mut error),
+            }
+        }
+        Err(error)
+    }
+}
+
+/// The answer that knows most about the cluster of this name. `None` if no member with data has answered.
+///
+/// A member that is starting does not report the name, and knows no leader. One of another cluster is an error only if
+/// none of this cluster answers: its address may have been reused.
+fn newest_answer<'h>(
+    cluster_name: &str,
+    answers: &'h [(String, HelloResponse)],
+) -> Result<Option<&'h HelloResponse>, BootstrapError> {
+    let own = || answers.iter().map(|(_, hello)| hello).filter(|hello| hello.cluster_name == cluster_name);
+    let Some(newest) = own().max_by_key(|hello| (hello.leader != 0, hello.raft_term, recency(hello))) else {
+        return match answers.iter().find(|(_, hello)| !hello.cluster_name.is_empty() || hello.leader != 0) {
+            Some((url, hello)) => {
+                let (found, wanted) = (hello.cluster_name.clone(), cluster_name.to_owned());
+                Err(BootstrapError::WrongCluster { url: url.clone(), found, wanted })
+            }
+            None => Ok(answers.first().map(|(_, hello)| hello)),
+        };
+    };
+    match own().find(|other| other.leader != 0 && other.cluster_id != newest.cluster_id) {
+        Some(other) => Err(BootstrapError::ConflictingClusters {
+            first: ClusterId(newest.cluster_id),
+            second: ClusterId(other.cluster_id),
+        }),
+        None => Ok(Some(newest)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each answer has a cluster name, a cluster id and a leader. Returns the cluster id and the leader of the choice.
+    fn choose(answers: &[(&str, u64, u64)]) -> Result<Option<(u64, u64)>, String> {
+        let answer = |(name, cluster_id, leader): &(&str, u64, u64)| {
+            let (cluster_name, cluster_id, leader) = ((*name).to_owned(), *cluster_id, *leader);
+            (String::new(), HelloResponse { cluster_name, cluster_id, leader, ..HelloResponse::default() })
+        };
+        let answers: Vec<_> = answers.iter().map(answer).collect();
+        let newest = newest_answer("prod", &answers).map_err(|error| error.to_string())?;
+        Ok(newest.map(|hello| (hello.cluster_id, hello.leader)))
+    }
+
+    #[test]
+    fn only_the_cluster_of_this_name_is_joined() {
+        assert_eq!(choose(&[]), Ok(None));
+        assert_eq!(choose(&[("", 1, 0)]), Ok(Some((1, 0))), "a member that is starting has data");
+        assert_eq!(choose(&[("prod", 1, 5), ("prod", 2, 0), ("test", 3, 6)]), Ok(Some((1, 5))));
+        assert!(choose(&[("", 1, 0), ("test", 3, 6)]).unwrap_err().starts_with("wrong cluster"));
+        assert!(choose(&[("prod", 1, 5), ("prod", 2, 6)]).unwrap_err().starts_with("cluster ID mismatch"));
+    }
+}

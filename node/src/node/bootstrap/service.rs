@@ -1,0 +1,107 @@
+//! The service Bootstrap, which an empty member with `--join` serves until it has a cluster.
+
+use std::sync::Arc;
+
+use holdfast_base::types::ClusterId;
+use holdfast_proto::peer::bootstrap_server::{Bootstrap, BootstrapServer};
+use holdfast_proto::peer::init_response::Result as InitResult;
+use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use crate::node::settings::Settings;
+use crate::node::startup::router::reject_early_request;
+use crate::node::startup::status::StartupStatus;
+
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+/// A call of Init. The loop of the start executes it, so that it never runs beside a join, and outlasts its caller.
+pub struct InitCall {
+    pub request: InitRequest,
+    pub reply: oneshot::Sender<Result<InitResult, Status>>,
+}
+
+/// Cheap to clone; clones share the state.
+#[derive(Clone)]
+pub struct BootstrapService {
+    member: Arc<Mutex<EmptyMember>>,
+    status: StartupStatus,
+    /// `None` on the client port.
+    init_calls: Option<mpsc::Sender<InitCall>>,
+}
+
+impl BootstrapService {
+    pub fn new(
+        settings: &Settings,
+        status: &StartupStatus,
+        earlier_data: Vec<String>,
+    ) -> (Self, mpsc::Receiver<InitCall>) {
+        let member = EmptyMember {
+            peer_urls: settings.advertise_peer_urls.clone(),
+            name: settings.name.clone(),
+            cluster_name: settings.cluster_name().to_owned(),
+            join_urls: settings.join_urls.clone(),
+            role: settings.role.into(),
+            feature_level: settings.feature_level.0,
+            earlier_data,
+            ..EmptyMember::default()
+        };
+        let (sender, receiver) = mpsc::channel(1);
+        (Self { member: Arc::new(Mutex::new(member)), status: status.clone(), init_calls: Some(sender) }, receiver)
+    }
+
+    /// Hello is rejected, because this member has no id.
+    pub fn peer_routes(&self) -> axum::Router {
+        Routes::new(self.clone().into_server()).prepare().into_axum_router().fallback(reject_early_request)
+    }
+
+    pub fn for_clients(&self) -> BootstrapServer<Self> {
+        Self { init_calls: None, ..self.clone() }.into_server()
+    }
+
+    fn into_server(self) -> BootstrapServer<Self> {
+        BootstrapServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
+    }
+
+    pub fn member(&self) -> EmptyMember {
+        EmptyMember { step: self.status.step(), ..self.member.lock().clone() }
+    }
+
+    pub fn set_cluster(&self, found: Option<ClusterId>) {
+        self.member.lock().cluster_id = found.map_or(0, |cluster| cluster.0);
+    }
+
+    /// `step` is `None` when the attempt has failed.
+    pub fn set_creating(&self, step: Option<String>) {
+        self.member.lock().is_creating = step.is_some();
+        if let Some(step) = step {
+            self.status.set(format!("creating the cluster: {step}"));
+        }
+    }
+}
+
+impl Bootstrap for BootstrapService {
+    async fn describe(&self, _: Request<Blank>) -> Result<Response<EmptyMember>, Status> {
+        let member = self.member();
+        if self.init_calls.is_some() {
+            return Ok(Response::new(member));
+        }
+        let EmptyMember { peer_urls, step, cluster_id, is_creating, .. } = member;
+        Ok(Response::new(EmptyMember { peer_urls, step, cluster_id, is_creating, ..EmptyMember::default() }))
+    }
+
+    async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
+        let only_peers = || Status::permission_denied("holdfast: Init is served only on the peer port");
+        let calls = self.init_calls.as_ref().ok_or_else(only_peers)?;
+        let (reply, answer) = oneshot::channel();
+        let is_creating = self.member.lock().is_creating;
+        let result = if is_creating || calls.try_send(InitCall { request: request.into_inner(), reply }).is_err() {
+            InitResult::Obstacle("another `init` is running".to_owned())
+        } else {
+            answer.await.unwrap_or_else(|_| Ok(InitResult::Obstacle("the member has found a cluster".to_owned())))?
+        };
+        Ok(Response::new(InitResponse { result: Some(result) }))
+    }
+}
