@@ -53,8 +53,8 @@ SECONDS=0
 for i in 1 2 3; do blocks docs/start/install.md package | on "$i"; done
 blocks docs/start/install.md certificates | on 1
 for i in 1 2 3; do blocks docs/start/install.md member | on "$i"; done
-for i in 1 2 3; do on "$i" <<<'timeout 60 systemctl start holdfast'; done
 blocks docs/start/install.md client | on 1
+for i in 1 2 3; do on "$i" <<<'timeout 60 systemctl start holdfast'; done
 echo "From the package to a cluster with TLS: $SECONDS s"
 
 for i in 1 2 3; do blocks docs/operate/upgrades.md package | on "$i"; done

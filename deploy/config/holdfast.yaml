@@ -2,7 +2,7 @@
 # names without dashes, as in etcd. Flags override the environment, which overrides this file. Unknown keys are
 # rejected. `holdfast serve --help` lists all settings.
 
-# Unique in the cluster; used in the member list and in --initial-cluster.
+# Unique in the cluster; an empty member takes the place of the one with its name.
 name: n1
 
 # The availability zone of this member. Members of one zone are expected to fail together. If one zone has a quorum, a
@@ -34,11 +34,10 @@ advertise-client-urls: http://n1.example.internal:2379
 listen-peer-urls: http://0.0.0.0:2380
 initial-advertise-peer-urls: http://n1.example.internal:2380
 
-# For the first start, while the data folder is empty. All members of a new cluster need the same three values; a member
-# added later needs `existing` and the list after the addition.
-initial-cluster: n1=http://n1.example.internal:2380,n2=http://n2.example.internal:2380,n3=http://n3.example.internal:2380
+# The peer URLs of the members, and the name of the cluster; the same on all. An empty member joins that cluster, or
+# waits until `holdfastctl init` creates it.
+join: http://n1.example.internal:2380,http://n2.example.internal:2380,http://n3.example.internal:2380
 initial-cluster-token: holdfast-prod
-initial-cluster-state: new
 
 # Whether a learner is promoted to voter automatically once it has been in sync for three seconds. By default an
 # operator promotes it.

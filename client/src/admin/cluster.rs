@@ -67,8 +67,8 @@ impl Client {
         self.unary(Route::write(), MemberRemoveRequest { id }, send).await
     }
 
-    /// Removes the member of this name, or of this ID in hexadecimal, and keeps the name from joining by itself. Safe to
-    /// repeat. Holdfast only.
+    /// Removes the member of this name, or of this ID in hexadecimal, and keeps the name from joining by itself.
+    /// Safe to repeat. Holdfast only.
     ///
     /// # Errors
     /// Rejected for an unknown name, or if the remaining members would have no quorum; see [`Error`].

@@ -242,7 +242,11 @@ impl FaultInjector {
 fn is_instantaneous(fault: &Fault) -> bool {
     matches!(
         fault,
-        Fault::Restart { .. } | Fault::ClockJump { .. } | Fault::MoveLeader { .. } | Fault::RollingRestart { .. }
+        Fault::Restart { .. }
+            | Fault::DiskLoss { .. }
+            | Fault::ClockJump { .. }
+            | Fault::MoveLeader { .. }
+            | Fault::RollingRestart { .. }
     )
 }
 

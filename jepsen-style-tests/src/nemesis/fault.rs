@@ -86,6 +86,8 @@ pub enum Fault {
     RollingRestart { settings: ServerSettings },
     /// The node starts with corrupted data. It must repair itself.
     Corruption { node: NodeIndex, target: CorruptionTarget },
+    /// The node starts with an empty disk. It must replace its former self.
+    DiskLoss { node: NodeIndex },
 }
 
 /// As counted in reports.
@@ -123,10 +125,11 @@ pub enum FaultClass {
     RollingRestart,
     Corruption,
     HungApply,
+    DiskLoss,
 }
 
 impl FaultClass {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::Isolate,
         Self::OneWay,
         Self::Sides,
@@ -159,6 +162,7 @@ impl FaultClass {
         Self::RollingRestart,
         Self::Corruption,
         Self::HungApply,
+        Self::DiskLoss,
     ];
 
     /// In reports and on the command line.
@@ -189,6 +193,7 @@ impl FaultClass {
             Self::FailWrites => "fail-writes",
             Self::FailSync => "fail-sync",
             Self::FullDisk => "full-disk",
+            Self::DiskLoss => "disk-loss",
             Self::MemberAdd => "member-add",
             Self::LearnerAdd => "learner-add",
             Self::MemberRemove => "member-remove",
@@ -238,6 +243,7 @@ impl fmt::Display for Fault {
             Self::FullDisk { node } => write!(out, "disk of {} is full", name(*node)),
             Self::MemberAdd { zone } => write!(out, "a voter joins in zone {zone}"),
             Self::LearnerAdd { zone } => write!(out, "a learner joins in zone {zone}"),
+            Self::DiskLoss { node } => write!(out, "disk lost: {}", name(*node)),
             Self::MemberRemove { node } => write!(out, "removed: {}", name(*node)),
             Self::MoveLeader { to } => write!(out, "leadership goes to {}", name(*to)),
             Self::RollingRestart { settings: ServerSettings::Mixed } => write!(out, "rolling restart, settings mixed"),

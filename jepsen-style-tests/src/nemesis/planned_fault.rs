@@ -91,6 +91,7 @@ impl PlannedFault {
                 let target = rng.pick(&[CorruptionTarget::Log, CorruptionTarget::State, CorruptionTarget::Vote]);
                 (!view.is_membership_changing).then_some(Fault::Corruption { node, target })
             }
+            FaultClass::DiskLoss => (!view.is_membership_changing).then_some(Fault::DiskLoss { node }),
             FaultClass::Kill
             | FaultClass::KillMany
             | FaultClass::Pause

@@ -75,8 +75,8 @@ const TIGHT_SPARSENESS: u64 = 3;
 const TIGHT_SNAPSHOT_ENTRIES: u64 = 10;
 const TRUNCATION_CRASH_SPARSENESS: u64 = 4;
 /// Classes with a generator of their own, and its salt. So the seeds without them keep the plans that found bugs.
-const SEPARATE_CLASSES: [(FaultClass, u64); 2] =
-    [(FaultClass::Corruption, 0x726f_7400), (FaultClass::HungApply, 0x6170_706c)];
+const SEPARATE_CLASSES: [(FaultClass, u64); 3] =
+    [(FaultClass::Corruption, 0x726f_7400), (FaultClass::HungApply, 0x6170_706c), (FaultClass::DiskLoss, 0x6c6f_7373)];
 const SEPARATE_SPARSENESS: u64 = 5;
 /// Faults that hit a node while it catches up, or the leader.
 const CATCH_UP_CLASSES: [FaultClass; 12] = [

@@ -1,4 +1,4 @@
-//! Adds and removes learners that never start, and lists the members: the list must be linearizable.
+//! Adds learners that never start, removes or decommissions them, and lists the members: the list must be linearizable.
 //!
 //! Members of this workload are recognized by their peer URL, which nothing listens on; others are ignored.
 
@@ -10,6 +10,8 @@ use futures::future::BoxFuture;
 use holdfast_base::rt;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberListResponse, MemberRemoveRequest};
+use holdfast_proto::v1::DecommissionRequest;
+use holdfast_proto::v1::members_client::MembersClient;
 use parking_lot::Mutex;
 
 use super::rpc::await_response_within;
@@ -188,10 +190,19 @@ impl Operator {
     }
 
     async fn remove(&mut self, port: Port, id: u64) {
-        let mut cluster = ClusterClient::new(self.client.random_channel());
+        let channel = self.client.random_channel();
+        let decommissions = self.client.context().testbed.runs_holdfast() && self.client.below(2) == 0;
+        let removal = async {
+            if decommissions {
+                let request = DecommissionRequest { name: format!("{id:x}") };
+                MembersClient::new(channel).decommission(request).await.map(|answer| answer.map(drop))
+            } else {
+                ClusterClient::new(channel).member_remove(MemberRemoveRequest { id }).await.map(|it| it.map(drop))
+            }
+        };
         let open = self.recorder.begin(self.client.process, Action::Remove(port));
-        match await_response_within(CHANGE_TIMEOUT, cluster.member_remove(MemberRemoveRequest { id })).await {
-            CallResult::Ok(_) => {
+        match await_response_within(CHANGE_TIMEOUT, removal).await {
+            CallResult::Ok(()) => {
                 self.known.lock().retain(|known| known.1 != id);
                 open.ok(Action::Remove(port));
             }

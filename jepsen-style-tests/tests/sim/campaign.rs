@@ -77,6 +77,22 @@ fn catch_up_faults_under_many_seeds() {
     run_campaigns("catch_up_faults", |seed| FaultPlan::draw_for_catch_up(seed, FAULTS));
 }
 
+/// Members with `--join` lose their disks, come and go, under the other faults of the seed.
+#[test]
+fn joining_faults_under_many_seeds() {
+    run_campaigns("joining_faults", |seed| {
+        let changes = [FaultClass::DiskLoss, FaultClass::MemberAdd, FaultClass::MemberRemove];
+        let mut plan = plan_of(seed);
+        for class in changes.into_iter().filter(|class| !plan.classes.contains(class)).collect::<Vec<_>>() {
+            let scope = Scope { classes: vec![class], faults: FAULTS, zones: None };
+            plan.planned_faults.extend(FaultPlan::draw(seed, &scope).planned_faults);
+            plan.classes.push(class);
+        }
+        plan.planned_faults.sort_by_key(|planned| planned.at);
+        plan
+    });
+}
+
 /// `test` selects the caller in `make sim`.
 fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
     let first = number("HOLDFAST_SIM_SEED", 1);

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::campaign::{FAULTS, kind_of, plan_of};
 use crate::scenarios::overload::{self, floods};
 use crate::scenarios::reads::{counts, follower};
-use crate::scenarios::{archive, corruption, disks, leaders, watches};
+use crate::scenarios::{archive, corruption, disks, joining, leaders, watches};
 use crate::{SCENARIO_TIMEOUT, number};
 
 const SEEDS_MAX: u64 = 300;
@@ -97,63 +97,47 @@ struct SeedResult {
     mutant_reached: u64,
 }
 
+/// For a mutant that needs a situation which campaigns rarely reach.
+fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
+    macro_rules! run {
+        ($scenario:expr) => {
+            sim::try_run(seed, SCENARIO_TIMEOUT, mutant, $scenario)
+        };
+    }
+    Some(match setting("HOLDFAST_MUTANT")?.as_str() {
+        "absent-counted-short" => run!(corruption::only_whole_copy_is_down),
+        "unarchived-entries-purged" | "failed-upload-counted" | "restore-keeps-whole-entry" => {
+            run!(|trace| archive::archive_outage(trace, FAULTS))
+        }
+        "snapshot-without-outcomes" | "reused-key-answered" => run!(overload::outcome_in_snapshot),
+        "minority-confirms-read" => run!(follower::follower_reads_of_five),
+        "late-readers-share-round" => run!(follower::late_reader),
+        "earlier-round-confirms-read" => run!(follower::overlapping_rounds),
+        "any-term-confirms-read" => run!(follower::replaced_leader_reads),
+        "counts-outlive-snapshot" | "count-ignores-revision" => run!(counts::counts_across_states),
+        "late-write-proposed" => run!(overload::late_write),
+        "renewal-misses-revocation" => run!(overload::renewal_beside_slow_apply),
+        "expiry-repeated-after-repair" => run!(leaders::lease_across_repair),
+        "lease-renewed-unproved" => run!(leaders::renewal_on_isolated_leader),
+        "priority-ignored" => run!(floods::overload),
+        "unsent-response-not-counted" => run!(floods::unread_responses),
+        "merge-unverified" => run!(corruption::all_states_damaged),
+        "index-before-sync" => run!(disks::torn_writes),
+        "watch-progress-too-far" => run!(watches::progress_behind_queued_events),
+        "watch-gap-at-snapshot" | "watch-gap-at-move" => run!(watches::watch_on_lagging_member),
+        "emptied-member-keeps-vote" => run!(joining::emptied_member),
+        "init-with-member-away" => run!(joining::lost_cluster),
+        "first-member-serves-alone" => run!(joining::first_member_alone),
+        "decommissioned-name-joins" => run!(joining::grow_and_shrink),
+        _ => return None,
+    })
+}
+
 /// `None` if the seed hangs.
 fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        // Campaigns rarely reach the situations that these mutants need.
-        let scenario = match setting("HOLDFAST_MUTANT").as_deref() {
-            Some("absent-counted-short") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, corruption::only_whole_copy_is_down))
-            }
-            Some("unarchived-entries-purged" | "failed-upload-counted" | "restore-keeps-whole-entry") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, |trace| archive::archive_outage(trace, FAULTS)))
-            }
-            Some("snapshot-without-outcomes" | "reused-key-answered") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::outcome_in_snapshot))
-            }
-            Some("minority-confirms-read") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::follower_reads_of_five))
-            }
-            Some("late-readers-share-round") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::late_reader))
-            }
-            Some("earlier-round-confirms-read") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::overlapping_rounds))
-            }
-            Some("any-term-confirms-read") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, follower::replaced_leader_reads))
-            }
-            Some("counts-outlive-snapshot" | "count-ignores-revision") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, counts::counts_across_states))
-            }
-            Some("late-write-proposed") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::late_write)),
-            Some("renewal-misses-revocation") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, overload::renewal_beside_slow_apply))
-            }
-            Some("expiry-repeated-after-repair") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, leaders::lease_across_repair))
-            }
-            Some("lease-renewed-unproved") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, leaders::renewal_on_isolated_leader))
-            }
-            Some("priority-ignored") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, floods::overload)),
-            Some("unsent-response-not-counted") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, floods::unread_responses))
-            }
-            Some("merge-unverified") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, corruption::all_states_damaged))
-            }
-            Some("index-before-sync") => Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, disks::torn_writes)),
-            Some("watch-progress-too-far") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, watches::progress_behind_queued_events))
-            }
-            Some("watch-gap-at-snapshot" | "watch-gap-at-move") => {
-                Some(sim::try_run(seed, SCENARIO_TIMEOUT, mutant, watches::watch_on_lagging_member))
-            }
-            _ => None,
-        };
-        if let Some(run) = scenario {
+        if let Some(run) = run_scenario(mutant, seed) {
             let violations = run.panic.iter().map(|message| Violation::of("scenario", message)).collect();
             let _too_late = sender.send(SeedResult { violations, mutant_reached: run.mutant_reached });
             return;

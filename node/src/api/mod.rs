@@ -155,8 +155,6 @@ pub struct ClientServices {
 pub fn client_services(options: &ApiOptions) -> ClientServices {
     let context = ApiContext::start(options);
     let decode_max = message_bytes_max(context.member().limits());
-    // No limit on responses: clients choose the size of a range.
-    let encode_max = usize::MAX;
     let proxy = proxy::Proxy::new(&context, options);
     let kv = Arc::new(etcd::kv::KvService::new(&context, &proxy, options));
     let guarded = Arc::new(holdfast::guarded_kv::GuardedKvService::new(&context, Arc::clone(&kv)));
@@ -177,12 +175,12 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
     let backup = BackupServer::new(holdfast::backup::BackupService::new(&context, options));
     let health = HealthServer::new(etcd::health::HealthService::new(&context, options));
     let operations = OperationsServer::new(holdfast::operations::OperationsService::new(&context, options));
-    // The generated server types have no common trait.
+    // The generated server types have no common trait. Responses have no limit: clients choose the size of a range.
     macro_rules! configured {
         ($server:expr) => {
             $server
                 .max_decoding_message_size(decode_max)
-                .max_encoding_message_size(encode_max)
+                .max_encoding_message_size(usize::MAX)
                 .accept_compressed(wire::transport::COMPRESSION)
                 .send_compressed(wire::transport::COMPRESSION)
         };

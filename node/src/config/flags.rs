@@ -87,13 +87,13 @@ pub const SETTINGS: &[FlagSpec] = &[
         CLUSTER,
         "join",
         "URLS",
-        "Peer URLs of the members. An empty member joins their cluster, or waits for `holdfastctl init` [default: none]",
+        "Peer URLs of the members. An empty member joins their cluster, or waits for `holdfastctl init`",
     ),
     value(
         CLUSTER,
         "initial-cluster",
         "MEMBERS",
-        "In place of --join, as in etcd: name=url,name=url,... Ignored once the member has data [default: this member alone]",
+        "In place of --join: name=url,name=url,... Ignored once the member has data [default: this member alone]",
     ),
     value(
         CLUSTER,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::resolve::FlagReader;
 use super::values::{InvalidValue, expected};
 use super::{ConfigError, urls};
+use crate::node::settings::ClusterState;
 
 const EXPECTED_FORMAT: &str = "members like n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380";
 
@@ -16,24 +17,36 @@ pub(super) enum InitialFlags {
     Ignored,
 }
 
-/// The initial members by name, with their peer URLs. By default this member alone.
+/// The initial members by name, with their peer URLs: by default this member alone, and none with `--join`.
 pub(super) fn members(
     reader: &FlagReader<'_>,
     name: &str,
     advertised: &[String],
     initial_flags: InitialFlags,
-) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
+) -> Result<(BTreeMap<String, Vec<String>>, ClusterState), ConfigError> {
+    if reader.sources.get("join").is_some() {
+        return Ok((BTreeMap::new(), ClusterState::Existing));
+    }
+    let state = reader.read("initial-cluster-state", "new", cluster_state)?;
     let alone = || BTreeMap::from([(name.to_owned(), advertised.to_vec())]);
-    let Some(given) = reader.sources.get("initial-cluster") else { return Ok(alone()) };
+    let Some(given) = reader.sources.get("initial-cluster") else { return Ok((alone(), state)) };
     let members = reader.parse("initial-cluster", given, parse);
     match initial_flags {
         // Outdated members still help to find the others.
-        InitialFlags::Ignored => Ok(members.unwrap_or_else(|_| alone())),
+        InitialFlags::Ignored => Ok((members.unwrap_or_else(|_| alone()), state)),
         InitialFlags::Required => {
             let members = members?;
             check_own(&members, name, advertised).map_err(ConfigError::Conflict)?;
-            Ok(members)
+            Ok((members, state))
         }
+    }
+}
+
+fn cluster_state(text: &str) -> Result<ClusterState, InvalidValue> {
+    match text {
+        "new" => Ok(ClusterState::New),
+        "existing" => Ok(ClusterState::Existing),
+        _ => expected("new or existing"),
     }
 }
 

@@ -19,7 +19,7 @@ use super::{CompatMode, Config, ConfigError, archive, auth, http_access, initial
 use crate::api::{AUDIT_BYTES_MAX_DEFAULT, AuditSettings};
 use crate::gateway::HttpAccess;
 use crate::member::{AutoCompaction, LearnerPromotion};
-use crate::node::settings::{ClusterState, Keepalive, Settings};
+use crate::node::settings::{Keepalive, Settings};
 use crate::raft::{LogSizeLimits, PEER_MESSAGE_BYTES_MAX, Timing};
 
 /// Minimum number of heartbeats per election timeout: one may be lost, and one late.
@@ -49,13 +49,8 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
     };
     let addresses = addresses(&reader, initial_flags)?;
     let join_urls = initial_cluster::join_urls(&reader)?;
-    let (initial_cluster, initial_cluster_state) = match join_urls.is_empty() {
-        true => (
-            initial_cluster::members(&reader, &name, &addresses.advertise_peer, initial_flags)?,
-            reader.read("initial-cluster-state", "new", cluster_state)?,
-        ),
-        false => (BTreeMap::new(), ClusterState::Existing),
-    };
+    let (initial_cluster, initial_cluster_state) =
+        initial_cluster::members(&reader, &name, &addresses.advertise_peer, initial_flags)?;
     let peer_urls = initial_cluster.values().flatten().chain(&join_urls);
     let mut warnings = collect_warnings(sources);
     let tls = tls::tls(&reader, &addresses, peer_urls, &mut warnings)?;
@@ -446,14 +441,6 @@ fn learners(text: &str) -> Result<LearnerPromotion, InvalidValue> {
         Switch::On => LearnerPromotion::BecomeVoters,
         Switch::Off => LearnerPromotion::Stay,
     })
-}
-
-fn cluster_state(text: &str) -> Result<ClusterState, InvalidValue> {
-    match text {
-        "new" => Ok(ClusterState::New),
-        "existing" => Ok(ClusterState::Existing),
-        _ => values::expected("new or existing"),
-    }
 }
 
 /// For features that cannot be turned off: `false` is rejected rather than ignored. In etcd's compatibility mode it is

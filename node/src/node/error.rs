@@ -47,7 +47,7 @@ pub enum StartError {
     #[error("wal missing: {dir}, but {data_dir} was used before; mount the right --wal-dir, or replace the member")]
     WalMissing { dir: PathBuf, data_dir: PathBuf },
     #[error(
-        "{what}, in {dir}; remove the member from the cluster and add it again, see \
+        "{what}, in {dir}; replace the member, see \
          docs/runbooks/stale-data-directory.md"
     )]
     StaleDisk { dir: PathBuf, what: StaleDisk },

@@ -336,6 +336,12 @@ impl ProcessCluster {
         initial_cluster.clone_into(&mut self.nodes[index].initial_cluster);
     }
 
+    /// For the next start: `--join` with the initial members, in place of etcd's flags.
+    pub fn use_join(&mut self, index: NodeIndex) {
+        let initial_cluster = self.nodes[0].initial_cluster.clone();
+        self.set_role(index, JoinMode::ByItself, &initial_cluster);
+    }
+
     /// For the next start, instead of the log.
     pub fn set_stderr(&mut self, index: NodeIndex, stderr: impl Into<Stdio>) {
         self.nodes[index].stderr = Some(stderr.into());

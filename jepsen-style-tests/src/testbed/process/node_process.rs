@@ -24,6 +24,8 @@ pub enum JoinMode {
     InitialMember,
     /// Added to an existing cluster.
     Joiner,
+    /// Has `--join`, with the URLs of `initial_cluster`.
+    ByItself,
 }
 
 #[derive(Debug, Default)]
@@ -163,10 +165,15 @@ impl NodeProcess {
         args.push(format!("--advertise-client-urls={}", self.client_url()));
         args.push(format!("--listen-peer-urls={}://{}", self.peer_scheme, self.addresses.peer));
         args.push(format!("--initial-advertise-peer-urls={}", self.peer_url()));
-        args.push(format!("--initial-cluster={}", self.initial_cluster));
         args.push("--initial-cluster-token=process-world".to_owned());
-        let state = if self.role == JoinMode::InitialMember { "new" } else { "existing" };
-        args.push(format!("--initial-cluster-state={state}"));
+        if self.role == JoinMode::ByItself {
+            let urls = self.initial_cluster.split(',').filter_map(|member| Some(member.split_once('=')?.1));
+            args.push(format!("--join={}", urls.collect::<Vec<_>>().join(",")));
+        } else {
+            let state = if self.role == JoinMode::InitialMember { "new" } else { "existing" };
+            args.push(format!("--initial-cluster={}", self.initial_cluster));
+            args.push(format!("--initial-cluster-state={state}"));
+        }
         let is_replaced = |flag: &str| flag.split_once('=').is_some_and(|(name, _)| self.further.contains_key(name));
         args.extend(self.flags.iter().filter(|flag| !is_replaced(flag)).cloned());
         args.extend(self.further.iter().map(|(name, value)| format!("{name}={value}")));

@@ -1,29 +1,24 @@
 //! Simulated nodes: machines with an address, a persistent disk, and a server.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_base::env::{CrashPolicy, FaultyDisk, Halt};
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, Limits, MemberRole, Revision, TlsSettings};
-use holdfast_node::api::AuditSettings;
-use holdfast_node::gateway::HttpAccess;
-use holdfast_node::member::{AutoCompaction, LearnerPromotion};
+use holdfast_base::types::{MemberRole, Revision};
 use holdfast_node::net::{self, Dialer};
 use holdfast_node::node::io::Io;
-use holdfast_node::node::settings::{ClusterState, Keepalive, Settings};
+use holdfast_node::node::settings::{ClusterState, Settings};
 use holdfast_node::node::{Node, StartError};
-use holdfast_node::raft::{MemberList, Timing};
+use holdfast_node::raft::MemberList;
 use holdfast_proto::etcdserverpb::MoveLeaderRequest;
 use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::kv_client::KvClient;
 use holdfast_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use holdfast_store::auth::AuthSettings;
 use holdfast_store::mvcc;
 use holdfast_store::storage::{BufferedEngineFactory, MemoryEngineFactory};
 use madsim::net::NetSim;
@@ -33,6 +28,7 @@ use parking_lot::Mutex;
 
 use super::cluster_options::ClusterOptions;
 use super::object_store::FaultyObjectStore;
+use super::settings::{CLIENT_PORT, PEER_PORT, Role, address, name, settings, url};
 use super::{Trace, limits};
 use crate::checker::stopped::is_join_failure;
 use crate::testbed::{NodeIndex, StateHash};
@@ -40,8 +36,6 @@ use crate::testbed::{NodeIndex, StateHash};
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay before a node that could not join retries.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
-const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
 
 #[derive(Clone)]
 pub(super) struct Machine {
@@ -97,74 +91,6 @@ pub struct SimCluster {
     pub(super) trace: Trace,
 }
 
-fn address(index: NodeIndex) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(index + 1).expect("fewer than 255 nodes")))
-}
-
-fn name(index: NodeIndex) -> String {
-    format!("n{}", index + 1)
-}
-
-fn url(index: NodeIndex, port: u16) -> String {
-    format!("http://{}:{port}", address(index))
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
-    InitialMember,
-    Joiner,
-}
-
-fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings {
-    let data_dir = PathBuf::from("/data");
-    let peers: BTreeMap<String, Vec<String>> =
-        (0..options.zones.len()).map(|other| (name(other), vec![url(other, PEER_PORT)])).collect();
-    Settings {
-        name: name(index),
-        zone: options.zones[index].clone(),
-        role: options.roles.get(&index).copied().unwrap_or_default(),
-        placement: options.placement.clone(),
-        allows_gameday: false,
-        given: BTreeMap::new(),
-        wal_dir: data_dir.join("wal"),
-        data_dir,
-        listen_client_urls: vec![url(index, CLIENT_PORT)],
-        listen_peer_urls: vec![url(index, PEER_PORT)],
-        listen_metrics_urls: Vec::new(),
-        advertise_client_urls: vec![url(index, CLIENT_PORT)],
-        advertise_peer_urls: vec![url(index, PEER_PORT)],
-        join_urls: Vec::new(),
-        initial_cluster: peers,
-        initial_cluster_token: "sim".to_owned(),
-        initial_cluster_state: match role {
-            Role::InitialMember => ClusterState::New,
-            Role::Joiner => ClusterState::Existing,
-        },
-        // Campaigns start clusters while the object store is away.
-        confirmed_new_cluster: "always".to_owned(),
-        known_peer_urls: std::collections::BTreeSet::new(),
-        rejoins: true,
-        timing: Timing {
-            snapshot_entries: options.snapshot_entries,
-            catch_up_entries: (options.snapshot_entries / 2).min(options.catch_up_entries_max),
-            log_size: options.log_size,
-            ..Timing::default()
-        },
-        limits: Limits { learners_max: options.roles.len().max(1), ..limits::limits() },
-        log: options.log.clone(),
-        auto_compaction: AutoCompaction::Off,
-        learners: LearnerPromotion::Stay,
-        watch_progress_interval: Duration::from_secs(600),
-        keepalive: Keepalive::default(),
-        access: HttpAccess::default(),
-        tls: TlsSettings::default(),
-        auth: AuthSettings::default(),
-        audit: AuditSettings::Off,
-        archive: options.archive.clone(),
-        feature_level: options.feature_levels.get(&index).copied().unwrap_or(FeatureLevel::SUPPORTED),
-    }
-}
-
 /// Also starts its server.
 fn build_machine(options: &ClusterOptions, index: NodeIndex, role: Role) -> Machine {
     let handle = Handle::current();
@@ -202,7 +128,12 @@ impl SimCluster {
         Self::peer_url(self.len())
     }
 
-    /// The server joins the cluster, to which it must have been added before.
+    /// Whether the nodes have `--join`.
+    pub fn joins(&self) -> bool {
+        self.options.lock().joins
+    }
+
+    /// The server joins the cluster. Without `--join`, it must have been added before.
     pub fn join(&self, zone: &str) -> NodeIndex {
         let index = self.len();
         self.trace.log(format!("{} starts, to join", name(index)));

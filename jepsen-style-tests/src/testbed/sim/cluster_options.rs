@@ -21,6 +21,8 @@ const CATCH_UP_ENTRIES: u64 = 20;
 pub struct ClusterOptions {
     /// Indexed by node.
     pub zones: Vec<String>,
+    /// The nodes have `--join` in place of etcd's flags, and wait for `init`.
+    pub joins: bool,
     pub snapshot_entries: u64,
     pub catch_up_entries_max: u64,
     pub log: WalOptions,
@@ -39,6 +41,7 @@ impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             zones: ["a", "b", "c"].map(str::to_owned).to_vec(),
+            joins: false,
             snapshot_entries: 100,
             catch_up_entries_max: CATCH_UP_ENTRIES,
             log: WalOptions { slots: LOG_SLOTS, data_bytes: 16 * 1024, ..WalOptions::default() },

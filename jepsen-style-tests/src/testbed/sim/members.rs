@@ -1,6 +1,8 @@
 //! Membership changes through any member that responds, repeated until the list shows them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -9,6 +11,11 @@ use holdfast_proto::etcdserverpb::cluster_client::ClusterClient;
 use holdfast_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
 };
+use holdfast_proto::peer::InitRequest;
+use holdfast_proto::peer::bootstrap_client::BootstrapClient;
+use holdfast_proto::peer::init_response::Result as InitResult;
+use holdfast_proto::v1::DecommissionRequest;
+use holdfast_proto::v1::members_client::MembersClient;
 
 use super::cluster::SimCluster;
 use crate::testbed::NodeIndex;
@@ -42,7 +49,7 @@ pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: Node
     false
 }
 
-/// Returns whether the node is no member in the end.
+/// Returns whether the node is no member in the end. With `--join`, it is decommissioned.
 pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: NodeIndex) -> bool {
     let others: Vec<NodeIndex> = through.into_iter().filter(|node| *node != node_index).collect();
     let url = SimCluster::peer_url(node_index);
@@ -50,12 +57,51 @@ pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: N
         let by = others[attempt % others.len()];
         if let Some(members) = list(cluster, by).await {
             let Some(member) = members.iter().find(|member| member.peer_ur_ls.contains(&url)) else { return true };
-            let request = MemberRemoveRequest { id: member.id };
-            call(cluster, by, move |mut client| async move { client.member_remove(request).await }).await;
+            if cluster.joins() {
+                let request = DecommissionRequest { name: format!("{:x}", member.id) };
+                let decommission =
+                    async move { MembersClient::new(SimCluster::channel(by)).decommission(request).await };
+                call(cluster, by, move |_| decommission).await;
+            } else {
+                let request = MemberRemoveRequest { id: member.id };
+                call(cluster, by, move |mut client| async move { client.member_remove(request).await }).await;
+            }
         }
         madsim::time::sleep(RETRY_INTERVAL).await;
     }
     false
+}
+
+/// One attempt of `holdfastctl init`, which begins at the node `by`. Returns whether it has created the cluster.
+async fn init(by: NodeIndex, request: InitRequest) -> bool {
+    let mut url = SimCluster::peer_url(by);
+    for _ in 0..2 {
+        let mut client = BootstrapClient::new(net::connect(&url, &net::Dialer::default()).expect("a well-formed URL"));
+        let Ok(Ok(answer)) = rt::timeout(CALL_TIMEOUT, client.init(request.clone())).await else { break };
+        match answer.into_inner().result {
+            Some(InitResult::Created(_)) => return true,
+            Some(InitResult::FirstMemberUrl(first)) => url = first,
+            Some(InitResult::Obstacle(_)) | None => break,
+        }
+    }
+    false
+}
+
+/// Runs [`init`] through each node for ever, as every deployment may do. Only one attempt may create a cluster.
+pub fn keep_initializing(cluster: &SimCluster, request: &InitRequest) -> Vec<rt::JoinHandle<()>> {
+    let created = Arc::new(AtomicBool::new(false));
+    let repeat = |node| {
+        let (request, created) = (request.clone(), Arc::clone(&created));
+        cluster.client().spawn(async move {
+            loop {
+                rt::sleep(RETRY_INTERVAL).await;
+                if init(node, request.clone()).await {
+                    assert!(!created.swap(true, Ordering::Relaxed), "init has created a second cluster");
+                }
+            }
+        })
+    };
+    (0..cluster.len()).map(repeat).collect()
 }
 
 /// Includes learners. `None` without a quorum.

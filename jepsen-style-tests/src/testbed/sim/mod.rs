@@ -21,6 +21,7 @@ pub mod members;
 mod object_store;
 mod power_loss;
 mod seed_sweep;
+mod settings;
 mod testbed;
 mod trace;
 

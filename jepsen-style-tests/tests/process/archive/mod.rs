@@ -5,7 +5,7 @@
 
 mod earlier_data;
 mod faults;
-mod fixture;
+pub(crate) mod fixture;
 mod measurements;
 mod restores;
 mod runbooks;

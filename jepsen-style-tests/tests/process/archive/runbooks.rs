@@ -33,11 +33,13 @@ struct Machines {
     cluster: ProcessCluster,
     /// `None` unless the test runs as root.
     uid: Option<u32>,
+    archive_url: String,
 }
 
 impl Machines {
     fn install(store: &Store) -> Self {
-        let cluster = ProcessCluster::prepare(&store.spec(3));
+        let mut cluster = ProcessCluster::prepare(&store.spec(3));
+        (0..3).for_each(|node| cluster.use_join(node));
         let uid = (cluster.folder().metadata().unwrap().uid() == 0).then_some(SERVICE_UID);
         for folder in [cluster.folder(), store.folder.path()] {
             std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -48,7 +50,7 @@ impl Machines {
         std::fs::hard_link(holdfast_bin(), &program)
             .or_else(|_| std::fs::copy(holdfast_bin(), &program).map(drop))
             .unwrap();
-        let machines = Self { services: [None, None, None], cluster, uid };
+        let machines = Self { services: [None, None, None], cluster, uid, archive_url: store.location.url.clone() };
         for node in 0..3 {
             let flags = machines.cluster.args(node);
             let settings = flags.iter().filter_map(|flag| flag.strip_prefix("--")?.split_once('='));
@@ -105,13 +107,12 @@ impl Machines {
 
     fn lose_disk(&mut self, node: usize) {
         self.stop(node);
-        for entry in std::fs::read_dir(self.on(node, "/var/lib/holdfast")).unwrap() {
-            std::fs::remove_dir_all(entry.unwrap().path()).unwrap();
-        }
+        self.shell(node, "rm -rf /var/lib/holdfast/*");
     }
 
     fn shell(&self, node: usize, line: &str) -> String {
         let line = self.on(node, line).replace("<a surviving member>", &self.cluster.endpoint(SURVIVOR));
+        let line = line.replace("s3://bucket/prefix", &self.archive_url);
         let (folder, endpoints) = (self.cluster.folder().display(), self.cluster.endpoints().join(","));
         let tools = holdfastctl_bin().parent().unwrap().display().to_string();
         let script =
@@ -174,16 +175,15 @@ async fn runbooks_bring_back_the_data() {
     let store = Store::directory();
     let mut machines = Machines::install(&store);
     (0..3).for_each(|node| machines.start(node));
+    expect(&ctl(&machines.cluster, "init --timeout=60s"), 0, &["created"]);
     expect(&ctl(&machines.cluster, "--command-timeout=60s put precious data"), 0, &[]);
     archived(&machines.cluster).await;
     let lost = machines.write().await;
 
     (0..3).for_each(|node| machines.lose_disk(node));
     (0..3).for_each(|node| machines.start(node));
-    for node in 0..3 {
-        let is_rejected = || async { Some(machines.log(node)).filter(|log| log.contains("earlier data found")) };
-        until(WAIT_TIMEOUT, "rejected start", || async { is_rejected().await.ok_or_else(String::new) }).await;
-    }
+    expect(&ctl(&machines.cluster, "init --timeout=60s"), 1, &["earlier data found"]);
+    machines.shell(0, "holdfast restore --config-file /etc/holdfast/holdfast.yaml --to latest 2>&1 | grep -q init");
     assert!(machines.follow("docs/runbooks/cluster-lost.md").contains("precious"));
     let saved = machines.revision().await;
     assert!(saved > lost, "{saved} after {lost}");

@@ -10,6 +10,7 @@ mod leader_transfer;
 mod links;
 mod paused;
 mod scale_out;
+mod self_join;
 mod snapshots;
 
 use holdfast_jepsen::testbed::process::{ProcessCluster, ProcessClusterSpec};

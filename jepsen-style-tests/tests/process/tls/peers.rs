@@ -4,6 +4,7 @@ use holdfast_client::Tls;
 use holdfast_jepsen::testbed::process::{Load, ProcessCluster, ProcessClusterSpec};
 
 use super::fixture::{TlsFixture, add_flag, connect, hosts, http_get, start};
+use crate::archive::fixture::{ctl, expect};
 
 /// Configures peer certificates on every node.
 pub fn prove_peers(fixture: &TlsFixture, cluster: &mut ProcessCluster) {
@@ -31,6 +32,26 @@ async fn members_that_prove_themselves_survive_their_leader() {
     load.wait_writes(50).await;
     load.stop().await;
     cluster.wait_equal_hashes().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_needs_the_certificate_of_a_member() {
+    let fixture = TlsFixture::new();
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1).https_for_peers());
+    prove_peers(&fixture, &mut cluster);
+    cluster.add_flag(0, "--peer-cert-allowed-cn=n1");
+    cluster.use_join(0);
+    cluster.spawn(0);
+    cluster.wait_for_log(0, "waiting to join").await;
+    let on_client_port = cluster.client().init(&cluster.endpoint(0), Default::default()).await;
+    assert_eq!(on_client_port.unwrap_err().code(), Some(tonic::Code::PermissionDenied));
+    let init_as = |name: &str| {
+        let (own, ca) = (fixture.authority.issue(name, &[]), fixture.authority.file());
+        let (cert, key, ca) = (own.certificate.display(), own.key.display(), ca.display());
+        ctl(&cluster, &format!("init --timeout=3s --peer-cacert={ca} --peer-cert={cert} --peer-key={key}"))
+    };
+    expect(&init_as("client"), 1, &["peer port"]);
+    expect(&init_as("n1"), 0, &["created"]);
 }
 
 /// With separate client certificates, the members' server certificates are not accepted for connecting.

@@ -13,6 +13,7 @@ pub mod commit_piggyback;
 pub mod corruption;
 pub mod disks;
 pub mod gc;
+pub mod joining;
 pub mod leaders;
 pub mod log_size;
 pub mod overload;

@@ -35,7 +35,7 @@ pub async fn run_status_log(membership: Arc<Membership>) {
         {
             log_leader_event(&membership, event);
         }
-        let now = zone_warnings(&members);
+        let now = if members.is_forming() { Vec::new() } else { zone_warnings(&members) };
         if now != logged {
             for warning in &now {
                 tracing::warn!(

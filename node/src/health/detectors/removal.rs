@@ -71,7 +71,7 @@ pub async fn run(health: Arc<Health>) {
     }
     tracing::error!(
         event = "membership",
-        doc = "docs/operate/members.md#replacing-a-member",
+        doc = "docs/operate/members.md#removing-a-member",
         "member removed from cluster"
     );
     // Final, because a machine that is added again gets a new member ID.

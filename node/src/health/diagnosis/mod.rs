@@ -318,7 +318,7 @@ fn health_warning(row: &TopologyMember, rows: &[TopologyMember]) -> Option<(Stri
             // Only the member knows whether its log is damaged.
             format!(
                 "stale data directory: member {member}; if it has logged `replacing this member`, it rejoins when it \
-                 runs beside a leader; otherwise run `holdfastctl member remove {name}`, and add it with an empty one"
+                 runs beside a leader; otherwise replace the member"
             ),
             Remedy::STALE_DISK,
         ),

@@ -45,7 +45,7 @@ remedies! {
     PEER_PORT "holdfastctl member list" "docs/runbooks/peer-unreachable.md"
     READ_STALL "iostat -x 1" "docs/runbooks/read-stall.md"
     REJOIN "holdfastctl member list" "docs/runbooks/automatic-rejoin.md"
-    REMOVED "systemctl stop holdfast" "docs/operate/members.md#replacing-a-member"
+    REMOVED "systemctl stop holdfast" "docs/operate/members.md#removing-a-member"
     REPLAY "holdfastctl topology" "docs/runbooks/member-lagging.md"
     SNAPSHOT_SPACE "df -h <data directory>" "docs/runbooks/member-lagging.md"
     SPACE_ALARM "holdfastctl endpoint status --cluster" "docs/runbooks/nospace-alarm.md"

@@ -47,10 +47,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why no cluster is created.
 #[derive(Debug, PartialEq, Eq)]
-enum Refusal {
+enum Rejection {
     /// May pass by itself.
     NotYet(String),
-    Rejected(String),
+    Final(String),
 }
 
 /// Returns whether this member has the first state of a new cluster now.
@@ -84,8 +84,8 @@ pub async fn answer(
             .await?;
             created.map(InitResult::Created)
         }
-        Err(Refusal::NotYet(obstacle)) => Ok(InitResult::Obstacle(obstacle)),
-        Err(Refusal::Rejected(reason)) => Err(reason),
+        Err(Rejection::NotYet(obstacle)) => Ok(InitResult::Obstacle(obstacle)),
+        Err(Rejection::Final(reason)) => Err(reason),
     };
     let is_created = matches!(result, Ok(InitResult::Created(_)));
     match &result {
@@ -132,7 +132,10 @@ async fn describe_all(own: &EmptyMember, dialer: &Dialer) -> Vec<Result<EmptyMem
 /// The members that are to vote. The first one creates the cluster, and is the same whichever member is `own`.
 ///
 /// All must answer: one that is away may have the data of a cluster that the others have lost.
-fn initial_members(own: &EmptyMember, answers: Vec<Result<EmptyMember, String>>) -> Result<Vec<EmptyMember>, Refusal> {
+fn initial_members(
+    own: &EmptyMember,
+    answers: Vec<Result<EmptyMember, String>>,
+) -> Result<Vec<EmptyMember>, Rejection> {
     let (mut members, mut failures) = (Vec::<EmptyMember>::new(), Vec::new());
     for answer in answers {
         let member = match answer {
@@ -147,17 +150,17 @@ fn initial_members(own: &EmptyMember, answers: Vec<Result<EmptyMember, String>>)
             let flags = |of: &EmptyMember| {
                 format!("{} has --join {} --initial-cluster-token {}", of.name, of.join_urls.join(","), of.cluster_name)
             };
-            return Err(Refusal::Rejected(format!("settings differ: {}, but {}", flags(own), flags(&member))));
+            return Err(Rejection::Final(format!("settings differ: {}, but {}", flags(own), flags(&member))));
         }
         if member.cluster_id != 0 {
-            return Err(Refusal::NotYet(format!("{name} has found cluster {}", ClusterId(member.cluster_id))));
+            return Err(Rejection::NotYet(format!("{name} has found cluster {}", ClusterId(member.cluster_id))));
         }
         match members.iter().find(|other| other.name == *name || other.peer_urls == member.peer_urls) {
             // One member at two URLs.
             Some(other) if other.name == *name && other.peer_urls == member.peer_urls => {}
             Some(other) => {
                 let at = |of: &EmptyMember| format!("{} at {}", of.name, of.peer_urls.join(","));
-                return Err(Refusal::Rejected(format!(
+                return Err(Rejection::Final(format!(
                     "each member needs its own --name and peer URL: found {} and {}",
                     at(other),
                     at(&member)
@@ -167,7 +170,7 @@ fn initial_members(own: &EmptyMember, answers: Vec<Result<EmptyMember, String>>)
         }
     }
     if !failures.is_empty() && !mutant_active!(InitWithMemberAway) {
-        return Err(Refusal::NotYet(format!(
+        return Err(Rejection::NotYet(format!(
             "all members of --join must answer and be empty: {}",
             failures.join("; ")
         )));
@@ -176,7 +179,7 @@ fn initial_members(own: &EmptyMember, answers: Vec<Result<EmptyMember, String>>)
     members.sort_by_key(|member| member.role() != MemberRole::Data);
     match members.first().map(EmptyMember::role) {
         Some(MemberRole::Data) => Ok(members),
-        _ => Err(Refusal::Rejected("no member of --join has --role data".to_owned())),
+        _ => Err(Rejection::Final("no member of --join has --role data".to_owned())),
     }
 }
 
@@ -266,7 +269,7 @@ async fn from_archive(
         revisions,
     };
     let restored = restore::restore_archive(io, &archive, &options, progress).await.map_err(describe)?;
-    // Nobody may be watching, and the cluster would take writes at once.
+    // A warning may go unread, and the cluster would take writes at once.
     if !restored.is_complete {
         return Err(format!(
             "writes before the target may be missing: {}; the last provable point is {}; to accept it, use --to \
@@ -336,7 +339,7 @@ mod tests {
     fn decide(answers: &[Result<EmptyMember, String>]) -> String {
         match initial_members(&member("a", MemberRole::Data), answers.to_vec()) {
             Ok(members) => members.iter().map(|member| member.name.as_str()).collect(),
-            Err(refusal) => format!("{refusal:?}"),
+            Err(rejection) => format!("{rejection:?}"),
         }
     }
 
@@ -356,13 +359,13 @@ mod tests {
         let cases = [
             (Err("timeout".to_owned()), "NotYet(\"all members"),
             (Ok(EmptyMember { cluster_id: 7, ..b.clone() }), "NotYet(\"b has found cluster 7"),
-            (Ok(EmptyMember { join_urls: vec!["x".to_owned()], ..b.clone() }), "Rejected(\"settings differ"),
-            (Ok(EmptyMember { cluster_name: "x".to_owned(), ..b.clone() }), "Rejected(\"settings differ"),
-            (Ok(EmptyMember { name: "a".to_owned(), ..b }), "Rejected(\"each member needs"),
+            (Ok(EmptyMember { join_urls: vec!["x".to_owned()], ..b.clone() }), "Final(\"settings differ"),
+            (Ok(EmptyMember { cluster_name: "x".to_owned(), ..b.clone() }), "Final(\"settings differ"),
+            (Ok(EmptyMember { name: "a".to_owned(), ..b }), "Final(\"each member needs"),
         ];
-        for (answer, refusal) in cases {
+        for (answer, rejection) in cases {
             let decided = decide(&[Ok(member("a", MemberRole::Data)), answer]);
-            assert!(decided.starts_with(refusal), "{decided}");
+            assert!(decided.starts_with(rejection), "{decided}");
         }
     }
 }

@@ -42,9 +42,7 @@ pub struct NodeIdentity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error(
-        "identity file corrupt: {path}; remove the member from the cluster, empty its data directory and add it again"
-    )]
+    #[error("identity file corrupt: {path}; replace the member")]
     Corrupt { path: PathBuf },
     #[error("unsupported format version: {path}, version {version}; run the version that wrote it")]
     UnsupportedVersion { path: PathBuf, version: char },

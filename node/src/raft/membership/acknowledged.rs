@@ -360,9 +360,7 @@ impl Acknowledged {
     pub fn check_or_halt(&self, record: &peer::Acknowledged) -> Result<(), StaleDisk> {
         let checked = self.check_own(record);
         if let (Err(what), Some((_, halt))) = (&checked, self.own_log.get()) {
-            halt.trigger(&format!(
-                "{what}; remove the member from the cluster and add it again with an empty directory"
-            ));
+            halt.trigger(&format!("{what}; replace the member, see docs/runbooks/stale-data-directory.md"));
         }
         checked
     }

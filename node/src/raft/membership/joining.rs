@@ -2,7 +2,7 @@
 //!
 //! | the cluster has | the joiner |
 //! |---|---|
-//! | a voter of its name | is added without a vote, and takes that one's place once it has caught up (`replacement.rs`) |
+//! | a voter of its name | is added without a vote, and replaces that one once it has caught up (`replacement.rs`) |
 //! | a member of its name without a vote, or one that `member add` has announced at its URL | takes its place at once |
 //! | a member of another name at its URL | is rejected |
 //! | none of these, but its name among the decommissioned ones | is rejected |

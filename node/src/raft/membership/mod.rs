@@ -179,8 +179,8 @@ impl Replica {
             // Only the leader has the data for the checks.
             return Err(MemberChangeError::NotLeader { leader: self.leader() });
         }
-        // One at a time, so that two members that publish first do not get different history ids, and two joiners do not
-        // get one name.
+        // One at a time, so that two members that publish first do not get different history ids, and two joiners
+        // do not get one name.
         let _publishing = match &change {
             MemberChange::Publish(..) | MemberChange::Join(_) => {
                 Some(self.publishing.begin_exclusive().ok_or(MemberChangeError::InProgress)?)

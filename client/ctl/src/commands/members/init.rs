@@ -13,7 +13,7 @@ use holdfast_client::proto::peer::init_request::{Archive, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
 use holdfast_client::proto::peer::{EmptyMember, InitRequest};
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{Client, Code, Error, Options, Tls};
+use holdfast_client::{Client, Code, Error, Options};
 use tokio::time::sleep;
 
 use super::wait::{Goal, wait_until};

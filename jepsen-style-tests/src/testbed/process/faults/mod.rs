@@ -121,6 +121,7 @@ impl FaultableCluster {
             | Fault::ClockJump { .. }
             | Fault::FailSync { .. }
             | Fault::HungApply { .. }
+            | Fault::DiskLoss { .. }
             | Fault::Corruption { .. } => false,
         };
         if is_done {

@@ -11,7 +11,10 @@ impl SimTestbed {
     pub(super) async fn add_member(&self, fault: &Fault, zone: &str) -> FaultResult {
         let node_index = self.cluster.len();
         let learner = matches!(fault, Fault::LearnerAdd { .. });
-        if node_index >= NODES_MAX || !members::add(&self.cluster, self.member_indexes(), node_index, learner).await {
+        let adds_itself = self.cluster.joins() && !learner;
+        if node_index >= NODES_MAX
+            || !(adds_itself || members::add(&self.cluster, self.member_indexes(), node_index, learner).await)
+        {
             return FaultResult::Unsupported;
         }
         let state = &mut *self.state.lock();
@@ -79,6 +82,21 @@ impl SimTestbed {
         }
         self.apply_faults(state);
         if flipped.is_some() { FaultResult::Injected } else { FaultResult::Unsupported }
+    }
+
+    /// Restarts the node with an empty disk. Only if every member votes and has an intact copy.
+    pub(super) async fn lose_disk(&self, node: NodeIndex) -> FaultResult {
+        if !self.is_membership_stable().await || !self.are_members_repaired() {
+            return FaultResult::Unsupported;
+        }
+        let Some(server) = self.cluster.server(node) else { return FaultResult::Unsupported };
+        let state = &mut *self.state.lock();
+        state.lost_member = Some(server.member().member_id());
+        self.stop(node, state, |cluster, node| cluster.kill(node));
+        self.cluster.wipe(node);
+        state.machines[node].disk = DiskFaults::default();
+        self.apply_faults(state);
+        FaultResult::Injected
     }
 
     /// Whether all members with a corrupt disk have repaired themselves.

@@ -11,7 +11,7 @@ use futures::channel::mpsc;
 use futures::future::{BoxFuture, ready};
 use holdfast_base::env::safety_events::{self, SafetyEvent};
 use holdfast_base::rt;
-use holdfast_base::types::Condition;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_node::member::Deadline;
 use holdfast_node::net::{self, LinkFaults};
 use holdfast_node::node::Node;
@@ -26,7 +26,7 @@ use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
 use crate::checker::raft_safety::RaftSafetyChecker;
-use crate::nemesis::{ActiveFaults, Fault, FaultPlan, ServerSettings, Stop, SyncFailure, TruncationCrash};
+use crate::nemesis::{ActiveFaults, Fault, FaultClass, FaultPlan, ServerSettings, Stop, SyncFailure, TruncationCrash};
 use crate::testbed::{FaultResult, NodeIndex, StateHash, Testbed};
 
 const TRUE_RATE_PPM: u64 = 1_000_000;
@@ -60,6 +60,8 @@ struct State {
     joined: Vec<(Fault, NodeIndex)>,
     /// Until they have repaired themselves.
     corrupt_nodes: BTreeSet<NodeIndex>,
+    /// The last member that has lost its disk.
+    lost_member: Option<MemberId>,
     /// They have the first indexes.
     initial_nodes: NodeIndex,
     truncation_crash: TruncationCrash,
@@ -115,7 +117,13 @@ impl SimTestbed {
                 event_trace.log(format!("VIOLATION {violation}"));
             }
         })));
-        let cluster = SimCluster::start(&archive::for_some_campaigns(ClusterOptions::from(spec)), trace.clone());
+        // Only a node with `--join` recovers from the loss of its disk by itself.
+        let joins = plan.classes.contains(&FaultClass::DiskLoss);
+        let options = archive::for_some_campaigns(ClusterOptions { joins, ..ClusterOptions::from(spec) });
+        let cluster = SimCluster::start(&options, trace.clone());
+        if joins {
+            members::keep_initializing(&cluster, &Default::default());
+        }
         let state = State {
             active_faults: ActiveFaults::default(),
             machines: spec.zones.iter().map(|zone| Machine::new(zone)).collect(),
@@ -123,6 +131,7 @@ impl SimTestbed {
             learners: BTreeSet::new(),
             joined: Vec::new(),
             corrupt_nodes: BTreeSet::new(),
+            lost_member: None,
             initial_nodes: cluster.len(),
             truncation_crash: plan.truncation_crash,
         };
@@ -287,6 +296,7 @@ impl SimTestbed {
                 self.inject_now(fault)
             }
             Fault::Corruption { node, target } => self.corrupt(fault, *node, *target).await,
+            Fault::DiskLoss { node } => self.lose_disk(*node).await,
             _ => self.inject_now(fault),
         }
     }
@@ -358,8 +368,11 @@ impl Testbed for SimTestbed {
 
     fn is_membership_stable(&self) -> BoxFuture<'_, bool> {
         let known = self.cluster.leader().and_then(|leader| self.cluster.stable_members(leader));
-        let votes = known
-            .is_some_and(|known| known.joint_voters.is_none() && known.voters().count() == self.member_indexes().len());
+        let lost_member = self.state.lock().lost_member;
+        let votes = known.is_some_and(|known| {
+            let has_lost_member = lost_member.is_some_and(|lost| known.get(lost).is_some());
+            known.joint_voters.is_none() && known.voters().count() == self.member_indexes().len() && !has_lost_member
+        });
         Box::pin(async move { votes })
     }
 

@@ -54,7 +54,7 @@ pub async fn identity(mut cluster: ProcessCluster) {
     cluster.kill9(0);
     flip(&file, 12);
     flip(&cluster.data_dir(0).join("IDENTITY.copy"), (1 << 20) + 12);
-    expect_start_rejected(&cluster, &["IDENTITY", "identity file corrupt", "add it again"]);
+    expect_start_rejected(&cluster, &["IDENTITY", "identity file corrupt", "replace the member"]);
 }
 
 pub fn log_gone(cluster: ProcessCluster) {

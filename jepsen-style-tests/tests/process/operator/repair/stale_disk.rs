@@ -49,7 +49,7 @@ async fn expect_start_rejected(cluster: &mut ProcessCluster, index: NodeIndex) {
     let status = cluster.wait_exit(index).await;
     assert_eq!(status.code(), Some(EXIT_START_FAILED), "{}", cluster.logs(index));
     assert!(cluster.log_text(index).contains(OLDER), "{}", cluster.logs(index));
-    assert!(cluster.log_text(index).contains("remove the member from the cluster"), "{}", cluster.logs(index));
+    assert!(cluster.log_text(index).contains("replace the member"), "{}", cluster.logs(index));
 }
 
 /// The follower is stopped, and its data replaced by a copy from 100 writes ago.
@@ -80,7 +80,7 @@ async fn older_copy_of_follower_disk_is_rejected() {
     assert!(shown.combined_output().contains(OLDER), "{}", shown.combined_output());
     let args = ["--endpoints", &cluster.endpoint(leader), "status"].map(str::to_owned);
     let advice = run(&holdfastctl_bin(), &args, "", LIMIT).combined_output();
-    assert!(advice.contains("member remove") && !advice.contains("systemctl start"), "{advice}");
+    assert!(advice.contains("replace the member") && !advice.contains("systemctl start"), "{advice}");
 
     // As the message advises.
     cluster.remove_member(follower).await;

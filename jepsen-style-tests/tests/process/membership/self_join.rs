@@ -1,0 +1,126 @@
+//! Members with `--join`, through `holdfastctl`. `archive/runbooks.rs` restores into them.
+
+use holdfast_jepsen::testbed::process::{Load, NodeIndex, ProcessCluster, ProcessClusterSpec};
+
+use crate::archive::fixture::{ctl, expect};
+
+fn start_empty(cluster: &mut ProcessCluster, node: NodeIndex) {
+    cluster.kill9(node);
+    if cluster.data_dir(node).exists() {
+        cluster.wipe(node);
+    }
+    cluster.use_join(node);
+    cluster.spawn(node);
+}
+
+fn initialized() -> ProcessCluster {
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(3));
+    (0..3).for_each(|node| start_empty(&mut cluster, node));
+    expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
+    expect(&ctl(&cluster, "put precious data"), 0, &[]);
+    cluster
+}
+
+async fn wait_ready(cluster: &ProcessCluster, node: NodeIndex) {
+    cluster.wait_for_log(node, "ready to serve").await;
+    expect(&ctl(cluster, "wait --ready --timeout=60s"), 0, &[]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_join_replace_themselves_and_leave_under_writes() {
+    let mut cluster = initialized();
+    expect(&ctl(&cluster, "init"), 0, &["exists already"]);
+    let load = Load::start(&cluster, "w", 3, 16);
+    let (lost, old_id) = (0, cluster.member_id(0).await);
+    start_empty(&mut cluster, lost);
+    wait_ready(&cluster, lost).await;
+    assert!(cluster.member_id(lost).await != old_id && cluster.members().await.len() == 3);
+
+    let added = cluster.add_machine("a");
+    start_empty(&mut cluster, added);
+    wait_ready(&cluster, added).await;
+    expect(&ctl(&cluster, "move-leader n4"), 0, &[]);
+    for _ in 0..2 {
+        expect(&ctl(&cluster, "member decommission n4"), 0, &["n4 decommissioned"]);
+    }
+    cluster.wait_for_log(added, "n4 was decommissioned").await;
+    start_empty(&mut cluster, added);
+    cluster.wait_for_log(added, "n4 was decommissioned").await;
+    assert_eq!(cluster.members().await.len(), 3);
+
+    expect(&ctl(&cluster, &format!("member add n4 --peer-urls={}", cluster.peer_url(added))), 0, &[]);
+    wait_ready(&cluster, added).await;
+    load.wait_writes(50).await;
+    load.stop().await;
+    cluster.wait_equal_hashes().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn emptied_majority_waits_and_init_creates_nothing() {
+    let mut cluster = initialized();
+    let cluster_id = cluster.client().member_list().await.unwrap().header.unwrap().cluster_id;
+    (0..3).for_each(|node| cluster.kill9(node));
+    (0..2).for_each(|node| start_empty(&mut cluster, node));
+    cluster.wait_for_log(0, "waiting to join").await;
+    expect(&ctl(&cluster, "init --timeout=2s"), 1, &["must answer and be empty", &cluster.peer_url(2)]);
+
+    cluster.spawn(2);
+    cluster.wait_for_log(0, "has no leader").await;
+    expect(&ctl(&cluster, "init"), 0, &["exists already"]);
+    expect(&ctl(&cluster, "init --cluster-id=1"), 1, &["cluster ID mismatch"]);
+    let survivor = cluster.client_of(2, std::time::Duration::from_secs(10));
+    assert_eq!(survivor.get("precious").serializable().await.unwrap().kvs[0].value, "data");
+
+    (0..3).for_each(|node| cluster.kill9(node));
+    (0..3).for_each(|node| start_empty(&mut cluster, node));
+    cluster.wait_for_log(2, "waiting to join").await;
+    expect(&ctl(&cluster, &format!("init --timeout=1s --cluster-id={cluster_id:x}")), 1, &["not found"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_cluster_and_name_in_use_are_rejected() {
+    let mut cluster = initialized();
+    for (flag, error) in [("--initial-cluster-token=other", "wrong cluster"), ("--name=n2", "name in use")] {
+        let stranger = cluster.add_machine("a");
+        cluster.add_flag(stranger, flag);
+        start_empty(&mut cluster, stranger);
+        assert_eq!(cluster.wait_exit(stranger).await.code(), Some(1));
+        assert!(cluster.log_text(stranger).contains(error), "{}", cluster.log_text(stranger));
+    }
+    assert_eq!(cluster.members().await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roles_are_kept_by_init_and_by_a_join() {
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(4));
+    cluster.add_flag(0, "--role=witness");
+    cluster.add_flag(1, "--role=read-replica");
+    (0..4).for_each(|node| start_empty(&mut cluster, node));
+    expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
+    for node in [0, 1] {
+        start_empty(&mut cluster, node);
+        wait_ready(&cluster, node).await;
+    }
+    expect(&ctl(&cluster, "topology"), 0, &["3 of 3 voters up", "witness", "read-replica"]);
+}
+
+/// The first with `--join` in place of its flags, the second with unchanged flags after `member add`.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_of_a_cluster_with_etcds_flags_are_replaced() {
+    let mut cluster = ProcessCluster::start(&ProcessClusterSpec::holdfast(3)).await;
+    expect(&ctl(&cluster, "put precious data"), 0, &[]);
+    let flags = cluster.args(1).join(" ");
+    start_empty(&mut cluster, 0);
+    wait_ready(&cluster, 0).await;
+
+    expect(&ctl(&cluster, "member remove n2"), 0, &[]);
+    cluster.kill9(1);
+    cluster.wipe(1);
+    expect(&ctl(&cluster, &format!("member add n2 --peer-urls={}", cluster.peer_url(1))), 0, &[]);
+    assert!(cluster.args(1).join(" ") == flags && flags.contains("--initial-cluster-state=new"));
+    cluster.spawn(1);
+    wait_ready(&cluster, 1).await;
+    cluster.kill9(1);
+    cluster.restart(1).await;
+    cluster.wait_equal_hashes().await;
+}
