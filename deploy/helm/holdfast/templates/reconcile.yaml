@@ -1,0 +1,68 @@
+{{- $name := include "holdfast.name" . -}}
+{{- $suffix := print "-reconcile-" (include "holdfast.jobSuffix" .) -}}
+{{- $pods := splitList " " (include "holdfast.possiblePods" .) | toJson -}}
+# Creates the cluster, adds and removes members, and restarts outdated pods. It is no hook, so that it runs in the same
+# way at an installation, an upgrade and a rollback, and under every tool.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "holdfast.metadata" (list . $suffix) | nindent 2 }}
+    app.kubernetes.io/component: reconcile
+spec:
+  {{- include "holdfast.jobSpec" (list . "reconcile") | nindent 2 }}
+      containers:
+        - name: reconcile
+          {{- include "holdfast.ctlContainer" . | nindent 10 }}
+          args:
+            - kubernetes
+            - reconcile
+            - {{ $name }}
+            - --job={{ $name }}{{ $suffix }}
+            - --replicas={{ .Values.replicas }}
+            - --peer-url={{ include "holdfast.peerUrl" (list . "{pod}") }}
+            - --job-timeout={{ .Values.job.timeout }}
+            {{- if .Values.auth.enabled }}
+            - --enable-auth
+            {{- end }}
+            {{- if .Values.tls.peer.enabled }}
+            - --peer-cacert=/etc/holdfast/peer/ca.crt
+            - --peer-cert=/etc/holdfast/peer/tls.crt
+            - --peer-key=/etc/holdfast/peer/tls.key
+            {{- end }}
+            {{- with .Values.init.replaces }}
+            - --replaces={{ . }}
+            {{- end }}
+            {{- with .Values.init.confirmNewCluster }}
+            - {{ print "--confirm-new-cluster=" . | quote }}
+            {{- end }}
+            {{- with .Values.init.restore }}
+            {{- if .from }}
+            - {{ print "--restore-from=" .from | quote }}
+            - {{ print "--to=" .to | quote }}
+            {{- with .timeline }}
+            - {{ print "--timeline=" . | quote }}
+            {{- end }}
+            {{- end }}
+            {{- with .snapshot }}
+            - {{ print "--restore-snapshot=" . | quote }}
+            {{- end }}
+            {{- end }}
+          env:
+            {{- $endpoints := include "holdfast.memberUrls" (list . "holdfast.clientUrl") }}
+            {{- include "holdfast.ctlEnv" (list . $endpoints) | nindent 12 }}
+          volumeMounts: {{- include "holdfast.tlsMounts" . | indent 12 }}
+      volumes: {{- include "holdfast.tlsVolumes" . | indent 8 }}
+---
+{{ include "holdfast.jobAccount" (list . "reconcile") }}
+rules:
+  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}], verbs: [get] }
+  - { apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ $name }}], verbs: [patch] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-cluster], verbs: [get, create, patch] }
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: {{ $pods }}
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods/eviction]
+    resourceNames: {{ $pods }}
+    verbs: [create]

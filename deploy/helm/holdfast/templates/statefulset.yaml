@@ -1,0 +1,219 @@
+{{- $name := include "holdfast.name" . -}}
+{{- $readsNode := eq .Values.zones.source "node" -}}
+
+{{- $size := .Values.persistence.size -}}
+{{- $sizeMiB := mul (regexFind "[0-9]+" $size) (hasSuffix "Ti" $size | ternary 1048576 1024) -}}
+{{- $flags := dict "quota-backend-bytes" (printf "%dMiB" (div $sizeMiB 10)) -}}
+{{- with .Values.archive }}{{ if .url -}}
+  {{- $flags = merge $flags (dict "archive-url" .url "archive-retention" .retention) -}}
+  {{- if .drillSchedule }}{{ $flags = set $flags "drill-schedule" .drillSchedule }}{{ end -}}
+{{- end }}{{ end -}}
+{{- range $flag, $value := .Values.config -}}
+  {{- /* Helm reads numbers as floats, and would print large ones with an exponent. */ -}}
+  {{- $flags = set $flags $flag (kindIs "float64" $value | ternary (int64 $value) $value) -}}
+{{- end -}}
+
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "holdfast.metadata" (list . "") | nindent 2 }}
+  annotations:
+    # Only this Job acts. That of an earlier upgrade ends when it finds another name here.
+    holdfast/job: {{ $name }}-reconcile-{{ include "holdfast.jobSuffix" . }}
+spec:
+  # No `replicas`: the Job sets it, so that a pod goes only after its member was decommissioned.
+  serviceName: {{ $name }}-members
+  # The first member is not ready without a second.
+  podManagementPolicy: Parallel
+  # The Job restarts the pods. A rolling update would restart a healthy one while another is down.
+  updateStrategy: { type: OnDelete }
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{- include "holdfast.memberLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- merge (include "holdfast.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: holdfast
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      {{- include "holdfast.podSpec" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 60
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.zones.spread "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels: {{- include "holdfast.memberLabels" . | nindent 14 }}
+      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "holdfast.memberLabels" . | nindent 20 }}
+        {{- end }}
+      {{- if $readsNode }}
+      initContainers:
+        - name: zone
+          {{- include "holdfast.ctlContainer" . | nindent 10 }}
+          args: [kubernetes, zone, $(NODE), --config-file=/run/holdfast/zone.yaml]
+          env:
+            - { name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+          volumeMounts:
+            - { name: zone, mountPath: /run/holdfast }
+            - { name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+      {{- end }}
+      containers:
+        - name: holdfast
+          {{- include "holdfast.container" . | nindent 10 }}
+          args:
+            - serve
+            - --name=$(POD)
+            {{- if $readsNode }}
+            - --config-file=/run/holdfast/zone.yaml
+            {{- else }}
+            - --zone=$(ZONE)
+            {{- end }}
+            - --data-dir=/var/lib/holdfast/data
+            - --initial-cluster-token={{ $name }}.{{ .Release.Namespace }}
+            - --listen-client-urls=http{{ if .Values.tls.client.enabled }}s{{ end }}://0.0.0.0:2379
+            - --listen-peer-urls=http{{ if .Values.tls.peer.enabled }}s{{ end }}://0.0.0.0:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --advertise-client-urls={{ include "holdfast.clientUrl" (list . "$(POD)") }}
+            - --initial-advertise-peer-urls={{ include "holdfast.peerUrl" (list . "$(POD)") }}
+            {{- if .Values.tls.peer.enabled }}
+            - --peer-cert-file=/etc/holdfast/peer/tls.crt
+            - --peer-key-file=/etc/holdfast/peer/tls.key
+            - --peer-trusted-ca-file=/etc/holdfast/peer/ca.crt
+            - --peer-client-cert-auth
+            {{- if .Values.tls.peer.issuerRef }}
+            - --peer-cert-allowed-cn={{ include "holdfast.peerCommonName" . }}
+            {{- end }}
+            {{- end }}
+            {{- if .Values.tls.client.enabled }}
+            - --cert-file=/etc/holdfast/server/tls.crt
+            - --key-file=/etc/holdfast/server/tls.key
+            {{- end }}
+            {{- if .Values.tls.client.requireCertificate }}
+            - --trusted-ca-file=/etc/holdfast/server/ca.crt
+            - --client-cert-auth
+            {{- end }}
+            {{- range $flag, $value := $flags }}
+            - {{ printf "--%s=%v" $flag $value | quote }}
+            {{- end }}
+          env:
+            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            {{- if not $readsNode }}
+            - { name: ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
+            {{- end }}
+            # By reference, so that a change of `replicas` restarts no pod.
+            - { name: HOLDFAST_JOIN, valueFrom: { configMapKeyRef: { name: {{ $name }}-join, key: urls } } }
+            {{- include "holdfast.ctlEnv" (list . (include "holdfast.clientUrl" (list . "$(POD)"))) | nindent 12 }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .Values.archive.existingSecret }}
+          envFrom: [{ secretRef: { name: {{ . }} } }]
+          {{- end }}
+          ports:
+            - { name: client, containerPort: 2379 }
+            - { name: peer, containerPort: 2380 }
+            - { name: metrics, containerPort: 2381 }
+          # An hour, because a start may include a repair.
+          startupProbe:
+            httpGet: { path: /livez, port: metrics }
+            periodSeconds: 1
+            failureThreshold: 3600
+          # Needs no quorum, so an outage restarts no member.
+          livenessProbe:
+            httpGet: { path: /livez, port: metrics }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics }
+            periodSeconds: 1
+            timeoutSeconds: 2
+          lifecycle:
+            # The Service drops the pod meanwhile, so that clients do not connect to it again.
+            preStop: { sleep: { seconds: 3 } }
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/holdfast }
+            {{- if $readsNode }}
+            - { name: zone, mountPath: /run/holdfast, readOnly: true }
+            {{- end }}
+            {{- include "holdfast.tlsMounts" . | trim | nindent 12 }}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        {{- if $readsNode }}
+        - { name: zone, emptyDir: {} }
+        # Only the container `zone` gets a token.
+        - name: token
+          projected:
+            sources:
+              - serviceAccountToken: { path: token }
+              - configMap: { name: kube-root-ca.crt }
+        {{- end }}
+        {{- include "holdfast.tlsVolumes" . | trim | nindent 8 }}
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ $size }} }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "holdfast.metadata" (list . "-join") | nindent 2 }}
+data:
+  urls: {{ include "holdfast.memberUrls" (list . "holdfast.peerUrl") }}
+---
+# The Job restarts pods by eviction, so this also keeps it from overlapping with the drain of a node.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "holdfast.metadata" (list . "") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "holdfast.memberLabels" . | nindent 6 }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "holdfast.metadata" (list . "") | nindent 2 }}
+  {{- with .Values.serviceAccount.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- if $readsNode }}
+{{- $role := printf "%s:%s:zone" .Release.Namespace $name }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $role | quote }}
+  labels: {{- include "holdfast.labels" . | nindent 4 }}
+rules: [{ apiGroups: [""], resources: [nodes], verbs: [get] }]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $role | quote }}
+  labels: {{- include "holdfast.labels" . | nindent 4 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $role | quote }} }
+subjects: [{ kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }} }]
+{{- end }}
