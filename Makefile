@@ -17,13 +17,16 @@
 #   PODS=900             `kubernetes`: size of the deployment
 #   BASELINE=v0.1.0      `semver`: the commit to compare with; default: the last tag, else a fixed commit
 #   PGO=0                `dist`: a slower server, without profile-guided optimization and its second build
-#   KEEP=1               `demo`: keep the data folder and the logs
+#   BIN=                 `image`, `helm-test`: take the programs from this folder, and build none
+#   IMAGE=holdfast:0.1.0 `image`: its name
+#   STEPS=               `helm-test`: only these steps of deploy/helm/test/run.sh, separated by spaces
+#   KEEP=1               `demo`: keep the data folder and the logs; `helm-test`: keep the cluster for the next run
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
-.PHONY: fuzz pgo dist install-test manifests console console-test docs site
+.PHONY: fuzz pgo dist install-test image helm-test console console-test docs site
 .PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver reference
 
 PROFILE ?= dev
@@ -72,14 +75,18 @@ test-long: test-deps ## all other tests: processes under faults, scenarios and m
 check: ## formatting, lints, tidy rules, links in comments, licenses
 	@.ci/deps --check
 	cargo fmt --all --check
-	shellcheck deploy/*.sh deploy/compat/*.sh deploy/patroni/*.sh deploy/debian/* $(ledger)/*.sh .ci/* .cargo/cxx
+	shellcheck deploy/*.sh deploy/*/*.sh deploy/helm/test/*.sh deploy/debian/* $(ledger)/*.sh .ci/* .cargo/cxx
+	@# A chart can read only its own files, and Helm warns of a link at each command.
+	@for file in deploy/prometheus/alerts.yaml deploy/grafana/*.json; do \
+	    cmp $$file deploy/helm/holdfast/files/$${file##*/} || { echo "run: make fix"; exit 1; }; done
 	@# Not the advisories, which need the internet: `cargo deny check advisories`.
 	cargo deny --log-level error check bans licenses sources
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D rustdoc::broken_intra_doc_links" cargo doc --workspace --no-deps --document-private-items
 	cargo test --workspace --test tidy
 
-fix: deps ## fix formatting and lints automatically
+fix: deps ## fix formatting and lints automatically, and update the chart's copies of alerts and dashboards
+	cp deploy/prometheus/alerts.yaml deploy/grafana/*.json deploy/helm/holdfast/files
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
@@ -154,9 +161,12 @@ dist: deps ## build static binaries, a tarball and a Debian package into target/
 install-test: ## follow docs/start/install.md with the package of `dist`, on three containers; needs root
 	deploy/compat/install.sh
 
-manifests: deps ## apply deploy/kubernetes to a real API server; skipped without kube-apiserver
-	cargo build --workspace --bins
-	@BIN=$(bins) deploy/compat/manifests.sh
+image: $(if $(BIN),,dist) ## build the container image from the binaries of `dist`; needs docker, podman or buildah
+	deploy/docker/build.sh
+
+helm-test: deps ## run the Helm chart on a Kubernetes cluster on this machine, through failures; needs root
+	$(if $(BIN),,cargo build --profile $(PROFILE) $(programs))
+	BIN=$(or $(BIN),$(bins)) deploy/helm/test/run.sh $(STEPS)
 
 docs: examples ## run the commands and the programs of README.md and docs/ against a cluster
 	BIN=$(bins) deploy/compat/docs.py

@@ -1,16 +1,12 @@
-# docker build -f deploy/docker/Dockerfile -t holdfast .
-FROM rust:1-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends clang libclang-dev ccache && rm -rf /var/lib/apt/lists/*
-WORKDIR /src
-COPY . .
-RUN cargo build --release --locked -p holdfast-node -p holdfast-ctl --bins
-
-FROM debian:bookworm-slim
-RUN useradd --system --uid 2379 --home-dir /var/lib/holdfast --create-home holdfast
-COPY --from=build /src/target/release/holdfast /src/target/release/holdfastctl /usr/bin/
-USER holdfast
+# `make image` builds this. Its context is a folder that deploy/docker/build.sh fills, so no other image is needed.
+FROM scratch
+COPY root/ /
+COPY --chown=2379:2379 state/ /var/lib/
+ENV PATH=/usr/bin:/bin
+# A number, so that Kubernetes can verify that it is not root.
+USER 2379:2379
+WORKDIR /var/lib/holdfast
 VOLUME /var/lib/holdfast
 EXPOSE 2379 2380
-STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/holdfast"]
 CMD ["serve", "--help"]

@@ -214,7 +214,7 @@ async fn runbooks_bring_back_the_data() {
 fn documents_and_packages_name_one_data_directory() {
     let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
     let pages = list(project_file("docs")).flat_map(list);
-    let others = ["config/holdfast.yaml", "docker/compose.yaml", "kubernetes/holdfast.yaml"];
+    let others = ["config/holdfast.yaml", "docker/compose.yaml", "helm/holdfast/templates/statefulset.yaml"];
     let others = others.map(|file| project_file(&format!("deploy/{file}")));
     for file in pages.filter(|path| path.is_file()).chain(others) {
         let text = String::from_utf8_lossy(&std::fs::read(&file).unwrap()).into_owned();

@@ -1,0 +1,260 @@
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables
+# The steps of run.sh. What they do to repair or change the cluster is in docs/start/helm.md.
+
+readonly planned_gap_ms=1000 healing_ms=60000 all_pods_gap_ms=10000 archive_loss_ms=1000
+readonly wait=(--wait --wait-for-jobs --timeout 10m) members=app.kubernetes.io/component=member
+
+now_ms() { date +%s%3N; }
+ctl() { kubectl exec holdfast-0 -- holdfastctl "$@"; }
+upgrade() { helm upgrade holdfast "$chart" --reset-then-reuse-values "$@" >/dev/null; }
+job() { kubectl get statefulset holdfast --output 'jsonpath=job/{.metadata.annotations.holdfast/job}'; }
+job_log() { kubectl logs "$(job)"; }
+uids() { kubectl get pod "$@" --output custom-columns=UID:.metadata.uid --no-headers; }
+node_of() { kubectl get pod "$1" --output 'jsonpath={.spec.nodeName}'; }
+pod_on() { kubectl get pods --selector "$members" --field-selector "spec.nodeName=$1" --output name | cut -d/ -f2; }
+leader() { ctl topology | grep -w leader | grep -Eo -m1 'holdfast-[0-9]'; }
+others() { printf '%s\n' holdfast-{0,1,2} | grep -vx "$1"; }
+
+# all_ready [MEMBERS]
+all_ready() {
+    local count=${1:-3}
+    eventually 180 prints "^$count $count\$" \
+        kubectl get statefulset holdfast --output 'jsonpath={.status.replicas} {.status.availableReplicas}'
+    ctl wait --ready --timeout 2m
+    [ "$(ctl member list | wc -l)" = "$count" ] || fail "not $count members: $(ctl member list)"
+}
+
+# lose_volumes POD...
+lose_volumes() {
+    kubectl delete pvc "${@/#/data-}" --wait=false
+    kubectl delete pod "$@"
+}
+
+# serves_nothing POD...: they run, and answer not even a read that needs no quorum.
+serves_nothing() {
+    local pod
+    for pod; do
+        eventually 120 kubectl exec "$pod" -- wget -qO- http://127.0.0.1:2381/livez
+        prints '^Error: ' kubectl exec "$pod" -- holdfastctl get writer --prefix --consistency s --command-timeout 2s
+        prints False kubectl get pod "$pod" --output 'jsonpath={.status.conditions[?(@.type=="Ready")].status}'
+    done
+}
+
+module_dir() { (cd / && go mod download -json "$1" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'); }
+
+step_render() {
+    local all=(--set 'tls.client.enabled=true,tls.client.requireCertificate=true,auth.enabled=true')
+    local operators=(--set 'tls.peer.issuerRef.name=ca,tls.client.issuerRef.name=ca,zones.source=pod'
+        --set 'metrics.serviceMonitor.enabled=true,metrics.rules.enabled=true,metrics.dashboards.enabled=true'
+        --set-json 'networkPolicy.clientsFrom=[{"podSelector": {"matchLabels": {"app": "web"}}}]')
+    local manager prometheus
+    helm lint --strict --quiet "$chart" "${all[@]}" "${operators[@]}"
+    cmp <(helm template db "$chart" "${all[@]}") <(helm template db "$chart" "${all[@]}")
+    prints replicas helm template db "$chart" --set replicas=2
+    prints replicaCount helm template db "$chart" --set replicaCount=3
+    prints 'set tls.client.enabled' helm template db "$chart" --set tls.client.requireCertificate=true
+
+    manager=$(module_dir github.com/cert-manager/cert-manager@v1.19.1)
+    prometheus=$(module_dir github.com/prometheus-operator/prometheus-operator@v0.86.1)/example/prometheus-operator-crd
+    kubectl create --filename "$manager/deploy/crds/cert-manager.io_certificates.yaml" \
+        --filename "$prometheus/monitoring.coreos.com_servicemonitors.yaml" \
+        --filename "$prometheus/monitoring.coreos.com_prometheusrules.yaml"
+    kubectl wait --for condition=Established crd --all
+    helm template db "$chart" "${all[@]}" "${operators[@]}" >"$KUBE_DIR/all.yaml"
+    kubectl create --dry-run=server --validate=strict --warnings-as-errors --filename "$KUBE_DIR/all.yaml" \
+        --output name >"$KUBE_DIR/accepted"
+    for kind in certificate servicemonitor prometheusrule networkpolicy; do grep "^$kind" "$KUBE_DIR/accepted"; done
+
+    helm template db "$chart" --set metrics.rules.enabled=true --show-only templates/monitoring.yaml |
+        kubectl create --dry-run=client --filename - --output 'jsonpath={.spec}' >"$KUBE_DIR/rules.json"
+    promtool check rules "$KUBE_DIR/rules.json"
+    ! grep -Eo 'journalctl|systemctl|"command":"[^k][^"]*' "$KUBE_DIR/rules.json" || fail "an alert is not for pods"
+}
+
+step_install() {
+    local begun zone
+    begun=$(now_ms)
+    helm install holdfast "$chart" --values "$here/values.yaml" "${wait[@]}"
+    result "install" $(($(now_ms) - begun))
+    ctl status
+    for zone in a b c; do prints "$(pod_on "$zone") .* $zone | $zone .*$(pod_on "$zone")" ctl topology; done
+    helm test holdfast --hide-notes
+    start_writer service http://holdfast:2379
+    start_writer members "$(printf 'http://holdfast-%d:2379, ' 0 1 2)"
+    measure "no fault"
+}
+
+step_drill() {
+    eventually 60 ctl backup now
+    ctl backup drill
+    measure "drill" "$planned_gap_ms"
+}
+
+step_leader() {
+    kubectl delete pod "$(leader)"
+    all_ready
+    measure "delete the leader's pod" "$planned_gap_ms"
+}
+
+step_volume() {
+    local begun pod
+    begun=$(now_ms) pod=$(leader)
+    lose_volumes "$pod"
+    eventually 180 kubectl exec "$pod" -- holdfastctl wait --ready --timeout 0
+    result "delete a volume: healed" $(($(now_ms) - begun)) "$healing_ms"
+    all_ready
+    measure "delete a volume" "$planned_gap_ms"
+}
+
+step_upgrade() {
+    local down running before
+    down=$(pod_on c)
+    mapfile -t running < <(others "$down")
+    before=$(uids "${running[@]}")
+    kubectl cordon c
+    kubectl delete pod "$down"
+    # The second Job takes over from the first.
+    for retention in 2h 3h; do
+        upgrade --set "config.auto-compaction-retention=$retention"
+        eventually 60 prints "Waiting: member $down is unreachable" job_log
+        sleep 5
+    done
+    [ "$(uids "${running[@]}")" = "$before" ] || fail "a member was restarted while $down was down"
+    kubectl uncordon c
+    kubectl wait --for condition=Complete "$(job)" --timeout 5m
+    job_log
+    for pod in holdfast-{0,1,2}; do prints retention=3h kubectl get pod "$pod" --output yaml; done
+    all_ready
+    measure "upgrade while a member is down" "$planned_gap_ms"
+
+    before=$(uids holdfast-{0,1,2})
+    upgrade --set config.no-such-flag=1
+    eventually 60 prints 'Error|CrashLoop' kubectl get pods --selector "$members"
+    sleep 5
+    [ "$(uids holdfast-{0,1,2} | grep -cFx "$before")" = 2 ] || fail "a bad upgrade has reached a second member"
+    helm rollback holdfast "${wait[@]}"
+    all_ready
+    measure "bad upgrade, and rollback" "$planned_gap_ms"
+}
+
+step_scale() {
+    local before replicas
+    before=$(uids holdfast-0)
+    # From the second time on, the claims of earlier members exist.
+    for replicas in 5 3 5 rollback 1 3; do
+        if [ "$replicas" = rollback ]; then
+            helm rollback holdfast "${wait[@]}"
+        else
+            upgrade --set "replicas=$replicas" "${wait[@]}"
+        fi
+        job_log
+        all_ready "${replicas/rollback/3}"
+        measure "scale to ${replicas/rollback/3 by rollback}" "$planned_gap_ms"
+    done
+    [ "$(uids holdfast-0)" = "$before" ] || fail "scaling has restarted holdfast-0"
+    kubectl delete pvc data-holdfast-{3,4}
+}
+
+step_drain() {
+    ctl move-leader "$(pod_on b)"
+    kubectl drain b --ignore-daemonsets --delete-emptydir-data --force --timeout 2m
+    prints 'disruption budget' kubectl drain c --ignore-daemonsets --delete-emptydir-data --force --timeout 3s
+    kubectl uncordon b c
+    all_ready
+    measure "drain the leader's node" "$planned_gap_ms"
+}
+
+step_zone() {
+    ctl move-leader "$(pod_on b)"
+    kube-enter control ip link set to-b down
+    kubectl wait --for condition=Ready=Unknown node/b --timeout 2m
+    measure "cut the leader's zone"
+    kube-enter control ip link set to-b up
+    kubectl wait --for condition=Ready node/b --timeout 2m
+    all_ready
+    measure "reconnect the zone"
+}
+
+step_pods() {
+    kubectl delete pod holdfast-{0,1,2}
+    measure "delete all pods" "$all_pods_gap_ms"
+    all_ready
+}
+
+# Prints the ID that init.replaces needs.
+cluster_id() { kubectl get configmap holdfast-cluster --output 'jsonpath={.data.cluster-id}'; }
+
+# Two volumes are lost, and the third member's data becomes a new cluster.
+step_snapshot() {
+    local id
+    id=$(cluster_id)
+    ctl move-leader holdfast-2
+    lose_volumes holdfast-{0,1}
+    serves_nothing holdfast-{0,1}
+    kubectl exec holdfast-2 -- holdfastctl snapshot save /var/lib/holdfast/backup.db
+    kubectl cp holdfast-2:/var/lib/holdfast/backup.db "$KUBE_DIR/backup.db"
+    kubectl cp "$KUBE_DIR/backup.db" holdfast-0:/var/lib/holdfast/backup.db
+    lose_volumes holdfast-2
+    upgrade --set-string "init.replaces=$id,init.restore.snapshot=/var/lib/holdfast/backup.db" "${wait[@]}"
+    job_log
+    upgrade --set-string init.replaces=,init.restore.snapshot= "${wait[@]}"
+    all_ready
+    measure "lose two volumes, restore the third"
+    eventually 60 ctl backup now
+}
+
+# Leaves the cluster without a quorum, for `restore`.
+step_quorum() {
+    local away emptied
+    away=$(pod_on c)
+    mapfile -t emptied < <(others "$away")
+    kubectl cordon c
+    kubectl delete pod "$away"
+    lose_volumes "${emptied[@]}"
+    serves_nothing "${emptied[@]}"
+    upgrade
+    eventually 60 prints "init.replaces=$(cluster_id)" job_log
+    kubectl uncordon c
+    eventually 120 prints 'NO QUORUM' kubectl exec "$away" -- holdfastctl status
+    sleep 10
+    serves_nothing "${emptied[@]}"
+}
+
+step_restore() {
+    local id
+    id=$(cluster_id)
+    helm uninstall holdfast --wait --cascade foreground
+    kubectl delete pvc --selector app.kubernetes.io/instance=holdfast
+    helm install holdfast "$chart" --values "$here/values.yaml" --set init.restore.from=s3://archive/holdfast \
+        --set-string "init.restore.timeline=$id" --wait >/dev/null
+    eventually 120 prints "init.replaces=$id" job_log
+    serves_nothing holdfast-{0,1,2}
+    prints 'Failed|failed' upgrade --set-string "init.replaces=$id,init.restore.from=" "${wait[@]}"
+    prints 'earlier data found' job_log
+    upgrade --set init.restore.from=s3://archive/holdfast "${wait[@]}"
+    job_log
+    all_ready
+    LOSS_MS=$archive_loss_ms measure "install again from the archive"
+}
+
+# A second release, with client TLS and authentication.
+step_secure() {
+    local secrets=(secret safe-holdfast-{root,peer-ca,peer-tls,client-ca}) before
+    local in_pod=(kubectl exec safe-holdfast-0 --)
+    helm install safe "$chart" --values "$here/values.yaml" "${wait[@]}" \
+        --set archive.url=,tls.client.enabled=true,auth.enabled=true
+    helm test safe --hide-notes
+    "${in_pod[@]}" holdfastctl put key value
+    prints 'user name is empty' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
+    prints UnknownIssuer "${in_pod[@]}" holdfastctl --cacert /etc/holdfast/peer/ca.crt get key
+
+    before=$(kubectl get "${secrets[@]}" --output yaml)
+    helm upgrade safe "$chart" --reset-then-reuse-values "${wait[@]}" \
+        --set 'tls.client.requireCertificate=true,tls.client.extraNames={db.example.com}' >/dev/null
+    [ "$(kubectl get "${secrets[@]}" --output yaml)" = "$before" ] || fail "an upgrade has changed a Secret"
+    prints 'safe-holdfast-server-tls written' kubectl logs --selector app.kubernetes.io/component=secrets
+    prints '^value$' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
+    prints CertificateRequired "${in_pod[@]}" env HOLDFASTCTL_CERT= HOLDFASTCTL_KEY= holdfastctl get key
+    helm test safe --hide-notes
+    helm uninstall safe --wait
+}
