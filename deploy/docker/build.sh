@@ -3,7 +3,7 @@
 #
 #   BIN=target/dist/files/bin  the folder of the programs. If they are not static, their libraries are added
 #   IMAGE=holdfast:<version>   the name of the image
-#   ENGINE=                    docker, podman or buildah; default: the first that is installed
+#   ENGINE=                    docker, podman or buildah; default: the first that works
 #   ARCHIVE=                   also save the image into this file
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -12,8 +12,9 @@ fail() { echo "image not built: $*" >&2; exit 1; }
 
 bin=${BIN:-target/dist/files/bin}
 certificates=/etc/ssl/certs/ca-certificates.crt
-engine=${ENGINE:-$(command -v docker || command -v podman || command -v buildah)} ||
-    fail "install docker, podman or buildah"
+engine=${ENGINE:-}
+for other in docker podman buildah; do [ -n "$engine" ] || ! "$other" info >/dev/null 2>&1 || engine=$other; done
+[ -n "$engine" ] || fail "start docker, or install podman or buildah"
 busybox=$(command -v busybox) || fail "install busybox-static"
 ! ldd "$busybox" >/dev/null 2>&1 || fail "$busybox is not static: install busybox-static"
 [ -s "$certificates" ] || fail "$certificates is missing: install ca-certificates"
