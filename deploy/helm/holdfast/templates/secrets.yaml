@@ -42,6 +42,7 @@ spec:
           args:
             - kubernetes
             - secrets
+            - {{ $name }}
             {{- range $own }}
             - {{ print "--certificate=" (toJson .) | squote }}
             {{- end }}

@@ -1,0 +1,226 @@
+//! `kubernetes reconcile`: observes the pods and the members, takes the step that `plan` decides, and repeats that.
+//!
+//! It keeps no state that a second run would need, except the cluster's ID in the ConfigMap `<name>-cluster`. That
+//! outlives the volumes, so that their loss never leads to a new cluster without a person's confirmation.
+//!
+//! The StatefulSet names the one Job that may act. An earlier Job can still finish the step that it has begun, so pods
+//! are restarted by eviction: the disruption budget lets only one through.
+
+use std::time::Duration;
+
+use clap::Args;
+use holdfast_client::JoinAs;
+use serde_json::{Value, json};
+
+use super::{Waiting, kept_metadata};
+use super::api::{Api, text};
+use super::plan::{Desired, Observed, Pod, PodStatus, Step};
+use crate::commands::members::init::{InitArgs, Round, parse_cluster_id, try_initialize};
+use crate::commands::members::member::decommission;
+use crate::failure::{Failure, warn};
+use crate::output::{go, line};
+use crate::session::Session;
+
+const JOB_ANNOTATION: &str = "holdfast/job";
+const CLUSTER_ID_KEY: &str = "cluster-id";
+const ROOT: &str = "root";
+
+#[derive(Debug, Args)]
+pub(crate) struct ReconcileArgs {
+    /// Name of the StatefulSet
+    name: String,
+    /// Name of this Job. It acts only while the StatefulSet's annotation holdfast/job has that name
+    #[arg(long, value_name = "NAME")]
+    job: String,
+    /// Number of members
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    replicas: u8,
+    /// Peer URL of the members, with {pod} for the name of each
+    #[arg(long, value_name = "URL")]
+    peer_url: String,
+    /// Create the user root with the password of --user, and enable authentication
+    #[arg(long)]
+    enable_auth: bool,
+    /// Confirms that the recorded cluster, which has this ID, is lost, and that a new one may be created
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    replaces: Option<u64>,
+    /// Fail if not everything is done by then
+    #[arg(long, default_value = "1h", value_parser = go::parse_duration)]
+    job_timeout: Duration,
+    #[command(flatten)]
+    init: InitArgs,
+}
+
+/// The result of one round.
+enum Progress {
+    Changed(String),
+    Waiting(String),
+    Ended(Result<String, Failure>),
+}
+
+struct Reconciler<'a> {
+    session: &'a Session,
+    api: &'a Api,
+    args: &'a ReconcileArgs,
+    desired: Desired<'a>,
+    was_current_job: bool,
+    is_initialized: bool,
+}
+
+pub(super) async fn reconcile(session: &Session, api: &Api, args: &ReconcileArgs) -> Result<(), Failure> {
+    if args.enable_auth && session.options.login.as_ref().is_none_or(|login| login.user != ROOT) {
+        return Err(Failure::args("--enable-auth needs --user root, with its password"));
+    }
+    let desired = Desired { name: &args.name, replicas: args.replicas.into(), peer_url: &args.peer_url };
+    let mut reconciler = Reconciler { session, api, args, desired, was_current_job: false, is_initialized: false };
+    let mut waiting = Waiting::new(args.job_timeout);
+    loop {
+        match reconciler.run_round().await {
+            Ok(Progress::Changed(change)) => {
+                line(&change)?;
+                waiting.check_deadline(&change)?;
+            }
+            Ok(Progress::Waiting(reason)) => waiting.wait(&reason).await?,
+            Ok(Progress::Ended(result)) => return line(&result?),
+            Err(failure) => waiting.wait(failure.message()).await?,
+        }
+    }
+}
+
+impl Reconciler<'_> {
+    fn set_path(&self) -> String {
+        format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.api.namespace, self.args.name)
+    }
+
+    /// An error is a reason to try again.
+    async fn run_round(&mut self) -> Result<Progress, Failure> {
+        // First, because it can take seconds, in which the pods may change.
+        let topology = self.session.client.topology().await.map_err(|error| error.to_string());
+        let set = self.api.get(&self.set_path()).await?.unwrap_or_default();
+        let job = text(&set["metadata"]["annotations"][JOB_ANNOTATION]);
+        if job != self.args.job {
+            let reason = format!("StatefulSet {} belongs to the Job {job:?}", self.args.name);
+            return Ok(if self.was_current_job { Progress::Ended(Ok(reason)) } else { Progress::Waiting(reason) });
+        }
+        self.was_current_job = true;
+        if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
+            return Ok(Progress::Waiting("Kubernetes has not processed the StatefulSet yet".to_owned()));
+        }
+        let are_pods_available = set["status"]["availableReplicas"] == set["spec"]["replicas"];
+        let observed = Observed { pods: self.pods(&set).await?, are_pods_available, topology, is_initialized: self.is_initialized };
+        self.take_step(&set, &observed).await
+    }
+
+    async fn pods(&self, set: &Value) -> Result<Vec<Pod>, Failure> {
+        let mut pods = Vec::new();
+        for ordinal in 0..set["spec"]["replicas"].as_u64().unwrap_or(0) as usize {
+            let pod = self.api.get(&self.api.path("pods", &self.desired.pod_name(ordinal))).await?;
+            pods.push(read_pod(&pod.unwrap_or_default(), set));
+        }
+        Ok(pods)
+    }
+
+    async fn take_step(&mut self, set: &Value, observed: &Observed) -> Result<Progress, Failure> {
+        let (client, desired) = (&self.session.client, &self.desired);
+        Ok(Progress::Changed(match desired.next_step(observed) {
+            Step::Scale { replicas } => {
+                // Fails if the StatefulSet has changed since it was read.
+                let metadata = json!({ "resourceVersion": set["metadata"]["resourceVersion"] });
+                let scale = json!({ "metadata": metadata, "spec": { "replicas": replicas } });
+                self.api.patch(&format!("{}/scale", self.set_path()), &scale).await?;
+                format!("StatefulSet scaled to {replicas} pods")
+            }
+            Step::Initialize => return self.initialize().await,
+            Step::Add(ordinal) => {
+                client.member_add([desired.peer_url(ordinal)], JoinAs::Voter).await?;
+                format!("Member {} added", desired.pod_name(ordinal))
+            }
+            Step::Decommission(ordinal) => {
+                decommission(self.session, &desired.pod_name(ordinal)).await?;
+                format!("Member {} decommissioned", desired.pod_name(ordinal))
+            }
+            Step::Restart { ordinal, successor } => {
+                let name = desired.pod_name(ordinal);
+                // If this fails, the member transfers leadership when it stops.
+                if let Some(successor) = successor
+                    && let Err(error) = client.move_leader(successor).await
+                {
+                    warn(&format!("Note: leadership not moved from {name}: {error}"));
+                }
+                let options = json!({ "preconditions": { "uid": observed.pods[ordinal].uid } });
+                let eviction = json!({
+                    "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name }, "deleteOptions": options
+                });
+                self.api.post(&format!("{}/eviction", self.api.path("pods", &name)), &eviction).await?;
+                format!("Pod {name} is outdated, and restarts")
+            }
+            Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
+            Step::Fail(reason) => return Ok(Progress::Ended(Err(Failure::error(reason)))),
+            Step::Done => return Ok(Progress::Ended(Ok("All members are ready and up to date".to_owned()))),
+        }))
+    }
+
+    async fn initialize(&mut self) -> Result<Progress, Failure> {
+        let name = format!("{}-cluster", self.args.name);
+        let path = self.api.path("configmaps", &name);
+        let record = self.api.get(&path).await?.unwrap_or_default();
+        let recorded = record["data"][CLUSTER_ID_KEY].as_str().map(parse_cluster_id).transpose();
+        let recorded = recorded.map_err(|wrong| Failure::error(format!("ConfigMap {name} is invalid: {wrong}")))?;
+        let cluster_id = recorded.filter(|id| Some(*id) != self.args.replaces);
+        let cluster = match try_initialize(self.session, &InitArgs { cluster_id, ..self.args.init.clone() }).await {
+            Ok(Round::Done(cluster)) => cluster,
+            Ok(Round::OtherInitRuns) => return Ok(Progress::Waiting("an earlier Job creates the cluster".to_owned())),
+            Ok(Round::Obstacle(obstacle)) => return Ok(Progress::Waiting(obstacle)),
+            Ok(Round::ClusterMissing(id)) => {
+                return Ok(Progress::Waiting(format!(
+                    "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, set \
+                     init.replaces={id:x}; see docs/start/helm.md#a-lost-quorum"
+                )));
+            }
+            Err(failure) => return Ok(Progress::Ended(Err(failure))),
+        };
+        let id = format!("{:x}", cluster.cluster_id);
+        if Some(cluster.cluster_id) == self.args.replaces {
+            let reason = format!("cluster {id} still exists: delete the volumes that have it, or remove init.replaces");
+            return Ok(Progress::Ended(Err(Failure::error(reason))));
+        }
+        let (metadata, data) = (kept_metadata(&name, &self.args.name), json!({ CLUSTER_ID_KEY: id }));
+        let record = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
+        self.api.apply(&path, &record).await?;
+        if self.args.enable_auth {
+            self.enable_auth().await?;
+        }
+        self.is_initialized = true;
+        Ok(Progress::Changed(format!("Cluster {id} {}", if cluster.is_new { "created" } else { "found" })))
+    }
+
+    /// Also if a user root exists: while authentication is off, any client may have created it.
+    async fn enable_auth(&self) -> Result<(), Failure> {
+        let client = &self.session.client;
+        if client.auth_status().await?.enabled {
+            return Ok(());
+        }
+        if client.user_list().await?.users.iter().any(|user| user == ROOT) {
+            client.user_delete(ROOT).await?;
+        }
+        client.user_add(ROOT, self.session.options.login.as_ref().map(|login| login.password.as_str())).await?;
+        client.user_grant_role(ROOT, ROOT).await?;
+        client.auth_enable().await?;
+        line("Authentication enabled")
+    }
+}
+
+/// `pod` is null if it does not exist.
+fn read_pod(pod: &Value, set: &Value) -> Pod {
+    let metadata = &pod["metadata"];
+    let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+    let status = if pod.is_null() || !metadata["deletionTimestamp"].is_null() {
+        PodStatus::Missing
+    } else if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
+        PodStatus::Ready
+    } else {
+        PodStatus::NotReady
+    };
+    let is_outdated = metadata["labels"]["controller-revision-hash"] != set["status"]["updateRevision"];
+    Pod { uid: text(&metadata["uid"]).to_owned(), status, is_outdated }
+}
