@@ -124,6 +124,10 @@ impl Failure {
         Self::new(code, format!("{status}"))
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Prints the message, and what to do on lines of its own.
     pub(crate) fn report(&self, advice: Advice) -> ExitCode {
         if !self.message.is_empty() {

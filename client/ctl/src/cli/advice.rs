@@ -30,7 +30,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Compaction(_) | Command::Defrag(_) | Command::Alarm(AlarmCommand::Disarm) | Command::Upgrade(_) => {
             REPEAT
         }
-        Command::Limits(_) | Command::Switch(_) | Command::Init(_) => REPEAT,
+        Command::Limits(_) | Command::Switch(_) | Command::Init(_) | Command::Kubernetes(_) => REPEAT,
         Command::Lock(_) | Command::Elect(_) => EXPIRES,
         Command::Lease(lease) => match lease {
             LeaseCommand::Grant { .. } => "repeat the command: without keep-alives, the first lease expires",

@@ -24,7 +24,7 @@ use self::access::{auth, policy};
 use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
-use self::members::{gameday, init, member, move_leader, upgrade, wait};
+use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
 use self::storage::{backup, compaction, defrag, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
@@ -100,6 +100,9 @@ pub(crate) enum Command {
     Upgrade(upgrade::UpgradeCommand),
     /// Waits until members are ready, or until one can be stopped without an outage
     Wait(wait::WaitArgs),
+    /// What the pods of the Helm chart run: reconcile, secrets, zone
+    #[command(subcommand)]
+    Kubernetes(kubernetes::KubernetesCommand),
     /// Compacts the history before a revision
     Compaction(compaction::CompactionArgs),
     /// Defragments members: returns free space to the file system
@@ -155,6 +158,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Probe(args) => probe::probe(session, args).await,
         Command::Gameday(args) => gameday::gameday(session, args).await,
         Command::Upgrade(command) => upgrade::upgrade(session, command).await,
+        Command::Kubernetes(command) => kubernetes::kubernetes(session, command).await,
         Command::Wait(args) => wait::wait(session, args).await,
         Command::Completion { shell } => manual::completion(shell),
         Command::Man { dir } => manual::man(&dir),

@@ -13,7 +13,7 @@ use holdfast_client::proto::peer::init_request::{Archive, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
 use holdfast_client::proto::peer::{EmptyMember, InitRequest};
 use holdfast_client::proto::v1::RestoreTarget;
-use holdfast_client::{Client, Code, Error, Options, Tls};
+use holdfast_client::{Client, Code, Error, Options};
 use tokio::time::sleep;
 
 use super::wait::{Goal, wait_until};
@@ -65,7 +65,7 @@ pub(crate) struct InitArgs {
     pub(crate) peer_key: Option<PathBuf>,
 }
 
-fn parse_cluster_id(text: &str) -> Result<u64, String> {
+pub(super) fn parse_cluster_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| "expected a cluster ID in hexadecimal".to_owned())
 }
 
@@ -124,32 +124,20 @@ pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failu
 }
 
 /// Returns when the members have a cluster, which may not serve yet.
-pub(crate) async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, Failure> {
-    let (request, mut deadline, mut printed) = (args.request()?, Instant::now() + args.timeout, String::new());
+async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, Failure> {
+    let (mut deadline, mut printed) = (Instant::now() + args.timeout, String::new());
     loop {
-        let obstacle = match (survey(session).await?, args.cluster_id) {
-            (Found::Cluster(found), Some(wanted)) if found != wanted => {
-                return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
-            }
-            (Found::Cluster(cluster_id), _) => {
-                return Ok(Initialized { cluster_id, is_new: false, point: String::new() });
-            }
-            (Found::Nothing(reason), _) => reason,
-            (Found::Empty(_), Some(wanted)) => format!(
+        let obstacle = match try_initialize(session, args).await? {
+            Attempt::Done(initialized) => return Ok(initialized),
+            Attempt::Obstacle(obstacle) => obstacle,
+            Attempt::ClusterMissing(wanted) => format!(
                 "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or see \
                  docs/runbooks/cluster-lost.md"
             ),
-            (Found::Empty(member), None) => match create(session, args, &request, &member).await? {
-                Attempt::Created(Created { cluster_id, point, warnings }) => {
-                    warnings.iter().for_each(|warning| warn(&format!("WARNING: {warning}")));
-                    return Ok(Initialized { cluster_id, is_new: true, point });
-                }
-                Attempt::Obstacle(obstacle) => obstacle,
-                Attempt::OtherInitRuns => {
-                    deadline = Instant::now() + args.timeout;
-                    "another `init` is creating the cluster".to_owned()
-                }
-            },
+            Attempt::OtherInitRuns => {
+                deadline = Instant::now() + args.timeout;
+                "another `init` is creating the cluster".to_owned()
+            }
         };
         if Instant::now() >= deadline {
             return Err(Failure::error(format!("no cluster after {}: {obstacle}", go::duration(args.timeout))));
@@ -160,6 +148,30 @@ pub(crate) async fn initialize(session: &Session, args: &InitArgs) -> Result<Ini
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+pub(super) enum Attempt {
+    Done(Initialized),
+    Obstacle(String),
+    /// The members that answer do not have the cluster of `--cluster-id`.
+    ClusterMissing(u64),
+    OtherInitRuns,
+}
+
+/// Fails only if another attempt cannot help.
+pub(super) async fn try_initialize(session: &Session, args: &InitArgs) -> Result<Attempt, Failure> {
+    let request = args.request()?;
+    Ok(match (survey(session).await?, args.cluster_id) {
+        (Found::Cluster(found), Some(wanted)) if found != wanted => {
+            return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
+        }
+        (Found::Cluster(cluster_id), _) => {
+            Attempt::Done(Initialized { cluster_id, is_new: false, point: String::new() })
+        }
+        (Found::Nothing(reason), _) => Attempt::Obstacle(reason),
+        (Found::Empty(_), Some(wanted)) => Attempt::ClusterMissing(wanted),
+        (Found::Empty(member), None) => create(session, args, &request, &member).await?,
+    })
 }
 
 enum Found {
@@ -196,12 +208,6 @@ async fn survey(session: &Session) -> Result<Found, Failure> {
     }
 }
 
-enum Attempt {
-    Created(Created),
-    Obstacle(String),
-    OtherInitRuns,
-}
-
 /// Sends the request to `member`, and then to the one that it names.
 async fn create(
     session: &Session,
@@ -230,7 +236,10 @@ async fn create(
             never = show_progress(&client, &url) => never,
         };
         match answer.map(|answer| answer.result) {
-            Ok(Some(InitResult::Created(created))) => return Ok(Attempt::Created(created)),
+            Ok(Some(InitResult::Created(Created { cluster_id, point, warnings }))) => {
+                warnings.iter().for_each(|warning| warn(&format!("WARNING: {warning}")));
+                return Ok(Attempt::Done(Initialized { cluster_id, is_new: true, point }));
+            }
             Ok(Some(InitResult::FirstMemberUrl(first))) => url = first,
             Ok(Some(InitResult::Obstacle(obstacle))) => return Ok(Attempt::Obstacle(obstacle)),
             Ok(None) => break,

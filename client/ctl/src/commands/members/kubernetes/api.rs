@@ -24,7 +24,7 @@ fn account_file(name: &str) -> Result<String, Failure> {
 }
 
 fn request_failed(error: reqwest::Error) -> Failure {
-    let cause = std::iter::successors(error.source(), |cause| cause.source()).last();
+    let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
     Failure::error(format!("Kubernetes API failed: {error}{}", cause.map(|it| format!(": {it}")).unwrap_or_default()))
 }
 

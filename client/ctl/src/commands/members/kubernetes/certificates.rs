@@ -46,7 +46,12 @@ pub(super) struct PemPair {
 }
 
 /// `now` is the time since 1970, in all functions.
-fn params(common_name: &str, hosts: &[String], now: Duration, validity: Duration) -> Result<CertificateParams, rcgen::Error> {
+fn params(
+    common_name: &str,
+    hosts: &[String],
+    now: Duration,
+    validity: Duration,
+) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);

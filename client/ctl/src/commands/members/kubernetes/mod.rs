@@ -74,7 +74,8 @@ async fn write_zone(api: &Api, node: &str, file: &Path) -> Result<(), Failure> {
     let zone = &found["metadata"]["labels"][ZONE_LABEL];
     // JSON is YAML too.
     let config = if zone.is_string() { format!("zone: {zone}") } else { "{}".to_owned() };
-    std::fs::write(file, &config).map_err(|error| Failure::file(&format!("cannot write {}", file.display()), &error))?;
+    std::fs::write(file, &config)
+        .map_err(|error| Failure::file(&format!("cannot write {}", file.display()), &error))?;
     line(&if zone.is_string() { config } else { format!("no zone: node {node} has no label {ZONE_LABEL}") })
 }
 

@@ -46,15 +46,21 @@ pub(super) struct Observed {
     pub(super) is_initialized: bool,
 }
 
-/// Pods and members are named by their ordinals.
+/// A number is the ordinal of a pod.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    Scale { replicas: usize },
+    Scale {
+        replicas: usize,
+    },
     Initialize,
     Add(usize),
-    Decommission(usize),
+    /// By its name, or by its ID if it has never started.
+    Decommission(String),
     /// `successor` is the ID of the member that is to lead before the restart.
-    Restart { ordinal: usize, successor: Option<u64> },
+    Restart {
+        ordinal: usize,
+        successor: Option<u64>,
+    },
     Wait(String),
     Fail(String),
     Done,
@@ -91,7 +97,9 @@ impl Desired<'_> {
         }
         let is_up = |ordinal| members.iter().any(|(at, member)| *at == ordinal && is_reachable(member));
         let is_down = |ordinal, pod: &Pod| pod.status == PodStatus::NotReady && !is_up(ordinal);
-        if let Some((ordinal, _)) = observed.pods.iter().enumerate().find(|(at, pod)| pod.is_outdated && is_down(*at, pod)) {
+        if let Some((ordinal, _)) =
+            observed.pods.iter().enumerate().find(|(at, pod)| pod.is_outdated && is_down(*at, pod))
+        {
             return Step::Restart { ordinal, successor: None };
         }
         match &observed.topology {
@@ -101,7 +109,12 @@ impl Desired<'_> {
         }
     }
 
-    fn change_members(&self, observed: &Observed, topology: &TopologyResponse, members: &[(usize, &TopologyMember)]) -> Step {
+    fn change_members(
+        &self,
+        observed: &Observed,
+        topology: &TopologyResponse,
+        members: &[(usize, &TopologyMember)],
+    ) -> Step {
         let pods = &observed.pods;
         let stays = |member: &&TopologyMember| self.ordinal_of(member).is_none_or(|ordinal| ordinal < self.replicas);
         let obstacles_of = |member: &TopologyMember| {
@@ -113,8 +126,8 @@ impl Desired<'_> {
         }
         // Members that are not ready go first, because the others may be needed for the quorum.
         let surplus = members.iter().filter(|(ordinal, _)| *ordinal >= self.replicas);
-        if let Some((ordinal, _)) = surplus.max_by_key(|(ordinal, member)| (!obstacles_of(member).is_empty(), ordinal)) {
-            return Step::Decommission(*ordinal);
+        if let Some((_, member)) = surplus.max_by_key(|(ordinal, member)| (!obstacles_of(member).is_empty(), ordinal)) {
+            return Step::Decommission(name_or_id(&member.name, member.id));
         }
         if let Some(ordinal) = (0..self.replicas).find(|ordinal| members.iter().all(|(at, _)| at != ordinal)) {
             return Step::Add(ordinal);
@@ -205,12 +218,12 @@ mod tests {
     #[test]
     fn pod_goes_only_after_its_member() {
         for (replicas, pods, expected) in [
-            (3, "leader ok ok ok ok", Step::Decommission(4)),
+            (3, "leader ok ok ok ok", Step::Decommission("db-4".into())),
             (3, "leader ok ok ok outside", Step::Scale { replicas: 4 }),
-            (3, "leader ok ok down ok", Step::Decommission(3)),
-            (3, "leader ok ok outside ok", Step::Decommission(4)),
+            (3, "leader ok ok down ok", Step::Decommission("db-3".into())),
+            (3, "leader ok ok outside ok", Step::Decommission("db-4".into())),
             (3, "leader down ok ok ok", wait("member db-1 is unreachable")),
-            (1, "ok ok leader", Step::Decommission(2)),
+            (1, "ok ok leader", Step::Decommission("db-2".into())),
             (5, "leader ok ok", Step::Scale { replicas: 5 }),
             (5, "leader ok ok outside outside", Step::Add(3)),
             (5, "leader ok ok down outside", wait("member db-3 is unreachable")),

@@ -12,10 +12,10 @@ use clap::Args;
 use holdfast_client::JoinAs;
 use serde_json::{Value, json};
 
-use super::{Waiting, kept_metadata};
 use super::api::{Api, text};
 use super::plan::{Desired, Observed, Pod, PodStatus, Step};
-use crate::commands::members::init::{InitArgs, Round, parse_cluster_id, try_initialize};
+use super::{Waiting, kept_metadata};
+use crate::commands::members::init::{Attempt, InitArgs, parse_cluster_id, try_initialize};
 use crate::commands::members::member::decommission;
 use crate::failure::{Failure, warn};
 use crate::output::{go, line};
@@ -107,7 +107,12 @@ impl Reconciler<'_> {
             return Ok(Progress::Waiting("Kubernetes has not processed the StatefulSet yet".to_owned()));
         }
         let are_pods_available = set["status"]["availableReplicas"] == set["spec"]["replicas"];
-        let observed = Observed { pods: self.pods(&set).await?, are_pods_available, topology, is_initialized: self.is_initialized };
+        let observed = Observed {
+            pods: self.pods(&set).await?,
+            are_pods_available,
+            topology,
+            is_initialized: self.is_initialized,
+        };
         self.take_step(&set, &observed).await
     }
 
@@ -135,9 +140,9 @@ impl Reconciler<'_> {
                 client.member_add([desired.peer_url(ordinal)], JoinAs::Voter).await?;
                 format!("Member {} added", desired.pod_name(ordinal))
             }
-            Step::Decommission(ordinal) => {
-                decommission(self.session, &desired.pod_name(ordinal)).await?;
-                format!("Member {} decommissioned", desired.pod_name(ordinal))
+            Step::Decommission(member) => {
+                decommission(self.session, &member).await?;
+                format!("Member {member} decommissioned")
             }
             Step::Restart { ordinal, successor } => {
                 let name = desired.pod_name(ordinal);
@@ -168,16 +173,21 @@ impl Reconciler<'_> {
         let recorded = recorded.map_err(|wrong| Failure::error(format!("ConfigMap {name} is invalid: {wrong}")))?;
         let cluster_id = recorded.filter(|id| Some(*id) != self.args.replaces);
         let cluster = match try_initialize(self.session, &InitArgs { cluster_id, ..self.args.init.clone() }).await {
-            Ok(Round::Done(cluster)) => cluster,
-            Ok(Round::OtherInitRuns) => return Ok(Progress::Waiting("an earlier Job creates the cluster".to_owned())),
-            Ok(Round::Obstacle(obstacle)) => return Ok(Progress::Waiting(obstacle)),
-            Ok(Round::ClusterMissing(id)) => {
+            Ok(Attempt::Done(cluster)) => cluster,
+            Ok(Attempt::OtherInitRuns) => {
+                return Ok(Progress::Waiting("an earlier Job creates the cluster".to_owned()));
+            }
+            Ok(Attempt::Obstacle(obstacle)) => return Ok(Progress::Waiting(obstacle)),
+            Ok(Attempt::ClusterMissing(id)) => {
                 return Ok(Progress::Waiting(format!(
                     "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, set \
                      init.replaces={id:x}; see docs/start/helm.md#a-lost-quorum"
                 )));
             }
-            Err(failure) => return Ok(Progress::Ended(Err(failure))),
+            Err(failure) => {
+                let reason = format!("{}\nHint: in the chart, see the values of `init`", failure.message());
+                return Ok(Progress::Ended(Err(Failure::error(reason))));
+            }
         };
         let id = format!("{:x}", cluster.cluster_id);
         if Some(cluster.cluster_id) == self.args.replaces {
@@ -191,7 +201,8 @@ impl Reconciler<'_> {
             self.enable_auth().await?;
         }
         self.is_initialized = true;
-        Ok(Progress::Changed(format!("Cluster {id} {}", if cluster.is_new { "created" } else { "found" })))
+        self.session.printer.show(&cluster)?;
+        Ok(Progress::Changed(format!("Cluster ID recorded in the ConfigMap {name}")))
     }
 
     /// Also if a user root exists: while authentication is off, any client may have created it.

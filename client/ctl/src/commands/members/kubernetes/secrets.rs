@@ -61,7 +61,8 @@ async fn ensure_ca(api: &Api, args: &SecretsArgs, spec: &CertificateSpec, now: D
 }
 
 async fn store(api: &Api, args: &SecretsArgs, name: &str, mut secret: Value) -> Result<(), Failure> {
-    (secret["apiVersion"], secret["kind"], secret["metadata"]) = (json!("v1"), json!("Secret"), kept_metadata(name, &args.name));
+    (secret["apiVersion"], secret["kind"], secret["metadata"]) =
+        (json!("v1"), json!("Secret"), kept_metadata(name, &args.name));
     api.apply(&api.path("secrets", name), &secret).await?;
     line(&format!("Secret {name} written"))
 }
