@@ -98,7 +98,7 @@ start_cluster() {
     trap finish EXIT
     KUBE_STORE="$(realpath "$BIN")/holdfast serve" "$here/kube-up.sh"
     PATH=$KUBE_DIR/bin:$PATH
-    IMAGE=docker.io/library/holdfast:test ARCHIVE=$KUBE_DIR/image.tar deploy/docker/build.sh >"$KUBE_DIR/log/image.log"
+    IMAGE=docker.io/library/holdfast:test ARCHIVE=$KUBE_DIR/image.tar deploy/docker/build.sh
     kube-load "$KUBE_DIR/image.tar"
     (cd deploy/compat/go/etcd && CGO_ENABLED=0 go build -o "$KUBE_DIR/writer" ./writer)
     kube-image writer:local "$KUBE_DIR/writer"

@@ -12,7 +12,7 @@ job_log() { kubectl logs "$(job)"; }
 uids() { kubectl get pod "$@" --output custom-columns=UID:.metadata.uid --no-headers; }
 node_of() { kubectl get pod "$1" --output 'jsonpath={.spec.nodeName}'; }
 pod_on() { kubectl get pods --selector "$members" --field-selector "spec.nodeName=$1" --output name | cut -d/ -f2; }
-leader() { ctl topology | grep -w leader | grep -Eo -m1 'holdfast-[0-9]'; }
+leader() { ctl status | sed -n 's/^Voters: .*; leader //p'; }
 others() { printf '%s\n' holdfast-{0,1,2} | grep -vx "$1"; }
 
 # all_ready [MEMBERS]
@@ -78,7 +78,7 @@ step_install() {
     result "install" $(($(now_ms) - begun))
     ctl status
     for zone in a b c; do prints "$(pod_on "$zone") .* $zone | $zone .*$(pod_on "$zone")" ctl topology; done
-    helm test holdfast --hide-notes
+    helm test holdfast
     start_writer service http://holdfast:2379
     start_writer members "$(printf 'http://holdfast-%d:2379, ' 0 1 2)"
     measure "no fault"
@@ -243,7 +243,7 @@ step_secure() {
     local in_pod=(kubectl exec safe-holdfast-0 --)
     helm install safe "$chart" --values "$here/values.yaml" "${wait[@]}" \
         --set archive.url=,tls.client.enabled=true,auth.enabled=true
-    helm test safe --hide-notes
+    helm test safe
     "${in_pod[@]}" holdfastctl put key value
     prints 'user name is empty' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
     prints UnknownIssuer "${in_pod[@]}" holdfastctl --cacert /etc/holdfast/peer/ca.crt get key
@@ -255,6 +255,6 @@ step_secure() {
     prints 'safe-holdfast-server-tls written' kubectl logs --selector app.kubernetes.io/component=secrets
     prints '^value$' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
     prints CertificateRequired "${in_pod[@]}" env HOLDFASTCTL_CERT= HOLDFASTCTL_KEY= holdfastctl get key
-    helm test safe --hide-notes
+    helm test safe
     helm uninstall safe --wait
 }
