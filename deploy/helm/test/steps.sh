@@ -2,7 +2,7 @@
 # The steps of run.sh. What they do to repair or change the cluster is in docs/start/helm.md.
 
 readonly planned_gap_ms=1000 healing_ms=60000 all_pods_gap_ms=10000 archive_loss_ms=1000
-readonly wait=(--wait --wait-for-jobs --timeout 10m) members=app.kubernetes.io/component=member
+readonly wait=(--wait --wait-for-jobs --timeout 3m) members=app.kubernetes.io/component=member
 
 now_ms() { date +%s%3N; }
 ctl() { kubectl exec holdfast-0 -- holdfastctl "$@"; }
@@ -231,7 +231,7 @@ step_restore() {
     serves_nothing holdfast-{0,1,2}
     prints 'Failed|failed' upgrade --set-string "init.replaces=$id,init.restore.from=" "${wait[@]}"
     prints 'earlier data found' job_log
-    upgrade --set init.restore.from=s3://archive/holdfast "${wait[@]}"
+    upgrade --set-string "init.replaces=$id" "${wait[@]}"
     job_log
     all_ready
     LOSS_MS=$archive_loss_ms measure "install again from the archive"

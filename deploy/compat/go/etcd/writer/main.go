@@ -22,7 +22,7 @@ import (
 
 const (
 	// The Service chooses a member for each connection, so most faults hit at least one.
-	connections    = 4
+	connections    = 6
 	writeInterval  = 100 * time.Millisecond
 	requestTimeout = 2 * time.Second
 	reportTimeout  = 3 * time.Minute
@@ -46,6 +46,20 @@ type writer struct {
 	lastSuccess  time.Time
 	findings     findings
 	reports      chan chan findings
+}
+
+func connect() *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: os.Args[1:],
+		// Without pings, a connection to a zone that is cut off hangs for minutes. 10 s is gRPC's minimum.
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 2 * time.Second,
+		Logger:               zap.NewNop(),
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	return client
 }
 
 func (w *writer) key(number int) string {
@@ -103,6 +117,9 @@ func (w *writer) run() {
 		} else if report != nil && w.lastSuccess != before && w.check() == nil {
 			report <- w.findings
 			report, w.findings = nil, findings{}
+			// Otherwise the connections would gather on the members that earlier steps have not disturbed.
+			w.client.Close()
+			w.client = connect()
 		}
 	}
 }
@@ -111,18 +128,8 @@ func main() {
 	log.SetFlags(log.Ltime | log.Lmicroseconds)
 	var writers []*writer
 	for number := range connections {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints: os.Args[1:],
-			// Without pings, a connection to a zone that is cut off hangs for minutes. 10 s is gRPC's minimum.
-			DialKeepAliveTime:    10 * time.Second,
-			DialKeepAliveTimeout: 2 * time.Second,
-			Logger:               zap.NewNop(),
-		})
-		if err != nil {
-			log.Fatal(err)
-		}
 		prefix := fmt.Sprintf("writer/%d/%d/", time.Now().Unix(), number)
-		w := &writer{client: client, prefix: prefix, lastSuccess: time.Now(), reports: make(chan chan findings, 1)}
+		w := &writer{client: connect(), prefix: prefix, lastSuccess: time.Now(), reports: make(chan chan findings, 1)}
 		writers = append(writers, w)
 		go w.run()
 	}
