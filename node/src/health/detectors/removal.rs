@@ -19,6 +19,8 @@ use crate::member::Deadline;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Short, because the clients of a removed member wait until it has noticed its removal.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
@@ -58,8 +60,8 @@ impl Health {
 pub async fn run(health: Arc<Health>) {
     loop {
         rt::sleep(CHECK_INTERVAL).await;
-        if health.member.replica().live_leader().is_some() {
-            continue;
+        while health.member.replica().live_leader().is_some() {
+            rt::sleep(LEADER_POLL_INTERVAL).await;
         }
         let answers = health.query_members().await;
         if health.is_removal_confirmed(&answers) {
