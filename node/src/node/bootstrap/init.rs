@@ -246,7 +246,9 @@ async fn from_archive(
     let store = io.object_stores.open(&StoreLocation { url: url.clone(), options_file });
     progress.begin("listing the archive", 0);
     let timelines = Archive::timelines(&store).await.map_err(|error| error.to_string())?;
-    let chosen: Vec<_> = timelines.iter().filter(|it| source.timeline.is_empty() || **it == source.timeline).collect();
+    // A timeline begins with the ID of its cluster, which `init` has printed.
+    let is_wanted = |it: &&String| **it == source.timeline || it.starts_with(&format!("{:0>16}-", source.timeline));
+    let chosen: Vec<_> = timelines.iter().filter(|it| source.timeline.is_empty() || is_wanted(it)).collect();
     let archive = match chosen.as_slice() {
         [timeline] => Archive::new(Arc::clone(&store), timeline).passing_unreadable(),
         _ if timelines.is_empty() => return Err(format!("no archive in {url}; give the old cluster's --archive-url")),

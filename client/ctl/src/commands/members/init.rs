@@ -36,7 +36,7 @@ pub(crate) struct InitArgs {
     /// latest, revision N, or a time: 14:31 (today, local), 2025-06-30T14:31:05Z
     #[arg(long, value_name = "TARGET", num_args = 1..=3, requires = "restore_from")]
     pub(crate) to: Vec<String>,
-    /// The old cluster, if the archive has several
+    /// The old cluster, if the archive has several: its ID, or its timeline
     #[arg(long, value_name = "ID", requires = "restore_from")]
     pub(crate) timeline: Option<String>,
     /// Begin with this snapshot of Holdfast or etcd. The member that is first in the sorted --join reads it
