@@ -131,8 +131,8 @@ async fn initialize(session: &Session, args: &InitArgs) -> Result<Initialized, F
             Attempt::Done(initialized) => return Ok(initialized),
             Attempt::Obstacle(obstacle) => obstacle,
             Attempt::ClusterMissing(wanted) => format!(
-                "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or see \
-                 docs/runbooks/cluster-lost.md"
+                "cluster {wanted:x} not found: the members that answer are empty; start those that have its data, or \
+                 see docs/runbooks/cluster-lost.md"
             ),
             Attempt::OtherInitRuns => {
                 deadline = Instant::now() + args.timeout;
