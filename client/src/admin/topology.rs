@@ -44,7 +44,10 @@ impl Client {
     /// than Holdfast.
     pub async fn topology(&self) -> Result<TopologyResponse, Error> {
         let given = self.endpoints();
-        let (mut seen, failed) = self.query_topology(&given, None).await;
+        let (mut seen, mut failed) = self.query_topology(&given, None).await;
+        if failed.as_ref().is_some_and(|status| self.core.is_token_error(status.message())) {
+            (seen, failed) = self.query_topology(&given, None).await;
+        }
         let Some(best) = best_view(&seen) else {
             return Err(retry::into_error(
                 RequestKind::Read,
