@@ -76,7 +76,7 @@ init:
     # The URL of an archive, and a time, "revision N" or "latest".
     from: ""
     to: latest
-    # If the archive has several clusters: the one to restore.
+    # If the archive has several clusters: the ID of the one to restore.
     timeline: ""
     # Or the path of a snapshot file in the first pod.
     snapshot: ""

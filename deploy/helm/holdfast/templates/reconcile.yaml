@@ -61,7 +61,7 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     resourceNames: {{ $pods }}
-    verbs: [get]
+    verbs: [get, patch]
   - apiGroups: [""]
     resources: [pods/eviction]
     resourceNames: {{ $pods }}

@@ -8,7 +8,10 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {{- include "holdfast.memberLabels" . | nindent 4 }}
+  selector:
+    {{- include "holdfast.memberLabels" . | nindent 4 }}
+    # The Job changes this label before it decommissions a member.
+    holdfast/serving: "true"
   ports:
     - { name: client, port: 2379 }
 ---

@@ -32,7 +32,9 @@ spec:
     matchLabels: {{- include "holdfast.memberLabels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- merge (include "holdfast.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      labels:
+        {{- merge (include "holdfast.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        holdfast/serving: "true"
       annotations:
         kubectl.kubernetes.io/default-container: holdfast
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}

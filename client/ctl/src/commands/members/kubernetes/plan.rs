@@ -33,6 +33,8 @@ pub(super) struct Pod {
     pub(super) status: PodStatus,
     /// It was created from another template than the current one.
     pub(super) is_outdated: bool,
+    /// The clients' Service no longer selects it.
+    pub(super) is_retired: bool,
 }
 
 pub(super) struct Observed {
@@ -54,6 +56,10 @@ pub(super) enum Step {
     },
     Initialize,
     Add(usize),
+    /// Takes the pod out of the clients' Service, so that the clients which its member drops do not come back to it.
+    Retire(usize),
+    /// Undoes that, for a pod that is to stay after all.
+    Reinstate(usize),
     /// By its name, or by its ID if it has never started.
     Decommission(String),
     /// `successor` is the ID of the member that is to lead before the restart.
@@ -95,6 +101,9 @@ impl Desired<'_> {
         if observed.pods.len() < replicas || (observed.pods.len() > replicas && can_shrink) {
             return Step::Scale { replicas };
         }
+        if let Some(ordinal) = observed.pods.iter().take(self.replicas).position(|pod| pod.is_retired) {
+            return Step::Reinstate(ordinal);
+        }
         let is_up = |ordinal| members.iter().any(|(at, member)| *at == ordinal && is_reachable(member));
         let is_down = |ordinal, pod: &Pod| pod.status == PodStatus::NotReady && !is_up(ordinal);
         if let Some((ordinal, _)) =
@@ -123,6 +132,10 @@ impl Desired<'_> {
         };
         if let Some(reason) = topology.members.iter().filter(stays).flat_map(obstacles_of).next() {
             return Step::Wait(reason);
+        }
+        let is_serving = |ordinal: &usize| pods[*ordinal].status == PodStatus::Ready && !pods[*ordinal].is_retired;
+        if let Some(ordinal) = (self.replicas..pods.len()).find(is_serving) {
+            return Step::Retire(ordinal);
         }
         // Members that are not ready go first, because the others may be needed for the quorum.
         let surplus = members.iter().filter(|(ordinal, _)| *ordinal >= self.replicas);
@@ -168,7 +181,7 @@ mod tests {
                 () if has("down") || has("behind") || has("outside") => PodStatus::NotReady,
                 () => PodStatus::Ready,
             };
-            pods.push(Pod { uid: String::new(), status, is_outdated: has("old") });
+            pods.push(Pod { uid: String::new(), status, is_outdated: has("old"), is_retired: has("retired") });
             let member = TopologyMember {
                 id: 100 + ordinal as u64,
                 name: desired(0).pod_name(ordinal),
@@ -218,12 +231,14 @@ mod tests {
     #[test]
     fn pod_goes_only_after_its_member() {
         for (replicas, pods, expected) in [
-            (3, "leader ok ok ok ok", Step::Decommission("db-4".into())),
+            (3, "leader ok ok ok ok", Step::Retire(3)),
+            (5, "leader ok ok retired ok", Step::Reinstate(3)),
+            (3, "leader ok ok retired retired", Step::Decommission("db-4".into())),
             (3, "leader ok ok ok outside", Step::Scale { replicas: 4 }),
-            (3, "leader ok ok down ok", Step::Decommission("db-3".into())),
-            (3, "leader ok ok outside ok", Step::Decommission("db-4".into())),
+            (3, "leader ok ok down retired", Step::Decommission("db-3".into())),
+            (3, "leader ok ok outside retired", Step::Decommission("db-4".into())),
             (3, "leader down ok ok ok", wait("member db-1 is unreachable")),
-            (1, "ok ok leader", Step::Decommission("db-2".into())),
+            (1, "ok retired leader+retired", Step::Decommission("db-2".into())),
             (5, "leader ok ok", Step::Scale { replicas: 5 }),
             (5, "leader ok ok outside outside", Step::Add(3)),
             (5, "leader ok ok down outside", wait("member db-3 is unreachable")),

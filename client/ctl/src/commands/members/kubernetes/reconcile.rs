@@ -22,6 +22,10 @@ use crate::output::{go, line};
 use crate::session::Session;
 
 const JOB_ANNOTATION: &str = "holdfast/job";
+/// The clients' Service selects the pods that have it with the value "true".
+const SERVING_LABEL: &str = "holdfast/serving";
+/// For all nodes to learn that a Service has lost a pod.
+const SERVICE_UPDATE_TIME: Duration = Duration::from_secs(3);
 const CLUSTER_ID_KEY: &str = "cluster-id";
 const ROOT: &str = "root";
 
@@ -104,7 +108,7 @@ impl Reconciler<'_> {
         }
         self.was_current_job = true;
         if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
-            return Ok(Progress::Waiting("Kubernetes has not processed the StatefulSet yet".to_owned()));
+            return Ok(Progress::Waiting("the StatefulSet's status is outdated".to_owned()));
         }
         let are_pods_available = set["status"]["availableReplicas"] == set["spec"]["replicas"];
         let observed = Observed {
@@ -140,6 +144,15 @@ impl Reconciler<'_> {
                 client.member_add([desired.peer_url(ordinal)], JoinAs::Voter).await?;
                 format!("Member {} added", desired.pod_name(ordinal))
             }
+            Step::Retire(ordinal) => {
+                self.label_as_serving(ordinal, "false").await?;
+                tokio::time::sleep(SERVICE_UPDATE_TIME).await;
+                format!("Pod {} gets no new clients", desired.pod_name(ordinal))
+            }
+            Step::Reinstate(ordinal) => {
+                self.label_as_serving(ordinal, "true").await?;
+                format!("Pod {} gets new clients again", desired.pod_name(ordinal))
+            }
             Step::Decommission(member) => {
                 decommission(self.session, &member).await?;
                 format!("Member {member} decommissioned")
@@ -163,6 +176,11 @@ impl Reconciler<'_> {
             Step::Fail(reason) => return Ok(Progress::Ended(Err(Failure::error(reason)))),
             Step::Done => return Ok(Progress::Ended(Ok("All members are ready and up to date".to_owned()))),
         }))
+    }
+
+    async fn label_as_serving(&self, ordinal: usize, value: &str) -> Result<(), Failure> {
+        let path = self.api.path("pods", &self.desired.pod_name(ordinal));
+        self.api.patch(&path, &json!({ "metadata": { "labels": { SERVING_LABEL: value } } })).await
     }
 
     async fn initialize(&mut self) -> Result<Progress, Failure> {
@@ -194,6 +212,7 @@ impl Reconciler<'_> {
             let reason = format!("cluster {id} still exists: delete the volumes that have it, or remove init.replaces");
             return Ok(Progress::Ended(Err(Failure::error(reason))));
         }
+        self.session.printer.show(&cluster)?;
         let (metadata, data) = (kept_metadata(&name, &self.args.name), json!({ CLUSTER_ID_KEY: id }));
         let record = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
         self.api.apply(&path, &record).await?;
@@ -201,8 +220,7 @@ impl Reconciler<'_> {
             self.enable_auth().await?;
         }
         self.is_initialized = true;
-        self.session.printer.show(&cluster)?;
-        Ok(Progress::Changed(format!("Cluster ID recorded in the ConfigMap {name}")))
+        Ok(Progress::Changed(format!("ConfigMap {name} has the cluster's ID")))
     }
 
     /// Also if a user root exists: while authentication is off, any client may have created it.
@@ -233,5 +251,6 @@ fn read_pod(pod: &Value, set: &Value) -> Pod {
         PodStatus::NotReady
     };
     let is_outdated = metadata["labels"]["controller-revision-hash"] != set["status"]["updateRevision"];
-    Pod { uid: text(&metadata["uid"]).to_owned(), status, is_outdated }
+    let is_retired = metadata["labels"][SERVING_LABEL] == "false";
+    Pod { uid: text(&metadata["uid"]).to_owned(), status, is_outdated, is_retired }
 }
