@@ -60,7 +60,7 @@ impl Health {
 pub async fn run(health: Arc<Health>) {
     loop {
         rt::sleep(CHECK_INTERVAL).await;
-        while health.member.replica().live_leader().is_some() {
+        while health.member.replica().leader_heard_within(health.member.timing().election()).is_some() {
             rt::sleep(LEADER_POLL_INTERVAL).await;
         }
         let answers = health.query_members().await;
