@@ -2,12 +2,13 @@
 # The steps of run.sh. What they do to repair or change the cluster is in docs/start/helm.md.
 
 readonly planned_gap_ms=1000 healing_ms=60000 all_pods_gap_ms=10000 archive_loss_ms=1000
-readonly wait=(--wait --wait-for-jobs --timeout 3m) members=app.kubernetes.io/component=member
+readonly wait=(--wait --wait-for-jobs --timeout 3m)
+readonly members=app.kubernetes.io/instance=holdfast,app.kubernetes.io/component=member
 
 now_ms() { date +%s%3N; }
 ctl() { kubectl exec holdfast-0 -- holdfastctl "$@"; }
 upgrade() { helm upgrade holdfast "$chart" --reset-then-reuse-values "$@" >/dev/null; }
-job() { kubectl get statefulset holdfast --output 'jsonpath=job/{.metadata.annotations.holdfast/job}'; }
+job() { kubectl get statefulset "${1:-holdfast}" --output 'jsonpath=job/{.metadata.annotations.holdfast/job}'; }
 job_log() { kubectl logs "$(job)"; }
 uids() { kubectl get pod "$@" --output custom-columns=UID:.metadata.uid --no-headers; }
 node_of() { kubectl get pod "$1" --output 'jsonpath={.spec.nodeName}'; }
@@ -237,7 +238,7 @@ step_restore() {
     LOSS_MS=$archive_loss_ms measure "install again from the archive"
 }
 
-# A second release, with client TLS and authentication.
+# A release of its own, with client TLS and authentication.
 step_secure() {
     local secrets=(secret safe-holdfast-{root,peer-ca,peer-tls,client-ca}) before
     local in_pod=(kubectl exec safe-holdfast-0 --)
@@ -252,9 +253,39 @@ step_secure() {
     helm upgrade safe "$chart" --reset-then-reuse-values "${wait[@]}" \
         --set 'tls.client.requireCertificate=true,tls.client.extraNames={db.example.com}' >/dev/null
     [ "$(kubectl get "${secrets[@]}" --output yaml)" = "$before" ] || fail "an upgrade has changed a Secret"
-    prints 'safe-holdfast-server-tls written' kubectl logs --selector app.kubernetes.io/component=secrets
+    prints 'safe-holdfast-server-tls written' \
+        kubectl logs --selector app.kubernetes.io/instance=safe,app.kubernetes.io/component=secrets
     prints '^value$' "${in_pod[@]}" env HOLDFASTCTL_USER= holdfastctl get key
-    prints CertificateRequired "${in_pod[@]}" env HOLDFASTCTL_CERT= HOLDFASTCTL_KEY= holdfastctl get key
+    prints CertificateRequired "${in_pod[@]}" env -u HOLDFASTCTL_CERT -u HOLDFASTCTL_KEY holdfastctl get key
     helm test safe
     helm uninstall safe --wait
+}
+
+# A release as a GitOps tool applies it, with its own password, and without TLS at first.
+step_template() {
+    local in_pod=(kubectl exec plain-0 --) file=$KUBE_DIR/plain.yaml
+    apply() {
+        helm template plain "$chart" --skip-tests --values "$here/values.yaml" --set archive.url=,fullnameOverride=plain \
+            --set tls.peer.enabled=false,auth.enabled=true,auth.existingSecret=password "$@" >"$file"
+        kubectl apply --server-side --filename "$file" >/dev/null
+    }
+    kubectl create secret generic password --from-literal 'password=a:b c'
+    apply
+    kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
+    "${in_pod[@]}" holdfastctl put key value
+
+    apply --set tls.client.enabled=true
+    kubectl delete pod plain-{0,1,2}
+    kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
+
+    kubectl delete --filename "$file" --cascade foreground >/dev/null
+    apply --set tls.client.enabled=true
+    kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
+    prints '^value$' "${in_pod[@]}" holdfastctl get key
+
+    apply --set tls.client.enabled=true,tls.peer.enabled=true
+    kubectl wait --for condition=Failed "$(job plain)" --timeout 3m
+    prints 'set tls.peer.enabled back' kubectl logs "$(job plain)"
+    kubectl delete --filename "$file" >/dev/null
+    kubectl delete secret,configmap --selector holdfast/cluster=plain
 }

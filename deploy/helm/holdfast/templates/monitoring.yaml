@@ -33,7 +33,7 @@ spec:
   {{- if hasPrefix "journalctl -u holdfast" $command }}
     {{- $command = print "logs " $pod (trimPrefix "journalctl -u holdfast" $command | replace " -n " " --tail ") }}
   {{- else if regexMatch "^(dmesg|iostat) " $command }}
-    {{- $command = print "debug -it --image busybox --profile sysadmin " $pod " -- " $command }}
+    {{- $command = print "get pod " $pod " -o wide   # then on its node: " $command }}
   {{- else if hasPrefix "openssl " $command }}
     {{- $command = print "exec " $pod " -- cat {{ $labels.file }} | openssl x509 -noout -enddate" }}
   {{- else if hasPrefix "holdfastctl " $command }}
