@@ -54,10 +54,8 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
     let peer_urls = initial_cluster.values().flatten().chain(&join_urls);
     let mut warnings = collect_warnings(sources);
     let tls = tls::tls(&reader, &addresses, peer_urls, &mut warnings)?;
-    let wal_dir = match sources.get("wal-dir") {
-        Some(given) => reader.parse("wal-dir", given, path)?,
-        None => data_dir.join("wal"),
-    };
+    let wal_dir = sources.get("wal-dir").map_or(Ok(data_dir.join("wal")), |dir| reader.parse("wal-dir", dir, path))?;
+    let cluster_name = reader.read("initial-cluster-token", sources.compat_mode().cluster_token(), token)?;
     let role = placement::role(&reader)?;
     let settings = Settings {
         zone: reader.read("zone", "", zone)?,
@@ -76,7 +74,8 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
         advertise_peer_urls: addresses.advertise_peer,
         join_urls,
         initial_cluster,
-        initial_cluster_token: reader.read("initial-cluster-token", sources.compat_mode().cluster_token(), token)?,
+        initial_cluster_token: cluster_name.clone(),
+        cluster_name,
         initial_cluster_state,
         confirmed_new_cluster: reader.read("confirm-new-cluster", "", |text| Ok(text.to_owned()))?,
         known_peer_urls: std::collections::BTreeSet::new(),

@@ -395,7 +395,7 @@ async fn build(
     })
     .await?;
     let member_settings = MemberSettings {
-        cluster_name: settings.cluster_name().to_owned(),
+        cluster_name: settings.cluster_name.clone(),
         may_rejoin: settings.may_rejoin(),
         data_dir: settings.data_dir.clone(),
         wal_dir: settings.wal_dir.clone(),
@@ -420,7 +420,7 @@ async fn start_archiver(
     purge_hold: PurgeHold,
     metrics: &Metrics,
 ) -> Option<Archiver> {
-    let cluster_name = settings.cluster_name().to_owned();
+    let cluster_name = settings.cluster_name.clone();
     let settings = settings.archive.clone()?;
     let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
     let (Components { member, health, reads, .. }, metrics) = (components.clone(), metrics.add_archive());

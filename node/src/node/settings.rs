@@ -61,6 +61,9 @@ pub struct Settings {
     pub initial_cluster: BTreeMap<String, Vec<String>>,
     /// Peer URLs of the other members when this one last ran. The node reads them from its data directory.
     pub known_peer_urls: BTreeSet<String>,
+    /// The configured token.
+    pub cluster_name: String,
+    /// Part of the ids of initial members. After `init` or a restore, the first start takes it from the data directory.
     pub initial_cluster_token: String,
     pub initial_cluster_state: ClusterState,
     /// The code of the earlier data that does not stop a bootstrap, or `always`. Empty if none was given.
@@ -91,10 +94,5 @@ impl Settings {
     /// Whether the member waits after its removal, and empties itself when it is added again.
     pub fn may_rejoin(&self) -> bool {
         self.rejoins && !self.join_urls.is_empty()
-    }
-
-    /// The token without what `init` or a restore has appended.
-    pub fn cluster_name(&self) -> &str {
-        self.initial_cluster_token.split('@').next().unwrap_or_default()
     }
 }

@@ -57,6 +57,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         advertise_peer_urls: vec![url(index, PEER_PORT)],
         join_urls: if options.joins { peers.values().flatten().cloned().collect() } else { Vec::new() },
         initial_cluster: if options.joins { BTreeMap::new() } else { peers },
+        cluster_name: "sim".to_owned(),
         initial_cluster_token: "sim".to_owned(),
         initial_cluster_state: match role {
             Role::InitialMember if !options.joins => ClusterState::New,

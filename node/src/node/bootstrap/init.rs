@@ -208,7 +208,7 @@ async fn create(
         members: BTreeMap::from([(settings.name.clone(), settings.advertise_peer_urls.clone())]),
         awaited: members[1..].iter().map(awaited).collect(),
         // Each cluster gets its own id, also if it has the flags of a lost one.
-        token: format!("{}@{:016x}", settings.cluster_name(), rt::random_u64()),
+        token: format!("{}@{:016x}", settings.cluster_name, rt::random_u64()),
     };
     let (name, data_dir, own_io) = (settings.name.clone(), settings.data_dir.join(UNFINISHED), io.clone());
     match &request.source {

@@ -127,7 +127,7 @@ impl<'a> Attempts<'a> {
                 Err(error) => silent.push(format!("{url}: {error}")),
             }
         }
-        let newest = newest_answer(self.settings.cluster_name(), &answers)?;
+        let newest = newest_answer(&self.settings.cluster_name, &answers)?;
         self.cluster = newest.map(|hello| ClusterId(hello.cluster_id));
         let (cause, obstacle) = match newest {
             None => (

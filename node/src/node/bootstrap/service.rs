@@ -41,7 +41,7 @@ impl BootstrapService {
         let member = EmptyMember {
             peer_urls: settings.advertise_peer_urls.clone(),
             name: settings.name.clone(),
-            cluster_name: settings.cluster_name().to_owned(),
+            cluster_name: settings.cluster_name.clone(),
             join_urls: settings.join_urls.clone(),
             role: settings.role.into(),
             feature_level: settings.feature_level.0,
