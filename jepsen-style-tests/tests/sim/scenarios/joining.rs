@@ -1,8 +1,9 @@
 //! Scenarios of members with `--join`: `init`, lost disks, growing and shrinking.
 
+use std::path::Path;
 use std::time::Duration;
 
-use holdfast_base::env::CrashPolicy;
+use holdfast_base::env::{CrashPolicy, Disk as _};
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_jepsen::testbed::NodeIndex;
@@ -88,11 +89,17 @@ pub async fn first_member_alone(trace: Trace) {
 pub async fn emptied_member(trace: Trace) {
     let (cluster, mut acked) = (start(&trace), Acked::new());
     wait_for_voters(&cluster, 3).await;
+    // Until each state on disk has the members.
+    put_many(&cluster, 100..300, &mut acked).await;
     let leader = cluster.wait_leader(None).await;
     let (lost, behind) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.crash(behind, CrashPolicy::LoseUnsynced);
     put_without(&cluster, behind, 0..20, &mut acked).await;
     cluster.crash(leader, CrashPolicy::LoseUnsynced);
+    // The third one may not have saved what the others acknowledged, which would expose the empty member too.
+    for file in ["/data/ACKNOWLEDGED", "/data/ACKNOWLEDGED.copy"] {
+        let _never_saved = cluster.disk(behind).remove_file(Path::new(file));
+    }
     lose_disk(&cluster, lost);
     cluster.restart(behind);
     sleep(A_WHILE).await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
-use holdfast_base::types::MemberId;
+use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::peer;
 
 use crate::health::Health;
@@ -19,8 +19,6 @@ use crate::member::Deadline;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Short, because the clients of a removed member wait until it has noticed its removal.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
@@ -60,9 +58,7 @@ impl Health {
 pub async fn run(health: Arc<Health>) {
     loop {
         rt::sleep(CHECK_INTERVAL).await;
-        while health.member.replica().live_leader().is_some() {
-            rt::sleep(LEADER_POLL_INTERVAL).await;
-        }
+        health.wait_for(Condition::NoLeader).await;
         let answers = health.query_members().await;
         if health.is_removal_confirmed(&answers) {
             break;
@@ -78,5 +74,7 @@ pub async fn run(health: Arc<Health>) {
     );
     // Final, because a machine that is added again gets a new member ID.
     health.is_removed.store(true, Ordering::Relaxed);
+    // Calls that wait get a rejection first, which their clients repeat elsewhere.
+    rt::sleep(CHECK_INTERVAL).await;
     health.restart_to_rejoin();
 }
