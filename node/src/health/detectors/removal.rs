@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use holdfast_base::rt;
+use holdfast_base::rt::watch::{WatchReceiver as _, WatchSender as _};
 use holdfast_base::types::{Condition, MemberId};
 use holdfast_proto::peer;
 
@@ -19,11 +20,19 @@ use crate::member::Deadline;
 
 /// Interval between queries while there is no leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The leader confirms a removal only after it has applied it.
+const APPLY_WAIT: Duration = Duration::from_millis(100);
 
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
     pub async fn query_removal(&self) -> bool {
         self.is_removal_confirmed(&self.query_members().await)
+    }
+
+    /// The leader has rejected a request as that of a removed member. Clients wait until that is confirmed, so the query
+    /// starts without waiting for the loss of the leader.
+    pub fn suspect_removal(&self) {
+        self.removal_suspected.send_if_modified(|()| true);
     }
 
     /// For a removed member. With `--join`, its next start waits until it is added again.
@@ -56,9 +65,14 @@ impl Health {
 
 /// Returns when this member was removed.
 pub async fn run(health: Arc<Health>) {
+    let mut suspicions = health.removal_suspected.subscribe();
     loop {
         rt::sleep(CHECK_INTERVAL).await;
-        health.wait_for(Condition::NoLeader).await;
+        tokio::select! {
+            biased;
+            () = health.wait_for(Condition::NoLeader) => {}
+            _ = suspicions.changed() => rt::sleep(APPLY_WAIT).await,
+        }
         let answers = health.query_members().await;
         if health.is_removal_confirmed(&answers) {
             break;

@@ -231,6 +231,7 @@ async fn index_from_leader(reads: &Reads, deadline: Deadline) -> Result<LogId, R
     let answer = match reads.member.unless_replaced(leader, Box::pin(call)).await {
         Some(Ok(Ok(response))) => response.into_inner(),
         Some(Ok(Err(status))) if PeerError::of(&status) == Some(PeerError::Removed) => {
+            reads.health.suspect_removal();
             return Err(RequestError::Removed);
         }
         Some(Ok(Err(status))) => {
