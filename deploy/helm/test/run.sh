@@ -61,8 +61,9 @@ measure() {
 }
 
 start_s3() {
-    local identity='{"name": "test", "credentials": [{"accessKey": "test", "secretKey": "secret"}], "actions": ["Admin"]}'
-    echo "{\"identities\": [$identity]}" >"$KUBE_DIR/s3.json"
+    cat >"$KUBE_DIR/s3.json" <<END
+{"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": "secret"}], "actions": ["Admin"]}]}
+END
     kube-enter control setsid --fork weed server -dir=/var/lib -ip=10.200.0.1 -master.volumeSizeLimitMB=256 \
         -volume.max=100 -s3 -s3.config="$KUBE_DIR/s3.json" </dev/null >"$KUBE_DIR/log/s3.log" 2>&1
     eventually 120 kube-enter control curl --silent --show-error --fail --aws-sigv4 aws:amz:us-east-1:s3 \
@@ -94,7 +95,9 @@ END
 
 start_cluster() {
     local program
-    for program in go helm promtool weed curl; do command -v "$program" >/dev/null || fail "$program is not installed"; done
+    for program in go helm promtool weed curl; do
+        command -v "$program" >/dev/null || fail "$program is not installed"
+    done
     [ ! -e "$KUBE_DIR" ] || "$here/kube-down.sh"
     trap finish EXIT
     KUBE_STORE="$(realpath "$BIN")/holdfast serve" "$here/kube-up.sh"

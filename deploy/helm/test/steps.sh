@@ -265,8 +265,9 @@ step_secure() {
 step_template() {
     local in_pod=(kubectl exec plain-0 --) file=$KUBE_DIR/plain.yaml
     apply() {
-        helm template plain "$chart" --skip-tests --values "$here/values.yaml" --set archive.url=,fullnameOverride=plain \
-            --set tls.peer.enabled=false,auth.enabled=true,auth.existingSecret=password "$@" >"$file"
+        helm template plain "$chart" --skip-tests --values "$here/values.yaml" \
+            --set archive.url=,fullnameOverride=plain,tls.peer.enabled=false \
+            --set auth.enabled=true,auth.existingSecret=password "$@" >"$file"
         kubectl apply --server-side --filename "$file" >/dev/null
     }
     kubectl create secret generic password --from-literal 'password=a:b c'

@@ -74,7 +74,7 @@ tools that render the chart always have revision 1.
 {{ list .Values .Chart.Version .Chart.AppVersion .Release.Revision | toJson | sha256sum | trunc 8 }}
 {{- end }}
 
-{{/* Takes the root and the component. A pod that is killed or evicted is replaced; an error of the command is final. */}}
+{{/* Takes the root and the component. A killed or evicted pod is replaced; an error of the command is final. */}}
 {{- define "holdfast.jobSpec" -}}
 {{- $root := first . -}}
 podFailurePolicy:

@@ -16,7 +16,7 @@
   {{- fail "init.restore has both from and snapshot: remove one" }}
 {{- end }}
 {{- range $flag, $_ := .Values.config }}
-  {{- if regexMatch "^(name|zone|role|join|data-dir|config-file|archive-url|initial-.*|listen-.*|advertise-.*)$" $flag }}
+  {{- if regexMatch "^(name|zone|role|join|data-dir|config-file|archive-url|(initial|listen|advertise)-.*)$" $flag }}
     {{- fail (printf "config.%s is set by the chart: remove it" $flag) }}
   {{- end }}
 {{- end }}

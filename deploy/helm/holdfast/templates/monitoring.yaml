@@ -17,7 +17,9 @@ spec:
       relabelings:
         - { action: replace, targetLabel: job, replacement: holdfast/{{ $.Release.Namespace }}/{{ $name }} }
         - { action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
-        - { action: replace, targetLabel: zone, sourceLabels: [__meta_kubernetes_node_label_topology_kubernetes_io_zone] }
+        - action: replace
+          targetLabel: zone
+          sourceLabels: [__meta_kubernetes_node_label_topology_kubernetes_io_zone]
 {{- end }}{{ end }}
 
 {{- with .Values.metrics.rules }}{{ if .enabled }}
