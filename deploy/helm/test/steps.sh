@@ -279,7 +279,7 @@ step_template() {
     kubectl delete pod plain-{0,1,2}
     kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
 
-    kubectl delete --filename "$file" --cascade foreground >/dev/null
+    kubectl delete --filename "$file" --cascade=foreground >/dev/null
     apply --set tls.client.enabled=true
     kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
     prints '^value$' "${in_pod[@]}" holdfastctl get key
