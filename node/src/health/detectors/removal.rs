@@ -29,8 +29,8 @@ impl Health {
         self.is_removal_confirmed(&self.query_members().await)
     }
 
-    /// The leader has rejected a request as that of a removed member. Clients wait until that is confirmed, so the query
-    /// starts without waiting for the loss of the leader.
+    /// The leader has rejected a request as that of a removed member. Clients wait until that is confirmed, so the
+    /// query starts without waiting for the loss of the leader.
     pub fn suspect_removal(&self) {
         self.removal_suspected.send_if_modified(|()| true);
     }

@@ -141,6 +141,9 @@ async fn propose_batch(writes: &Writes, lane: Lane, mut units: Vec<PendingPropos
         } else {
             Err(RequestError::NoLeader)
         };
+        if matches!(result, Err(RequestError::Removed)) {
+            writes.health.suspect_removal();
+        }
         if matches!(result, Err(RequestError::DeadlineExceeded)) {
             // One unit was too late for the leader. The others may still be in time.
             continue;

@@ -154,9 +154,6 @@ pub(super) async fn forward(
         Some(Ok(Err(status))) => {
             member.note_failure(leader, &status);
             let error = forward_error(&status);
-            if matches!(error, RequestError::Removed) {
-                writes.health.suspect_removal();
-            }
             if !error.is_outcome_unknown() {
                 return Err(error);
             }

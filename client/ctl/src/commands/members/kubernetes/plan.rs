@@ -171,7 +171,7 @@ mod tests {
         Desired { name: "db", replicas, peer_url: "https://{pod}.ns.svc:2380" }
     }
 
-    /// One word for each pod: `ok`, or what differs from a ready follower, joined by `+`. IDs are the ordinals plus 100.
+    /// One word for each pod: `ok`, or what differs from a ready follower, joined by `+`. IDs count from 100.
     fn observed(words: &str) -> Observed {
         let (mut pods, mut members) = (Vec::new(), Vec::new());
         for (ordinal, word) in words.split(' ').enumerate() {

@@ -167,7 +167,10 @@ impl Reconciler<'_> {
                 }
                 let options = json!({ "preconditions": { "uid": observed.pods[ordinal].uid } });
                 let eviction = json!({
-                    "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name }, "deleteOptions": options
+                    "apiVersion": "policy/v1",
+                    "kind": "Eviction",
+                    "metadata": { "name": name },
+                    "deleteOptions": options,
                 });
                 self.api.post(&format!("{}/eviction", self.api.path("pods", &name)), &eviction).await?;
                 format!("Pod {name} is outdated, and restarts")
@@ -198,8 +201,8 @@ impl Reconciler<'_> {
             Ok(Attempt::Obstacle(obstacle)) => return Ok(Progress::Waiting(obstacle)),
             Ok(Attempt::ClusterMissing(id)) => {
                 return Ok(Progress::Waiting(format!(
-                    "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, set \
-                     init.replaces={id:x}; see docs/start/helm.md#a-lost-quorum"
+                    "cluster {id:x} not found: the members that answer are empty. If its volumes are lost for good, \
+                     set init.replaces={id:x}; see docs/start/helm.md#a-lost-quorum"
                 )));
             }
             Err(failure) => {

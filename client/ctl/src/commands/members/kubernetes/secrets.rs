@@ -37,7 +37,11 @@ pub(super) async fn ensure(api: &Api, args: &SecretsArgs) -> Result<(), Failure>
         let old = api.get(&api.path("secrets", &spec.secret)).await?.unwrap_or_default();
         if field(&old, "ca.crt") != ca.certificate || !spec.is_met_by(&field(&old, "tls.crt"), now) {
             let new = spec.issue(&ca, now).map_err(|error| issue_failed(&spec.secret, &error))?;
-            let data = json!({ "ca.crt": encode(&ca.certificate), "tls.crt": encode(&new.certificate), "tls.key": encode(&new.key) });
+            let data = json!({
+                "ca.crt": encode(&ca.certificate),
+                "tls.crt": encode(&new.certificate),
+                "tls.key": encode(&new.key),
+            });
             store(api, args, &spec.secret, json!({ "type": "kubernetes.io/tls", "data": data })).await?;
         }
     }
