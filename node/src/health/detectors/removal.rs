@@ -22,6 +22,9 @@ use crate::member::Deadline;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The leader confirms a removal only after it has applied it.
 const APPLY_WAIT: Duration = Duration::from_millis(100);
+/// Calls that wait get a rejection first, which their clients repeat elsewhere. Short, because a client behind a load
+/// balancer moves on only when the restart closes its connection.
+const RESTART_DELAY: Duration = Duration::from_millis(250);
 
 impl Health {
     /// Whether a leader with a quorum confirms the removal of this member.
@@ -88,7 +91,6 @@ pub async fn run(health: Arc<Health>) {
     );
     // Final, because a machine that is added again gets a new member ID.
     health.is_removed.store(true, Ordering::Relaxed);
-    // Calls that wait get a rejection first, which their clients repeat elsewhere.
-    rt::sleep(CHECK_INTERVAL).await;
+    rt::sleep(RESTART_DELAY).await;
     health.restart_to_rejoin();
 }
