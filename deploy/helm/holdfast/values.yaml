@@ -37,7 +37,7 @@ zones:
   source: node
 
 # Certificates come from the chart's own CAs, unless a port has an issuerRef of cert-manager, like
-# { kind: ClusterIssuer, name: internal }, or an existingSecret with tls.crt, tls.key and ca.crt.
+# { kind: Issuer, name: holdfast-peers }, or an existingSecret with tls.crt, tls.key and ca.crt.
 tls:
   peer:
     # Cannot be changed after the installation.

@@ -52,6 +52,7 @@ step_render() {
     helm lint --strict --quiet "$chart" "${all[@]}" "${operators[@]}"
     cmp <(helm template db "$chart" "${all[@]}") <(helm template db "$chart" "${all[@]}")
     prints replicas helm template db "$chart" --set replicas=2
+    prints 'peer port' helm template db "$chart" --set auth.enabled=true,tls.peer.enabled=false
     prints replicaCount helm template db "$chart" --set replicaCount=3
     prints 'set tls.client.enabled' helm template db "$chart" --set tls.client.requireCertificate=true
 
@@ -194,8 +195,9 @@ step_snapshot() {
     serves_nothing holdfast-{0,1}
     kubectl exec holdfast-2 -- holdfastctl snapshot save /var/lib/holdfast/backup.db
     kubectl cp holdfast-2:/var/lib/holdfast/backup.db "$KUBE_DIR/backup.db"
-    kubectl cp "$KUBE_DIR/backup.db" holdfast-0:/var/lib/holdfast/backup.db
+    prints ok kubectl exec -i holdfast-2 -- sh -c 'cmp - /var/lib/holdfast/backup.db && echo ok' <"$KUBE_DIR/backup.db"
     lose_volumes holdfast-2
+    kubectl cp "$KUBE_DIR/backup.db" holdfast-0:/var/lib/holdfast/backup.db
     upgrade --set-string "init.replaces=$id,init.restore.snapshot=/var/lib/holdfast/backup.db" "${wait[@]}"
     job_log
     upgrade --set-string init.replaces=,init.restore.snapshot= "${wait[@]}"

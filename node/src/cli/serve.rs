@@ -127,7 +127,7 @@ async fn serve(config: Config, journal: Journal, stop_trigger: StopTrigger) -> u
             Ok(node) => node,
             Err(error) => {
                 tracing::error!(event = "member", %error, doc = "docs/runbooks/startup-errors.md", "startup failed");
-                return EXIT_START_FAILED;
+                return if error.is_wrong_setting() { EXIT_USAGE } else { EXIT_START_FAILED };
             }
         },
     };

@@ -103,3 +103,11 @@ pub enum StartError {
     #[error("directory unusable: {path}: {source}; check that it exists, is writable for this user, and has space")]
     Directory { path: PathBuf, source: std::io::Error },
 }
+
+impl StartError {
+    /// Whether a supervisor must not repeat the start. A second member of one name would otherwise replace the first
+    /// at that one's next restart.
+    pub fn is_wrong_setting(&self) -> bool {
+        matches!(self, Self::Bootstrap(BootstrapError::NameInUse { .. } | BootstrapError::WrongCluster { .. }))
+    }
+}

@@ -85,6 +85,7 @@ pub fn member_to_wire(id: u64, member: &MemberAttributes) -> peer::MemberInfo {
         feature_level: member.feature_level.0,
         role: member.role.into(),
         is_awaited: member.is_awaited,
+        predecessor: member.predecessor,
         decommissioned: member.decommissioned.clone(),
     }
 }
@@ -101,6 +102,7 @@ pub fn member_from_wire(wire: peer::MemberInfo) -> MemberAttributes {
         history_id: wire.history_id,
         feature_level: FeatureLevel(wire.feature_level),
         is_awaited: wire.is_awaited,
+        predecessor: wire.predecessor,
         decommissioned: wire.decommissioned,
     }
 }

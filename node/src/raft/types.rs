@@ -40,6 +40,8 @@ pub struct MemberAttributes {
     pub role: MemberRole,
     /// An initial member of `init` that has no vote yet; see `MemberList::is_forming`.
     pub is_awaited: bool,
+    /// The voter that this member replaces, if that has other peer URLs; else 0.
+    pub predecessor: u64,
     /// Belongs to the cluster, like `history_id`: openraft's membership has no other place for it.
     pub decommissioned: Vec<String>,
 }

@@ -38,10 +38,11 @@ pub(crate) fn members_named<'a>(
 
 fn find<'a, M>(typed: &str, members: &'a [M], id_and_name: fn(&M) -> (u64, &str)) -> Result<Vec<&'a M>, Failure> {
     let typed_id = u64::from_str_radix(typed, 16).ok();
-    let is_named = |member: &&M| {
-        let (id, name) = id_and_name(member);
-        Some(id) == typed_id || (name == typed && !name.is_empty())
-    };
+    // An ID comes first, because any text can be a name.
+    if let Some(member) = members.iter().find(|member| Some(id_and_name(member).0) == typed_id) {
+        return Ok(vec![member]);
+    }
+    let is_named = |member: &&M| id_and_name(member).1 == typed && !typed.is_empty();
     let found: Vec<_> = members.iter().filter(is_named).collect();
     if !found.is_empty() {
         return Ok(found);

@@ -12,6 +12,13 @@
     {{- fail "the chart needs a client certificate of your CA: set tls.client.existingRootSecret" }}
   {{- end }}
 {{- end }}
+{{- $hasLogin := or .Values.auth.enabled .Values.tls.client.requireCertificate }}
+{{- if and $hasLogin (not .Values.tls.peer.enabled) }}
+  {{- fail "clients could bypass authentication through the peer port: set tls.peer.enabled=true" }}
+{{- end }}
+{{- if and .Values.tls.peer.existingSecret (eq .Values.tls.peer.existingSecret .Values.tls.client.existingSecret) }}
+  {{- fail "a client's certificate would open the peer port: use another CA in tls.peer.existingSecret" }}
+{{- end }}
 {{- if and .Values.init.restore.from .Values.init.restore.snapshot }}
   {{- fail "init.restore has both from and snapshot: remove one" }}
 {{- end }}

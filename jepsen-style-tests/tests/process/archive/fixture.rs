@@ -62,7 +62,7 @@ impl Store {
     }
 }
 
-fn run_words(program: &Path, words: &str) -> CommandOutput {
+pub fn run_words(program: &Path, words: &str) -> CommandOutput {
     let args: Vec<String> = words.split(' ').map(str::to_owned).collect();
     tokio::task::block_in_place(|| run(program, &args, "", COMMAND_TIMEOUT))
 }

@@ -1,8 +1,8 @@
 //! Members with `--join`, through `holdfastctl`. `archive/runbooks.rs` restores into them.
 
-use holdfast_jepsen::testbed::process::{Load, NodeIndex, ProcessCluster, ProcessClusterSpec};
+use holdfast_jepsen::testbed::process::{Load, NodeIndex, ProcessCluster, ProcessClusterSpec, holdfastctl_bin};
 
-use crate::archive::fixture::{ctl, expect};
+use crate::archive::fixture::{ctl, expect, run_words};
 
 fn start_empty(cluster: &mut ProcessCluster, node: NodeIndex) {
     cluster.kill9(node);
@@ -84,10 +84,39 @@ async fn wrong_cluster_and_name_in_use_are_rejected() {
         let stranger = cluster.add_machine("a");
         cluster.add_flag(stranger, flag);
         start_empty(&mut cluster, stranger);
-        assert_eq!(cluster.wait_exit(stranger).await.code(), Some(1));
+        assert_eq!(cluster.wait_exit(stranger).await.code(), Some(2));
         assert!(cluster.log_text(stranger).contains(error), "{}", cluster.log_text(stranger));
     }
     assert_eq!(cluster.members().await.len(), 3);
+}
+
+/// The first member lists only itself, so it cannot find the others after the loss of its disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn init_creates_no_cluster_beside_one_that_has_grown() {
+    let mut cluster = ProcessCluster::prepare(&ProcessClusterSpec::holdfast(1));
+    start_empty(&mut cluster, 0);
+    expect(&ctl(&cluster, "init --timeout=60s"), 0, &["created"]);
+    for zone in ["b", "c"] {
+        let added = cluster.add_machine(zone);
+        start_empty(&mut cluster, added);
+        wait_ready(&cluster, added).await;
+    }
+    expect(&ctl(&cluster, "move-leader n2"), 0, &[]);
+    start_empty(&mut cluster, 0);
+    let init = run_words(&holdfastctl_bin(), &format!("--endpoints={} init --timeout=10s", cluster.endpoint(0)));
+    expect(&init, 1, &["n1 is called by a cluster that exists"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_machine_takes_the_name_of_a_lost_one() {
+    let mut cluster = initialized();
+    cluster.kill9(2);
+    let successor = cluster.add_machine("c");
+    cluster.add_flag(successor, "--name=n3");
+    start_empty(&mut cluster, successor);
+    wait_ready(&cluster, successor).await;
+    let members = cluster.members().await;
+    assert!(members.len() == 3 && members.iter().any(|it| it.peer_ur_ls == [cluster.peer_url(successor)]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

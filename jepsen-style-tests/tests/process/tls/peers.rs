@@ -48,7 +48,7 @@ async fn init_needs_the_certificate_of_a_member() {
     let init_as = |name: &str| {
         let (own, ca) = (fixture.authority.issue(name, &[]), fixture.authority.file());
         let (cert, key, ca) = (own.certificate.display(), own.key.display(), ca.display());
-        ctl(&cluster, &format!("init --timeout=3s --peer-cacert={ca} --peer-cert={cert} --peer-key={key}"))
+        ctl(&cluster, &format!("init --timeout=5s --peer-cacert={ca} --peer-cert={cert} --peer-key={key}"))
     };
     expect(&init_as("client"), 1, &["peer port"]);
     expect(&init_as("n1"), 0, &["created"]);

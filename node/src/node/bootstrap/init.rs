@@ -155,6 +155,9 @@ fn initial_members(
         if member.cluster_id != 0 {
             return Err(Rejection::NotYet(format!("{name} has found cluster {}", ClusterId(member.cluster_id))));
         }
+        if !member.doubt.is_empty() {
+            failures.push(format!("{name} {}", member.doubt));
+        }
         match members.iter().find(|other| other.name == *name || other.peer_urls == member.peer_urls) {
             // One member at two URLs.
             Some(other) if other.name == *name && other.peer_urls == member.peer_urls => {}

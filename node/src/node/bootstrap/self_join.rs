@@ -132,7 +132,7 @@ impl<'a> Attempts<'a> {
         let (cause, obstacle) = match newest {
             None => (
                 START_NEEDS_CLUSTER,
-                "for a new cluster, run `holdfastctl init`; else start the members that have the data".to_owned(),
+                "for a new cluster, run `holdfastctl init`; else start a member of --join that has the data".to_owned(),
             ),
             Some(hello) => match self.join(hello).await? {
                 Ok(member) => {
@@ -168,6 +168,10 @@ impl<'a> Attempts<'a> {
         if settings.role != MemberRole::Data && hello.feature_level < FeatureLevel::MEMBER_ROLES.0 {
             return Ok(Err("--role needs feature level 4; run `holdfastctl upgrade finish`".to_owned()));
         }
+        let has_moved = former().is_some_and(|it| !it.peer_urls.iter().any(|url| self.joiner.peer_urls.contains(url)));
+        if has_moved && hello.feature_level < FeatureLevel::PREDECESSORS.0 {
+            return Ok(Err("another peer URL needs feature level 5; run `holdfastctl upgrade finish`".to_owned()));
+        }
         if self.joiner.was_removed && !Conditions::from_state_name(&hello.state).can_lead() {
             return Ok(Err(format!("a member is {}, and this one may have the last copy of some keys", hello.state)));
         }
@@ -187,6 +191,7 @@ impl<'a> Attempts<'a> {
             Some(MemberChangeError::PeerUrlExists) => {
                 "a member of another name has this peer URL; decommission that one, or use its --name".to_owned()
             }
+            Some(MemberChangeError::NotLearner) => format!("{name} is a voter; give this read replica another --name"),
             Some(MemberChangeError::TooManyLearners) => {
                 "too many learners; raise --max-learners on all members".to_owned()
             }

@@ -1,11 +1,13 @@
 //! The service Bootstrap, which an empty member with `--join` serves until it has a cluster.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use holdfast_base::rt;
 use holdfast_base::types::ClusterId;
 use holdfast_proto::peer::bootstrap_server::{Bootstrap, BootstrapServer};
 use holdfast_proto::peer::init_response::Result as InitResult;
-use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse};
+use holdfast_proto::peer::{Blank, EmptyMember, InitRequest, InitResponse, raft_server};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
@@ -16,6 +18,8 @@ use crate::node::startup::router::reject_early_request;
 use crate::node::startup::status::StartupStatus;
 
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// A leader or a candidate calls each of its voters more often than this.
+const CALL_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// A call of Init. The loop of the start executes it, so that it never runs beside a join, and outlasts its caller.
 pub struct InitCall {
@@ -28,6 +32,9 @@ pub struct InitCall {
 pub struct BootstrapService {
     member: Arc<Mutex<EmptyMember>>,
     status: StartupStatus,
+    started: rt::Instant,
+    /// Of the last Raft message, which only a member of a cluster sends.
+    last_raft_call: Arc<Mutex<Option<rt::Instant>>>,
     /// `None` on the client port.
     init_calls: Option<mpsc::Sender<InitCall>>,
 }
@@ -49,12 +56,26 @@ impl BootstrapService {
             ..EmptyMember::default()
         };
         let (sender, receiver) = mpsc::channel(1);
-        (Self { member: Arc::new(Mutex::new(member)), status: status.clone(), init_calls: Some(sender) }, receiver)
+        let service = Self {
+            member: Arc::new(Mutex::new(member)),
+            status: status.clone(),
+            started: rt::now(),
+            last_raft_call: Arc::default(),
+            init_calls: Some(sender),
+        };
+        (service, receiver)
     }
 
     /// Hello is rejected, because this member has no id.
     pub fn peer_routes(&self) -> axum::Router {
-        Routes::new(self.clone().into_server()).prepare().into_axum_router().fallback(reject_early_request)
+        let last_raft_call = Arc::clone(&self.last_raft_call);
+        let reject = move |request: axum::extract::Request| {
+            if request.uri().path().split('/').nth(1) == Some(raft_server::SERVICE_NAME) {
+                *last_raft_call.lock() = Some(rt::now());
+            }
+            reject_early_request(request)
+        };
+        Routes::new(self.clone().into_server()).prepare().into_axum_router().fallback(reject)
     }
 
     pub fn for_clients(&self) -> BootstrapServer<Self> {
@@ -66,7 +87,15 @@ impl BootstrapService {
     }
 
     pub fn member(&self) -> EmptyMember {
-        EmptyMember { step: self.status.step(), ..self.member.lock().clone() }
+        // The cluster may live on members that were added after `--join` was written.
+        let doubt = match *self.last_raft_call.lock() {
+            Some(at) if rt::elapsed_since(at) < CALL_INTERVAL_MAX => {
+                "is called by a cluster that exists; add a member of that to its --join, or stop that cluster"
+            }
+            _ if rt::elapsed_since(self.started) < CALL_INTERVAL_MAX => "has only just started",
+            _ => "",
+        };
+        EmptyMember { step: self.status.step(), doubt: doubt.to_owned(), ..self.member.lock().clone() }
     }
 
     pub fn set_cluster(&self, found: Option<ClusterId>) {

@@ -82,17 +82,19 @@ pub(super) fn join(members: &MemberList, joiner: &Joiner) -> Result<JoinStep, Me
     if voters.len() > 1 {
         return Err(MemberChangeError::AmbiguousName);
     }
+    if !voters.is_empty() && joiner.role == MemberRole::ReadReplica {
+        return Err(MemberChangeError::NotLearner);
+    }
     let successor = MemberAttributes {
+        // The voter keeps its URLs, so that it can return if the joiner never catches up.
+        predecessor: voters.iter().find(|old| !old.has_any_url(&joiner.peer_urls)).map_or(0, |old| old.id.0),
         is_awaited: first.member.is_awaited,
         // Until it publishes its own. A new cluster sets its level before all members have started.
         feature_level: first.member.feature_level,
         ..joiner.attributes(predecessors.iter().any(|old| !old.is_learner()))
     };
-    let at_new_urls =
-        |old: &&MemberEntry| (old.id.0, MemberAttributes { peer_urls: joiner.peer_urls.clone(), ..old.member.clone() });
     Ok(JoinStep::Replace(ChangeMembers::Batch(vec![
         ChangeMembers::RemoveNodes(others.iter().map(|old| old.id.0).collect()),
-        ChangeMembers::SetNodes(voters.iter().map(at_new_urls).collect()),
         ChangeMembers::AddNodes(BTreeMap::from([(joiner.id.0, successor)])),
     ])))
 }
@@ -107,23 +109,23 @@ pub(super) struct Departure {
 
 /// Removes the member of this name or id, with its successor, and records the name. `None` if that was done before.
 pub(super) fn decommission(members: &MemberList, name_or_id: &str) -> Result<Option<Departure>, MemberChangeError> {
-    let by_name = members.members.iter().find(|entry| !name_or_id.is_empty() && entry.member.name == name_or_id);
-    let by_id = || members.get(MemberId(u64::from_str_radix(name_or_id, 16).ok()?));
+    // An id comes first, because any text can be a name.
+    let by_id = u64::from_str_radix(name_or_id, 16).ok().and_then(|id| members.get(MemberId(id)));
+    let by_name = || members.members.iter().find(|entry| !name_or_id.is_empty() && entry.member.name == name_or_id);
     let mut names = members.decommissioned().to_vec();
-    let Some(found) = by_name.or_else(by_id) else {
+    let Some(found) = by_id.or_else(by_name) else {
         return if names.iter().any(|name| name == name_or_id) { Ok(None) } else { Err(MemberChangeError::NotFound) };
     };
     let name = &found.member.name;
-    if by_name.is_some() && members.voters().filter(|voter| voter.member.name == *name).count() > 1 {
+    if by_id.is_none() && members.voters().filter(|voter| voter.member.name == *name).count() > 1 {
         return Err(MemberChangeError::AmbiguousName);
     }
     if !name.is_empty() && !names.contains(name) {
         names.push(name.clone());
         names.drain(..names.len().saturating_sub(DECOMMISSIONED_MAX));
     }
-    // A successor has the URLs of its voter.
     let (leaving, staying): (Vec<_>, Vec<_>) =
-        members.members.iter().partition(|entry| entry.has_any_url(&found.member.peer_urls));
+        members.members.iter().partition(|it| *it == found || it.replaces(found) || found.replaces(it));
     let ids = |is_voter| -> BTreeSet<u64> {
         leaving.iter().filter(|entry| entry.is_voter == is_voter).map(|entry| entry.id.0).collect()
     };
@@ -186,9 +188,9 @@ mod tests {
     fn joiner_takes_the_place_of_its_name_under_a_new_id() {
         let cases: [(&[&str], &[&str]); 6] = [
             (&["n@a*"], &["1:n@a*", "9:n@a+"]),
-            (&["n@moved*"], &["1:n@a*", "9:n@a+"]),
+            (&["n@moved*"], &["1:n@moved*", "9:n@a+"]),
             (&["n@a*", "n@a+"], &["1:n@a*", "9:n@a+"]),
-            (&["n@moved*", "@a+"], &["1:n@a*", "9:n@a+"]),
+            (&["n@moved*", "@a+"], &["1:n@moved*", "9:n@a+"]),
             (&["n@a"], &["9:n@a"]),
             (&["@a+"], &["9:n@a+"]),
         ];
@@ -196,6 +198,7 @@ mod tests {
             let mut members = list(before);
             let Ok(JoinStep::Replace(change)) = join(&members, &joiner("n", "a")) else { panic!("{before:?}") };
             assert_eq!(changed(&mut members, change), after);
+            assert!(members.voters().all(|voter| members.get(MemberId(9)).unwrap().replaces(voter)), "{before:?}");
             assert_eq!(join(&members, &joiner("n", "a")), Ok(JoinStep::Done));
         }
     }
@@ -207,6 +210,7 @@ mod tests {
         let replica = Joiner { role: MemberRole::ReadReplica, ..new.clone() };
         assert_eq!(join(&members, &replica), Ok(JoinStep::Add(new.attributes(false))));
         assert_eq!(join(&members, &Joiner { was_removed: true, ..new.clone() }), Err(MemberChangeError::NotFound));
+        assert_eq!(join(&list(&["n@a*"]), &replica), Err(MemberChangeError::NotLearner));
         assert_eq!(join(&members, &joiner("n", "b")), Err(MemberChangeError::PeerUrlExists));
         assert_eq!(join(&list(&["n@b*", "n@c*"]), &new), Err(MemberChangeError::AmbiguousName));
     }

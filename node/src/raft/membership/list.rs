@@ -47,7 +47,8 @@ impl MemberEntry {
 
     /// Whether this member takes the other one's place once it has caught up (`replacement.rs`).
     pub fn replaces(&self, other: &Self) -> bool {
-        self.is_pending_voter() && other.is_voter && other.has_any_url(&self.member.peer_urls)
+        let is_paired = self.member.predecessor == other.id.0 || other.has_any_url(&self.member.peer_urls);
+        self.is_pending_voter() && other.is_voter && is_paired
     }
 
     pub(crate) fn has_any_url(&self, peer_urls: &[String]) -> bool {

@@ -341,6 +341,7 @@ fn merge_published(members: &MemberList, known: &MemberAttributes, published: Me
         peer_urls: known.peer_urls.clone(),
         is_pending_voter: known.is_pending_voter,
         is_awaited: known.is_awaited,
+        predecessor: known.predecessor,
         decommissioned: members.decommissioned().to_vec(),
         incarnation: published.incarnation.max(known.incarnation),
         history_id: Some(members.history_id()).filter(|id| *id != 0).unwrap_or_else(|| rt::random_u64().max(1)),

@@ -75,7 +75,7 @@ fn promotion(members: &MemberList, ready: &[&MemberEntry]) -> ChangeMembers<u64,
     let late = || members.members.iter().filter(|view| view.member.is_awaited && !ready.contains(view));
     let is_formed = members.voters().count() + ready.len() > late().count();
     let settled = |view: &MemberEntry, is_pending_voter| {
-        (view.id.0, MemberAttributes { is_pending_voter, is_awaited: false, ..view.member.clone() })
+        (view.id.0, MemberAttributes { is_pending_voter, is_awaited: false, predecessor: 0, ..view.member.clone() })
     };
     let released = late().filter(|_| is_formed).map(|view| settled(view, true));
     ChangeMembers::Batch(vec![

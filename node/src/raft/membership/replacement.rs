@@ -4,7 +4,8 @@
 //!   voters a b old  -->  a b old, and new without a vote  -->  new has caught up  -->  one joint change: a b new
 //! ```
 //!
-//! Other changes keep peer URLs unique. So the shared URL shows each later leader which voter a member replaces.
+//! Other changes keep peer URLs unique. So the shared URL shows each later leader which voter a member replaces. A
+//! successor at other URLs (`joining.rs`) names that voter as its `predecessor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,7 @@ pub(super) fn add_successor(
         peer_urls: peer_urls.clone(),
         is_pending_voter: !old.is_learner(),
         is_awaited: old.member.is_awaited,
+        predecessor: old.member.predecessor,
         ..MemberAttributes::default()
     };
     let added = ChangeMembers::AddNodes(BTreeMap::from([(new.0, successor)]));

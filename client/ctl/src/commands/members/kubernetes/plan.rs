@@ -10,6 +10,9 @@ use holdfast_client::proto::v1::{TopologyMember, TopologyResponse};
 use crate::commands::members::wait::Goal;
 use crate::output::{is_reachable, name_or_id};
 
+/// As in the chart. Without authentication, any client can add a member whose URL has a higher ordinal.
+const REPLICAS_MAX: usize = 7;
+
 /// What the chart's values call for.
 pub(super) struct Desired<'a> {
     /// Of the StatefulSet.
@@ -82,11 +85,16 @@ impl Desired<'_> {
     }
 
     /// `None` for a member outside of the StatefulSet. Reads the URL, because an added member may have no name yet.
-    fn ordinal_of(&self, member: &TopologyMember) -> Option<usize> {
+    pub(super) fn ordinal_of(&self, member: &TopologyMember) -> Option<usize> {
         let (_scheme, host) = self.peer_url.split_once("://")?;
         let (_scheme, own_host) = member.peer_urls.first()?.split_once("://")?;
         let (before, after) = host.split_once("{pod}")?;
-        own_host.strip_prefix(&format!("{before}{}-", self.name))?.strip_suffix(after)?.parse().ok()
+        own_host
+            .strip_prefix(&format!("{before}{}-", self.name))?
+            .strip_suffix(after)?
+            .parse()
+            .ok()
+            .filter(|at| *at < REPLICAS_MAX)
     }
 
     pub(super) fn next_step(&self, observed: &Observed) -> Step {
@@ -250,6 +258,14 @@ mod tests {
         let mut reinstalled = observed("behind down down");
         reinstalled.pods.truncate(1);
         assert_eq!(desired(1).next_step(&reinstalled), Step::Scale { replicas: 3 });
+    }
+
+    #[test]
+    fn member_with_a_made_up_ordinal_gets_no_pod() {
+        let mut observed = observed("leader ok ok");
+        let members = &mut observed.topology.as_mut().unwrap().members;
+        members.push(TopologyMember { id: 7, peer_urls: vec![desired(0).peer_url(99_999)], ..members[1].clone() });
+        assert_eq!(desired(3).next_step(&observed), Step::Done);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::JoinAs;
+use holdfast_client::proto::v1::TopologyMember;
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
@@ -69,14 +70,24 @@ struct Reconciler<'a> {
     desired: Desired<'a>,
     was_current_job: bool,
     is_initialized: bool,
+    /// This Job has created an empty cluster, so no client had a reason to add a user or a member.
+    must_be_untouched: bool,
 }
 
 pub(super) async fn reconcile(session: &Session, api: &Api, args: &ReconcileArgs) -> Result<(), Failure> {
-    if args.enable_auth && session.options.login.as_ref().is_none_or(|login| login.user != ROOT) {
-        return Err(Failure::args("--enable-auth needs --user root, with its password"));
+    if args.enable_auth && session.options.login.as_ref().is_none_or(|it| it.user != ROOT || it.password.is_empty()) {
+        return Err(Failure::args("--enable-auth needs --user root, with a password that is not empty"));
     }
     let desired = Desired { name: &args.name, replicas: args.replicas.into(), peer_url: &args.peer_url };
-    let mut reconciler = Reconciler { session, api, args, desired, was_current_job: false, is_initialized: false };
+    let mut reconciler = Reconciler {
+        session,
+        api,
+        args,
+        desired,
+        was_current_job: false,
+        is_initialized: false,
+        must_be_untouched: false,
+    };
     let mut waiting = Waiting::new(args.job_timeout);
     loop {
         match reconciler.run_round().await {
@@ -220,25 +231,41 @@ impl Reconciler<'_> {
         let record = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
         self.api.apply(&path, &record).await?;
         if self.args.enable_auth {
+            let is_restored = self.args.init.restore_from.is_some() || self.args.init.restore_snapshot.is_some();
+            self.must_be_untouched |= cluster.is_new && !is_restored;
             self.enable_auth().await?;
         }
         self.is_initialized = true;
         Ok(Progress::Changed(format!("ConfigMap {name} has the cluster's ID")))
     }
 
-    /// Also if a user root exists: while authentication is off, any client may have created it.
+    /// While authentication is off, any client can create root or another user, or add a member that gets all writes.
     async fn enable_auth(&self) -> Result<(), Failure> {
         let client = &self.session.client;
-        if client.auth_status().await?.enabled {
+        if !client.auth_status().await?.enabled {
+            if client.user_list().await?.users.iter().any(|user| user == ROOT) {
+                client.user_delete(ROOT).await?;
+            }
+            client.user_add(ROOT, self.session.options.login.as_ref().map(|login| login.password.as_str())).await?;
+            client.user_grant_role(ROOT, ROOT).await?;
+            client.auth_enable().await?;
+            line("Authentication enabled")?;
+        }
+        if !self.must_be_untouched {
             return Ok(());
         }
-        if client.user_list().await?.users.iter().any(|user| user == ROOT) {
-            client.user_delete(ROOT).await?;
+        for user in client.user_list().await?.users.iter().filter(|user| *user != ROOT) {
+            client.user_delete(user).await?;
+            warn(&format!("WARNING: user {user:?} deleted: a client has added it before authentication was on"));
         }
-        client.user_add(ROOT, self.session.options.login.as_ref().map(|login| login.password.as_str())).await?;
-        client.user_grant_role(ROOT, ROOT).await?;
-        client.auth_enable().await?;
-        line("Authentication enabled")
+        let is_own = |member: &&TopologyMember| {
+            self.desired.ordinal_of(member).is_some_and(|ordinal| member.peer_urls == [self.desired.peer_url(ordinal)])
+        };
+        for member in client.topology().await?.members.iter().filter(|member| !is_own(member)) {
+            client.member_remove(member.id).await?;
+            warn(&format!("WARNING: member at {:?} removed: it is no pod of this release", member.peer_urls));
+        }
+        Ok(())
     }
 }
 
