@@ -197,6 +197,7 @@ step_snapshot() {
     kubectl cp holdfast-2:/var/lib/holdfast/backup.db "$KUBE_DIR/backup.db"
     prints ok kubectl exec -i holdfast-2 -- sh -c 'cmp - /var/lib/holdfast/backup.db && echo ok' <"$KUBE_DIR/backup.db"
     lose_volumes holdfast-2
+    eventually 60 kubectl exec holdfast-0 -- true
     kubectl cp "$KUBE_DIR/backup.db" holdfast-0:/var/lib/holdfast/backup.db
     upgrade --set-string "init.replaces=$id,init.restore.snapshot=/var/lib/holdfast/backup.db" "${wait[@]}"
     job_log
@@ -253,6 +254,7 @@ step_secure() {
 
     before=$(kubectl get "${secrets[@]}" --output yaml)
     helm upgrade safe "$chart" --reset-then-reuse-values "${wait[@]}" \
+        --set auth.existingSecret=safe-holdfast-root \
         --set 'tls.client.requireCertificate=true,tls.client.extraNames={db.example.com}' >/dev/null
     [ "$(kubectl get "${secrets[@]}" --output yaml)" = "$before" ] || fail "an upgrade has changed a Secret"
     prints 'safe-holdfast-server-tls written' \
@@ -263,16 +265,14 @@ step_secure() {
     helm uninstall safe --wait
 }
 
-# A release as a GitOps tool applies it, with its own password, and without TLS at first.
+# A release as a GitOps tool applies it, without TLS at first.
 step_template() {
     local in_pod=(kubectl exec plain-0 --) file=$KUBE_DIR/plain.yaml
     apply() {
         helm template plain "$chart" --skip-tests --values "$here/values.yaml" \
-            --set archive.url=,fullnameOverride=plain,tls.peer.enabled=false \
-            --set auth.enabled=true,auth.existingSecret=password "$@" >"$file"
+            --set archive.url=,fullnameOverride=plain,tls.peer.enabled=false "$@" >"$file"
         kubectl apply --server-side --filename "$file" >/dev/null
     }
-    kubectl create secret generic password --from-literal 'password=a:b c'
     apply
     kubectl wait --for condition=Complete "$(job plain)" --timeout 3m
     "${in_pod[@]}" holdfastctl put key value

@@ -63,6 +63,7 @@ async fn emptied_majority_waits_and_init_creates_nothing() {
     (0..2).for_each(|node| start_empty(&mut cluster, node));
     cluster.wait_for_log(0, "waiting to join").await;
     expect(&ctl(&cluster, "init --timeout=2s"), 1, &["must answer and be empty", &cluster.peer_url(2)]);
+    expect(&ctl(&cluster, "--user=root:secret status"), 2, &["it is empty"]);
 
     cluster.spawn(2);
     cluster.wait_for_log(0, "has no leader").await;

@@ -67,15 +67,14 @@ pub(super) fn join(members: &MemberList, joiner: &Joiner) -> Result<JoinStep, Me
         return Err(MemberChangeError::PeerUrlExists);
     }
     let (voters, others): (Vec<&MemberEntry>, Vec<&MemberEntry>) = predecessors.iter().partition(|old| old.is_voter);
+    let is_to_vote = matches!(joiner.role, MemberRole::Data | MemberRole::Witness);
     let Some(first) = predecessors.first() else {
         let is_decommissioned =
             members.decommissioned().contains(&joiner.name) && !mutant_active!(DecommissionedNameJoins);
         return match (is_decommissioned, joiner.was_removed) {
             (true, _) => Err(MemberChangeError::Decommissioned),
             (false, true) => Err(MemberChangeError::NotFound),
-            (false, false) => {
-                Ok(JoinStep::Add(joiner.attributes(matches!(joiner.role, MemberRole::Data | MemberRole::Witness))))
-            }
+            (false, false) => Ok(JoinStep::Add(joiner.attributes(is_to_vote))),
         };
     };
     // etcd's flags allow members of one name. The joiner cannot know which of them it was.
@@ -91,7 +90,7 @@ pub(super) fn join(members: &MemberList, joiner: &Joiner) -> Result<JoinStep, Me
         is_awaited: first.member.is_awaited,
         // Until it publishes its own. A new cluster sets its level before all members have started.
         feature_level: first.member.feature_level,
-        ..joiner.attributes(predecessors.iter().any(|old| !old.is_learner()))
+        ..joiner.attributes(!voters.is_empty() || (is_to_vote && others.iter().any(|old| !old.is_learner())))
     };
     Ok(JoinStep::Replace(ChangeMembers::Batch(vec![
         ChangeMembers::RemoveNodes(others.iter().map(|old| old.id.0).collect()),
@@ -210,6 +209,9 @@ mod tests {
         let replica = Joiner { role: MemberRole::ReadReplica, ..new.clone() };
         assert_eq!(join(&members, &replica), Ok(JoinStep::Add(new.attributes(false))));
         assert_eq!(join(&members, &Joiner { was_removed: true, ..new.clone() }), Err(MemberChangeError::NotFound));
+        let mut announced = list(&["@a+"]);
+        let Ok(JoinStep::Replace(change)) = join(&announced, &replica) else { panic!("not replaced") };
+        assert_eq!(changed(&mut announced, change), ["9:n@a"], "a read replica never votes");
         assert_eq!(join(&list(&["n@a*"]), &replica), Err(MemberChangeError::NotLearner));
         assert_eq!(join(&members, &joiner("n", "b")), Err(MemberChangeError::PeerUrlExists));
         assert_eq!(join(&list(&["n@b*", "n@c*"]), &new), Err(MemberChangeError::AmbiguousName));

@@ -97,9 +97,15 @@ pub(super) async fn reconcile(session: &Session, api: &Api, args: &ReconcileArgs
             }
             Ok(Progress::Waiting(reason)) => waiting.wait(&reason).await?,
             Ok(Progress::Ended(result)) => return line(&result?),
-            Err(failure) => waiting.wait(failure.message()).await?,
+            Err(failure) => waiting.wait(&with_advice(failure.message())).await?,
         }
     }
+}
+
+fn with_advice(reason: &str) -> String {
+    let is_about_login = ["authentication failed", "user name is empty"].iter().any(|words| reason.contains(words));
+    let advice = "; set auth.enabled, and auth.existingSecret with the password that root has in this cluster's data";
+    format!("{reason}{}", if is_about_login { advice } else { "" })
 }
 
 impl Reconciler<'_> {
@@ -226,7 +232,9 @@ impl Reconciler<'_> {
             let reason = format!("cluster {id} still exists: delete the volumes that have it, or remove init.replaces");
             return Ok(Progress::Ended(Err(Failure::error(reason))));
         }
-        self.session.printer.show(&cluster)?;
+        if cluster.is_new {
+            self.session.printer.show(&cluster)?;
+        }
         let (metadata, data) = (kept_metadata(&name, &self.args.name), json!({ CLUSTER_ID_KEY: id }));
         let record = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data });
         self.api.apply(&path, &record).await?;
