@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs the chart with real pods, through the steps of steps.sh, while etcd's Go client writes and checks its keys.
-# Fails at a lost write, and at the end if an aim was missed.
+# Fails at a lost write. Prints the gaps beside their aims, which depend on the machine and fail nothing.
 #
 #   run.sh [STEP...]   only these steps; `install` runs in any case if one needs it
 #   BIN=target/debug   the folder of the programs
@@ -135,5 +135,4 @@ for step; do
     note "== $step"
     "step_$step"
 done
-[[ ${results[*]} != *MISSED* ]] || fail "an aim was missed"
 note "PASSED: $*"

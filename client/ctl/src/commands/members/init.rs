@@ -117,7 +117,12 @@ pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failu
     let initialized = initialize(session, args).await?;
     session.printer.show(&initialized)?;
     // A restored cluster may need a login, and its members a long time to copy the state.
-    if initialized.is_new && wait_until(session, Goal::AllReady, args.timeout).await.is_err() {
+    let ready = async {
+        // In silence at first, because members that have not joined yet still advise `init`.
+        session.client.with_timeout(args.timeout).member_list().await?;
+        wait_until(session, Goal::AllReady, args.timeout).await
+    };
+    if initialized.is_new && ready.await.is_err() {
         warn("Note: the cluster exists, but was not seen ready yet; run `holdfastctl wait --ready`");
     }
     Ok(())
