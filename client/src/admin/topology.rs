@@ -113,7 +113,7 @@ pub(crate) async fn topology_at(
     };
     if core.has_identity() {
         let mut member = MaintenanceClient::new(connection.channel.clone());
-        // A member that is starting holds a call for a part of its timeout, and then tells what it waits for.
+        // A member that is starting holds a call for a part of its timeout, and then reports what it waits for.
         let mut request_of_status = tonic::Request::new(StatusRequest {});
         request_of_status.set_timeout(left());
         let status = rt::timeout(left(), member.status(request_of_status)).await.map_err(silent)??.into_inner();
