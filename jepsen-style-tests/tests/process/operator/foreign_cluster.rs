@@ -57,7 +57,7 @@ async fn node_with_other_cluster_id_is_rejected_without_effect() {
     let not_added = foreign_node_args(&mut cluster, "existing", "process-world");
     for args in [same_cluster_other_list, other_token] {
         let ran = run(&holdfast_bin(), &args, "", LIMIT);
-        expect_words(&ran, &["cluster ID mismatch", &cluster.peer_url(0), "--initial-cluster-token", "existing"]);
+        expect_words(&ran, &["cluster ID mismatch", &cluster.peer_url(0), "--initial-cluster-token", "member add"]);
     }
     let ran = run(&holdfast_bin(), &not_added, "", LIMIT);
     expect_words(&ran, &["not a cluster member", "member add"]);
