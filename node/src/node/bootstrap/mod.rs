@@ -152,16 +152,18 @@ pub fn other_urls(settings: &Settings) -> Vec<String> {
 
 /// Sends a Hello to every member in [`other_urls`]. Omits those that do not answer.
 pub async fn query_peers(settings: &Settings, dialer: &Dialer, question: HelloRequest) -> Vec<(String, HelloResponse)> {
-    let answers = query_all_peers(settings, dialer, question).await;
-    answers.into_iter().filter_map(|(url, answer)| Some((url, answer.ok()?))).collect()
+    query_all_peers(settings, dialer, question).await.answers
+}
+
+/// Each with the URL that was queried.
+#[derive(Default)]
+struct Replies {
+    answers: Vec<(String, HelloResponse)>,
+    errors: Vec<(String, String)>,
 }
 
 /// The same, with the reasons of those that do not answer.
-async fn query_all_peers(
-    settings: &Settings,
-    dialer: &Dialer,
-    question: HelloRequest,
-) -> Vec<(String, Result<HelloResponse, String>)> {
+async fn query_all_peers(settings: &Settings, dialer: &Dialer, question: HelloRequest) -> Replies {
     let urls = other_urls(settings);
     let queries = urls.iter().map(|url| async move {
         let answer = async {
@@ -172,5 +174,12 @@ async fn query_all_peers(
         };
         (url.clone(), answer.await)
     });
-    join_all(queries).await
+    let mut replies = Replies::default();
+    for (url, answer) in join_all(queries).await {
+        match answer {
+            Ok(hello) => replies.answers.push((url, hello)),
+            Err(error) => replies.errors.push((url, error)),
+        }
+    }
+    replies
 }

@@ -18,7 +18,7 @@ use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloRe
 use holdfast_proto::status_text::{START_JOINS, START_NEEDS_CLUSTER};
 
 use super::service::BootstrapService;
-use super::{BootstrapError, check_feature_level, earlier_data, init, query_all_peers, recency};
+use super::{BootstrapError, Replies, check_feature_level, earlier_data, init, query_all_peers, recency};
 use crate::control::{STILL_RUNNING, change_error_from_name, join_change};
 use crate::net::{self, Dialer};
 use crate::node::data_dir::identity::NodeIdentity;
@@ -82,7 +82,7 @@ pub async fn run(
     spawn_disk_work(move || marker::apply_marker(settings, &*disk)).await
 }
 
-/// For a removed member that still has its data. Returns when a healthy leader has a place for it again.
+/// For a removed member that still has its data. Returns when the leader has a place for it again.
 pub async fn wait_until_added(settings: &Settings, dialer: &Dialer, status: &StartupStatus) -> Result<(), StartError> {
     let mut attempts = Attempts::new(settings, dialer, status, true);
     while attempts.next().await?.is_none() {
@@ -120,13 +120,7 @@ impl<'a> Attempts<'a> {
 
     /// `None` if the member must wait. The reason goes to the log and to the probes.
     async fn next(&mut self) -> Result<Option<NodeIdentity>, StartError> {
-        let (mut answers, mut silent) = (Vec::new(), Vec::new());
-        for (url, answer) in query_all_peers(self.settings, self.dialer, HelloRequest::default()).await {
-            match answer {
-                Ok(hello) => answers.push((url, hello)),
-                Err(error) => silent.push(format!("{url}: {error}")),
-            }
-        }
+        let Replies { answers, errors } = query_all_peers(self.settings, self.dialer, HelloRequest::default()).await;
         let newest = newest_answer(&self.settings.cluster_name, &answers)?;
         self.cluster = newest.map(|hello| ClusterId(hello.cluster_id));
         let (cause, obstacle) = match newest {
@@ -145,6 +139,7 @@ impl<'a> Attempts<'a> {
         };
         self.status.set_waiting(cause, &obstacle);
         if self.logged.admit((), &obstacle, rt::now()).is_some() {
+            let silent: Vec<_> = errors.iter().map(|(url, error)| format!("{url}: {error}")).collect();
             tracing::warn!(reason = obstacle, no_answer = silent.join("; "), doc = DOC, "waiting to join");
         }
         Ok(None)

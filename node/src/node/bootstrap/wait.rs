@@ -23,7 +23,7 @@ use holdfast_proto::peer::change_members_request::Change;
 use holdfast_proto::peer::{ChangeMembersRequest, Envelope, HelloRequest, HelloResponse};
 
 use super::earlier_data::EarlierData;
-use super::{BootstrapError, check_feature_level, initial_cluster, query_all_peers};
+use super::{BootstrapError, Replies, check_feature_level, initial_cluster, query_all_peers};
 use crate::control::{STALE_INCARNATION, publish_change};
 use crate::net::{self, Dialer};
 use crate::node::StartError;
@@ -137,24 +137,6 @@ impl InitialMember {
         Ok(StartDecision::Register { leader })
     }
 
-    /// The answers of the other members, and the errors of those that have none, by URL.
-    async fn query(
-        &self,
-        settings: &Settings,
-        dialer: &Dialer,
-    ) -> (Vec<(String, HelloResponse)>, Vec<(String, String)>) {
-        let (mut answers, mut failed) = (Vec::new(), Vec::new());
-        if self.initial_members.len() > 1 {
-            for (url, answer) in query_all_peers(settings, dialer, self.hello_request()).await {
-                match answer {
-                    Ok(hello) => answers.push((url, hello)),
-                    Err(error) => failed.push((url, error)),
-                }
-            }
-        }
-        (answers, failed)
-    }
-
     /// Requests admission from the leader. True if it was granted.
     async fn register(
         &self,
@@ -266,7 +248,10 @@ pub async fn wait_for_bootstrap_quorum(
     let waiting = WaitLog::default();
     let started = rt::now();
     loop {
-        let (answers, failed) = initial_member.query(settings, dialer).await;
+        let Replies { answers, errors: failed } = match initial_member.initial_members.len() {
+            1 => Replies::default(),
+            _ => query_all_peers(settings, dialer, initial_member.hello_request()).await,
+        };
         if !initial_member.is_restored && answers.iter().any(|(_, hello)| is_added(settings, hello)) {
             return Ok(Start::Added);
         }

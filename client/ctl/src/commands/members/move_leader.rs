@@ -1,7 +1,11 @@
 //! `move-leader`: transfers leadership to another member.
 
 use clap::Args;
+use holdfast_client::Client;
+use holdfast_client::proto::v1::topology_member::Role;
+use holdfast_client::proto::v1::{TopologyMember, TopologyResponse};
 
+use super::canary::is_caught_up;
 use crate::failure::{Failure, warn};
 use crate::output;
 use crate::session::Session;
@@ -23,4 +27,15 @@ pub(crate) async fn move_leader(session: &Session, args: MoveLeaderArgs) -> Resu
         warn(&format!("Note: {target:x} was the leader already"));
     }
     output::line(&format!("Leadership transferred from {before:x} to {target:x}"))
+}
+
+/// If `member` leads, moves leadership to a healthy follower. A failure only prints a note: the cluster can elect one.
+pub(super) async fn move_leader_away(client: &Client, member: u64, topology: &TopologyResponse) {
+    let leads = topology.members.iter().any(|it| it.id == member && it.role() == Role::Leader);
+    let can_lead = |it: &&TopologyMember| it.role() == Role::Follower && it.health == "ok" && is_caught_up(it);
+    if let Some(successor) = topology.members.iter().find(can_lead).filter(|_| leads)
+        && let Err(error) = client.move_leader(successor.id).await
+    {
+        warn(&format!("Note: leadership not moved to {}: {error}", successor.name));
+    }
 }

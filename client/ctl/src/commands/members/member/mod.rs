@@ -3,13 +3,12 @@
 mod output;
 
 use clap::Subcommand;
-use holdfast_client::proto::v1::TopologyMember;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::{Code, JoinAs};
 
 use self::output::{MemberAdded, MemberChange, MemberChanged, MemberDecommissioned};
-use super::canary::is_healthy;
-use crate::failure::{Failure, warn};
+use super::move_leader::move_leader_away;
+use crate::failure::Failure;
 use crate::session::Session;
 use crate::session::endpoints::known_members;
 use crate::session::names::{Prefer, members_named};
@@ -91,13 +90,8 @@ pub(crate) async fn decommission(session: &Session, name: &str) -> Result<Member
     let topology = session.client.topology().await?;
     let leaving = members_named(name, &topology);
     // A leader that is removed costs an election.
-    if leaving.as_ref().is_ok_and(|leaving| leaving.iter().any(|member| member.role() == Role::Leader)) {
-        let can_lead = |it: &&TopologyMember| it.role() == Role::Follower && it.health == "ok" && is_healthy(it);
-        if let Some(successor) = topology.members.iter().find(can_lead)
-            && let Err(error) = session.client_of_leader().await?.move_leader(successor.id).await
-        {
-            warn(&format!("Note: leadership not moved to {}: {error}", successor.name));
-        }
+    if let Some(leader) = leaving.iter().flatten().find(|member| member.role() == Role::Leader) {
+        move_leader_away(&session.client_of_leader().await?, leader.id, &topology).await;
     }
     match (session.client.member_decommission(name).await, leaving) {
         (Ok(answer), _) => Ok(MemberDecommissioned { name: name.to_owned(), header: answer.header }),

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 use self::health_check::{HealthCheckArgs, Measurement};
 use self::shell::Exit;
 use super::canary::{Canary, Maintenance, is_healthy, obstacles, standby_risk};
+use super::move_leader::move_leader_away;
 use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
 use crate::output::{ByteStyle, Format, Object, Simple, Tabular, go, line, name_or_id, role_text, to_json};
@@ -158,22 +159,12 @@ impl Rollout<'_> {
         }
     }
 
-    /// The command may kill the process, which would cost an election.
-    async fn move_leader_away(&self, member: &TopologyMember, topology: &TopologyResponse) {
-        if topology.members.iter().any(|now| now.id == member.id && now.role() == Role::Leader) {
-            let can_lead = |other: &&TopologyMember| other.role() == Role::Follower && other.health == "ok";
-            let Some(successor) = topology.members.iter().find(can_lead) else { return };
-            if let Err(error) = self.client.move_leader(successor.id).await {
-                warn(&format!("Note: leadership not moved to {}: {error}", successor.name));
-            }
-        }
-    }
-
     /// Fails without a change unless the other members are healthy.
     async fn prepare(&self, member: &TopologyMember) -> Result<(), String> {
         let mut topology = self.client.topology().await.map_err(|error| error.to_string())?;
         let is_up = topology.members.iter().any(|now| now.id == member.id && now.health != "unreachable");
-        self.move_leader_away(member, &topology).await;
+        // The command may kill the process, which would cost an election.
+        move_leader_away(&self.client, member.id, &topology).await;
         topology.members.retain(|other| other.id != member.id);
         match obstacles(&topology).as_slice() {
             // The restart of a member that does not answer takes nothing away.
