@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/peer.proto",
         "holdfast/backup.proto",
         "holdfast/archive.proto",
+        "holdfast/replication.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={file}");

@@ -10,7 +10,8 @@
 //!            archive.proto          -> archive                  objects of the archive
 //!            v1, fencing,           -> v1                       extensions to etcd's API
 //!            backup, policy,
-//!            operations.proto
+//!            operations,
+//!            replication.proto
 //! ```
 //!
 //! [`CLIENT_DESCRIPTORS`] describes the client APIs.

@@ -27,6 +27,9 @@ pub const MAX_STALENESS_MS: &str = "holdfast-max-staleness-ms";
 pub const NOT_PROPOSED: &str = "holdfast-not-proposed";
 /// Error: what Holdfast knows beyond etcd's text, which stays exact because clients compare all of it. Printable ASCII.
 pub const DETAIL: &str = "holdfast-detail";
+/// Error: this cluster is not the primary, and has not executed the request. The value has the client URLs of the
+/// primary as far as it knows, separated by commas.
+pub const PRIMARY: &str = "holdfast-primary";
 /// Error: milliseconds to wait before the next attempt. The status has the same as `google.rpc.RetryInfo`.
 pub const RETRY_AFTER_MS: &str = "holdfast-retry-after-ms";
 

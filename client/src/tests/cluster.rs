@@ -258,7 +258,7 @@ impl State {
             }
             "Describe" => {
                 let feature_level = self.members[member].level.ok_or(Status::unimplemented("unknown service"))?;
-                grpc(&DescribeResponse { header, zone: NAMES[member].to_owned(), feature_level })
+                grpc(&DescribeResponse { is_secondary: false, header, zone: NAMES[member].to_owned(), feature_level })
             }
             "Range" => grpc(&pb::RangeResponse { header, ..Default::default() }),
             "LeaseKeepAlive" => grpc(&pb::LeaseKeepAliveResponse { header, id: 7, ttl: 600 }),

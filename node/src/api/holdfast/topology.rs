@@ -50,7 +50,8 @@ impl TopologyService {
     fn description(&self) -> Result<DescribeResponse, Status> {
         let member = self.context.member();
         let zone = member.members().get(member.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
-        Ok(DescribeResponse { header: Some(member.header()?), zone, feature_level: member.feature_level()?.0 })
+        let (header, feature_level) = (Some(member.header()?), member.feature_level()?.0);
+        Ok(DescribeResponse { header, zone, feature_level, is_secondary: false })
     }
 
     /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.
@@ -118,6 +119,7 @@ impl TopologyService {
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
             feature_level: context.member().feature_level()?.0,
+            replication: None,
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),

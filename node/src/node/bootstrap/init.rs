@@ -233,6 +233,7 @@ async fn create(
             let point = format!("revision {}", restored.imported.revision);
             Ok(Created { cluster_id: restored.cluster.0, point, warnings: warning.into_iter().collect() })
         }
+        Some(Source::Follow(_)) => Err("this version has no secondary clusters".to_owned()),
         Some(Source::Archive(source)) => {
             let restoring = from_archive(settings, io, (request, source), cluster, progress);
             restoring.await.map_err(|error| format!("restore failed on {name}: {error}"))
