@@ -32,4 +32,5 @@ pub mod net;
 pub mod node;
 pub mod raft;
 pub mod repair;
+pub mod replication;
 pub mod requests;

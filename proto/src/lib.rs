@@ -27,6 +27,7 @@ pub mod metadata;
 #[doc(hidden)]
 pub mod pod;
 mod progress_line;
+mod replication;
 mod restore_target;
 mod size;
 #[doc(hidden)]

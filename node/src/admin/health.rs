@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_base::rt;
 use holdfast_base::types::Condition;
+use tonic::Status;
 
 use super::Admin;
 use super::checks::{Check, active_alarms};
@@ -75,6 +76,25 @@ async fn unhealthy_reason(components: &Components, query: &Query) -> Option<Stri
         return Some(NO_LEADER.to_owned());
     }
     Check::LinearizableRead.run(components).await.err().map(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// `/primary`: whether clients that write should use this member.
+pub async fn primary(State(admin): State<Admin>) -> Response {
+    let (components, replicator) = (&admin.components, &admin.replicator);
+    let checked = async {
+        // First, because the role must be as new as a read.
+        Check::LinearizableRead.run(components).await?;
+        components.member.check_primary().map_err(|error| Status::from(error).message().to_owned())?;
+        match components.health.conditions() {
+            conditions if !conditions.can_serve() => Err(format!("member cannot serve: {conditions:?}")),
+            _ if !replicator.has_checked_archive() => Err("checking the archive for a forced promotion".to_owned()),
+            _ => Ok(()),
+        }
+    };
+    match checked.await {
+        Ok(()) => "ok\n".into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n").into_response(),
+    }
 }
 
 pub async fn livez(State(admin): State<Admin>, RawQuery(raw): RawQuery) -> Response {

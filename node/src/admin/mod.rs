@@ -3,6 +3,7 @@
 //! ```text
 //!   GET /health            etcd's older probe: {"health":"true","reason":""}, 503 if unhealthy
 //!   GET /livez  /readyz    etcd's newer pair, with ?verbose, ?exclude=, /livez/<check>
+//!   GET /primary           200 only on a member of a primary cluster, for load balancers
 //!   GET /version           {"etcdserver":...,"etcdcluster":...,"storage":...,"holdfast":...}
 //!   GET /metrics           Prometheus
 //!   GET /console           a page for people, on the client port only
@@ -25,7 +26,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
-use crate::api::Components;
+use crate::api::{ApiOptions, Components};
+use crate::replication::Replicator;
 
 pub use console::routes as console_routes;
 
@@ -41,6 +43,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 struct Admin {
     components: Components,
+    replicator: Arc<Replicator>,
     metrics: Metrics,
     /// Rate limits of log lines: every request could cause one.
     unhealthy_log_limit: Arc<rt::LogLimit>,
@@ -48,10 +51,11 @@ struct Admin {
 }
 
 impl Admin {
-    fn new(components: &Components, metrics: &Metrics) -> Self {
+    fn new(ApiOptions { components, replicator, metrics, .. }: &ApiOptions) -> Self {
         let lines = || Arc::new(rt::LogLimit::new(LOG_INTERVAL));
         Self {
             components: components.clone(),
+            replicator: Arc::clone(replicator),
             metrics: metrics.clone(),
             unhealthy_log_limit: lines(),
             metrics_log_limit: lines(),
@@ -59,29 +63,32 @@ impl Admin {
     }
 }
 
-pub fn routes(components: &Components, metrics: &Metrics) -> Router {
-    let admin = Admin::new(components, metrics);
+pub fn routes(options: &ApiOptions) -> Router {
+    let admin = Admin::new(options);
     Router::new()
         .route("/metrics", get(show_metrics))
         .route("/livez", get(health::livez))
         .route("/livez/{check}", get(health::livez_check))
         .route("/readyz", get(health::readyz))
         .route("/readyz/{check}", get(health::readyz_check))
+        .route("/primary", get(health::primary))
         .merge(health_and_version_routes())
         .with_state(admin)
 }
 
 /// Routes while the node starts: alive, but not ready, with the reason.
 pub fn unready_routes(reason: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
+    let not_started = get(move || std::future::ready(health::not_started(&reason())));
     Router::new()
         .route("/livez", get(async || "ok\n"))
-        .route("/readyz", get(move || std::future::ready(health::not_started(&reason()))))
+        .route("/readyz", not_started.clone())
+        .route("/primary", not_started)
         .route("/health", get(async || health::no_leader()))
         .route("/version", get(show_version))
 }
 
-pub fn peer_routes(components: &Components, metrics: &Metrics) -> Router {
-    health_and_version_routes().with_state(Admin::new(components, metrics))
+pub fn peer_routes(options: &ApiOptions) -> Router {
+    health_and_version_routes().with_state(Admin::new(options))
 }
 
 fn health_and_version_routes() -> Router<Admin> {
@@ -99,6 +106,7 @@ async fn show_version() -> Response {
 }
 
 async fn show_metrics(State(admin): State<Admin>) -> Response {
+    admin.replicator.update_gauges();
     match gauges::collect(&admin.components) {
         Ok(gauge_values) => admin.metrics.set_gauges(&gauge_values),
         // The counters are still shown: they may explain the error.

@@ -93,6 +93,8 @@ texts! {
         "holdfast: limits and switches need feature level 3; start all members, then run `holdfastctl upgrade finish`";
     outcome_no_longer_known = FailedPrecondition, "holdfast: outcome no longer known";
     policy_rejected = FailedPrecondition, "holdfast: policy not changed";
+    not_primary = FailedPrecondition, "holdfast: this cluster is not the primary";
+    replication_rejected = FailedPrecondition, "holdfast: role not changed";
     switched_off = FailedPrecondition, "holdfast: switched off";
     root_user_missing = FailedPrecondition, "etcdserver: root user does not exist";
     root_role_missing = FailedPrecondition, "etcdserver: root user does not have root role";
@@ -118,6 +120,7 @@ texts! {
     removed = Unavailable, "holdfast: member removed from cluster; use another";
     leaderless = Unavailable, "holdfast: this member has no leader; use another";
     learner = Unavailable, "holdfast: this member is a learner; use another";
+    seeding = Unavailable, "holdfast: this secondary is importing a base of its primary; use the primary";
     upstream_lost = Unavailable, "holdfast: stream from another member ended; retry";
     change_in_progress = Unavailable, "holdfast: membership change in progress; retry later";
     no_election_leader = Unknown, "election: no leader";
@@ -206,6 +209,8 @@ pub fn from_rejection(rejection: &Rejection) -> Status {
         Reason::RecordsFull => with_detail(&records_full(), &rejection.detail),
         Reason::StorageLimit => with_detail(&storage_limit(), &rejection.detail),
         Reason::PolicyRejected => with_detail(&policy_rejected(), &rejection.detail),
+        Reason::NotPrimary => not_primary(),
+        Reason::ReplicationRejected => with_detail(&replication_rejected(), &rejection.detail),
         Reason::Unspecified => Status::internal(format!("holdfast: rejected: {}", rejection.detail)),
     }
 }
@@ -352,6 +357,7 @@ impl From<RequestError> for Status {
         match error {
             // Clients do not retry `not leader`, so only MoveLeader returns it.
             RequestError::NoLeader | RequestError::NotLeader { .. } => no_leader(),
+            RequestError::NotPrimary(row) => super::call::primary::not_primary(&row),
             RequestError::Overloaded => overloaded(),
             RequestError::RateLimited { limit, retry_after } => {
                 with_detail(&with_retry_hint(&too_many_requests(), retry_after), &limit)
@@ -404,6 +410,7 @@ pub fn from_proposal_error(error: RequestError) -> Status {
     let is_certain = match &error {
         RequestError::NoLeader
         | RequestError::NotLeader { .. }
+        | RequestError::NotPrimary(_)
         | RequestError::Overloaded
         | RequestError::RateLimited { .. }
         | RequestError::SwitchedOff { .. }

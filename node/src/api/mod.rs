@@ -52,6 +52,7 @@ use holdfast_proto::v1::guarded_kv_server::GuardedKvServer;
 use holdfast_proto::v1::members_server::MembersServer;
 use holdfast_proto::v1::operations_server::OperationsServer;
 use holdfast_proto::v1::policy_server::PolicyServer;
+use holdfast_proto::v1::replication_server::ReplicationServer;
 use holdfast_proto::v1::scrub_server::ScrubServer;
 use holdfast_proto::v1::tokens_server::TokensServer;
 use holdfast_proto::v1::topology_server::TopologyServer;
@@ -66,6 +67,7 @@ use crate::health::Health;
 use crate::member::Member;
 use crate::net;
 use crate::repair::{RepairService, Scrubber};
+use crate::replication::Replicator;
 use crate::requests::{Admission, Leases, Reads, Writes};
 
 pub use call::audit_log::{AuditSettings, FILE_BYTES_MAX_DEFAULT as AUDIT_BYTES_MAX_DEFAULT};
@@ -127,6 +129,7 @@ pub struct ApiOptions {
     pub audit: AuditSettings,
     /// `None` if the member does not archive.
     pub archiver: Option<Archiver>,
+    pub replicator: Arc<Replicator>,
     pub monitor: Monitor,
     pub allows_gameday: bool,
     /// `None` if spans are not exported.
@@ -173,6 +176,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
     let policy = PolicyServer::new(holdfast::policy::PolicyService::new(&context));
     let scrub = ScrubServer::new(holdfast::scrub::ScrubService::new(&context, options));
     let backup = BackupServer::new(holdfast::backup::BackupService::new(&context, options));
+    let replication = ReplicationServer::new(holdfast::replication::ReplicationService::new(&context, options));
     let health = HealthServer::new(etcd::health::HealthService::new(&context, options));
     let operations = OperationsServer::new(holdfast::operations::OperationsService::new(&context, options));
     // The generated server types have no common trait. Responses have no limit: clients choose the size of a range.
@@ -201,6 +205,7 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         .add_service(configured!(policy))
         .add_service(configured!(scrub))
         .add_service(configured!(backup))
+        .add_service(configured!(replication).max_decoding_message_size(MEMBER_REQUEST_BYTES_MAX))
         .add_service(configured!(operations))
         .add_service(configured!(health));
     let routes = wire::txn_shape::add_routes(routes, Arc::clone(&kv), guarded, context.member().limits());
@@ -210,16 +215,8 @@ pub fn client_services(options: &ApiOptions) -> ClientServices {
         router: handler(etcd::reflection::add(routes)),
         direct: Box::new(move |path, head, message| wire::direct::call(&kv, path, head, message)),
     });
-    let (archiver, monitor) = (options.archiver.clone(), options.monitor.clone());
-    ClientServices {
-        grpc,
-        inbound_calls: InboundCalls::default(),
-        proxied,
-        context,
-        components: options.components.clone(),
-        archiver,
-        monitor,
-    }
+    let ApiOptions { components, archiver, monitor, .. } = options.clone();
+    ClientServices { grpc, inbound_calls: InboundCalls::default(), proxied, context, components, archiver, monitor }
 }
 
 /// Largest message that a client may send, in bytes.

@@ -16,6 +16,7 @@ mod pending_parts;
 mod queue_wait;
 mod recent_outcomes;
 mod replay;
+mod role;
 mod steps;
 mod worker;
 
@@ -30,7 +31,7 @@ use holdfast_base::env::{Halt, mutant_active, sometimes};
 use holdfast_base::metrics::StateMetrics;
 use holdfast_base::rt;
 use holdfast_base::rt::watch::WatchSender;
-use holdfast_base::types::{LogId, MemberId};
+use holdfast_base::types::LogId;
 use holdfast_proto::log;
 use holdfast_store::auth::{AuthCache, AuthState};
 use holdfast_store::lease::LeaseTable;
@@ -41,6 +42,7 @@ use holdfast_store::watch::WatchHub;
 pub use markers::{MarkerPause, Markers};
 use parking_lot::Mutex;
 pub use pending_parts::{PartOutcome, PendingPart, PendingParts};
+pub use role::RoleCache;
 pub use steps::ApplySteps;
 pub use worker::{ApplyWorker, CommitIndex};
 
@@ -56,8 +58,8 @@ pub struct Applier {
     pub auth_cache: Arc<AuthCache>,
     pub policy: Arc<PolicyCache>,
     pub halt: Halt,
-    /// The member that owns this state.
-    pub member: MemberId,
+    /// Updated before readers see the applied index.
+    pub role: RoleCache,
     /// Nothing from the first corrupt entry on is applied.
     pub corrupt_entries: CorruptEntries,
     /// Locked during every state change, and by tasks that need the state unchanged.
@@ -136,6 +138,10 @@ impl Applier {
             io::Error::other(error)
         })?;
         drop(view);
+        // Before the write, because no client may read the keys of an import.
+        if let Some(row) = effects.replication.as_ref().filter(|row| row.seeding().is_some()) {
+            self.role.update(row.clone());
+        }
         let written = CachedRows::from_batch(&effects.batch);
         engine.write(std::mem::take(&mut effects.batch)).map_err(io::Error::other)?;
         self.row_cache.insert(written);
@@ -148,6 +154,9 @@ impl Applier {
         }
         self.batch_limit.record_apply(entries.iter().map(entry::command_count).sum(), rt::elapsed_since(started));
         self.steps.log_if_slow(&effects, rt::elapsed_since(started));
+        if effects.is_seeded {
+            self.reload_caches()?;
+        }
         self.publish(entries, effects);
         Ok(())
     }
@@ -155,18 +164,8 @@ impl Applier {
     /// After the write: updates leases, watchers, readers and callers.
     fn publish(&self, entries: Vec<CommittedEntry>, effects: state::Effects) {
         metrics::record_effects(&self.metrics, &effects);
-        self.key_counts.record(&effects);
-        self.leases.lock().apply_changes(&effects.lease_changes, rt::elapsed_since(self.lease_epoch));
-        if let Some(auth) = &effects.auth {
-            self.auth_cache.update(auth, &effects.deleted_users);
-        }
-        if let Some(policy) = &effects.policy {
-            self.policy.update(policy.clone());
-        }
-        self.hub.publish(&effects.events);
-        // The jump after a restore is a revision without events.
-        if effects.revision > self.hub.published() {
-            self.hub.reset(effects.revision);
+        if !effects.is_seeded {
+            self.update_caches(&effects);
         }
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return };
         self.publish_applied(last);
@@ -178,33 +177,71 @@ impl Applier {
         self.pending_parts.end_terms_before(last);
     }
 
-    /// Reloads everything derived from the state after a snapshot install.
-    pub fn reload_derived_state(&self) -> io::Result<()> {
+    fn update_caches(&self, effects: &state::Effects) {
+        self.key_counts.record(effects);
+        self.leases.lock().apply_changes(&effects.lease_changes, rt::elapsed_since(self.lease_epoch));
+        if let Some(auth) = &effects.auth {
+            self.auth_cache.update(auth, &effects.deleted_users);
+        }
+        if let Some(policy) = &effects.policy {
+            self.policy.update(policy.clone());
+        }
+        self.hub.publish(&effects.events);
+        if let Some(row) = &effects.replication {
+            self.update_role(row.clone());
+        }
+        // A jump is a revision without events.
+        if effects.revision > self.hub.published() && !self.role.is_seeding() {
+            self.hub.reset(effects.revision);
+        }
+    }
+
+    /// Only a primary has deadlines of leases. They restart if it is promoted again.
+    fn update_role(&self, row: log::Replication) {
+        let mut leases = self.leases.lock();
+        if !row.is_primary() && leases.is_promoted() {
+            leases.demote();
+        }
+        self.role.update(row);
+    }
+
+    /// For changes of the state that no effects describe.
+    fn reload_caches(&self) -> io::Result<()> {
         let engine = self.store.engine();
         // First, because reads use the new state already.
         self.key_counts.recount(&engine, &self.state_lock);
         let view = engine.view();
         let leases = LeaseTable::load(view.as_ref()).map_err(io::Error::other)?;
         let revision = holdfast_store::mvcc::revision(view.as_ref()).map_err(io::Error::other)?;
-        let applied = state::applied(view.as_ref()).map_err(io::Error::other)?;
         let auth = AuthState::load(view.as_ref()).map_err(io::Error::other)?;
         let policy = policy::load(view.as_ref()).map_err(io::Error::other)?;
+        let role = state::replication(view.as_ref()).map_err(io::Error::other)?;
         drop(view);
-        if !mutant_active!(CacheOutlivesSnapshot) {
-            self.row_cache.clear();
-        }
-        self.stops.is_blocked.store(false, Ordering::SeqCst);
         self.auth_cache.replace(&auth);
         self.policy.update(policy);
         self.leases.lock().replace(leases, rt::elapsed_since(self.lease_epoch));
-        self.hub.reset(revision);
+        if role.seeding().is_none() {
+            self.hub.reset(revision);
+        }
+        self.update_role(role);
+        Ok(())
+    }
+
+    /// Reloads everything derived from the state after a snapshot install.
+    pub fn reload_derived_state(&self) -> io::Result<()> {
+        if !mutant_active!(CacheOutlivesSnapshot) {
+            self.row_cache.clear();
+        }
+        self.reload_caches()?;
+        self.stops.is_blocked.store(false, Ordering::SeqCst);
+        let applied = state::applied(self.store.engine().view().as_ref()).map_err(io::Error::other)?;
         if let Some(applied) = applied {
             let before = *self.applied.borrow_watched();
             if applied.index < before.index {
                 let back = format!("snapshot older than the state: {applied}, state at {before}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, back));
             }
-            safety_events::emit(self.member, || SafetyEvent::Replaced { log_id: applied });
+            safety_events::emit(self.pending_parts.member(), || SafetyEvent::Replaced { log_id: applied });
             self.corrupt_entries.remove_covered(applied.index);
             self.publish_applied(applied);
             self.pending_parts.forget_all(applied);

@@ -68,6 +68,11 @@ impl PendingParts {
         Self { member, process: rt::random_u64(), pending: Arc::default() }
     }
 
+    /// The member that owns the state.
+    pub fn member(&self) -> MemberId {
+        self.member
+    }
+
     /// Registers a part that may be committed in `term` only. `None` if that term is over.
     pub fn register(&self, term: u64) -> Option<PendingPart> {
         let (answer, outcome) = oneshot::channel();

@@ -216,7 +216,7 @@ impl ApplyWorker {
     }
 
     fn emit_applied(&self, raw: &RawEntry) {
-        safety_events::emit(self.applier.member, || SafetyEvent::Applied {
+        safety_events::emit(self.applier.pending_parts.member(), || SafetyEvent::Applied {
             log_id: raw.log_id,
             checksum: safety_events::checksum(raw.kind, &raw.payload),
         });

@@ -18,7 +18,7 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_base::env::{Disk, OpenMode};
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, LogId, MemberId, UnsupportedLevel};
+use holdfast_base::types::{FeatureLevel, LogId, MemberId, Revision, UnsupportedLevel};
 use holdfast_proto::archive::{Chunk, File, Manifest};
 use holdfast_proto::v1::{ArchivedBase, ArchivedCluster};
 use holdfast_store::storage::{self, CheckpointFile, Store};
@@ -26,7 +26,7 @@ use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
 use super::objects::{BASES, Encoded, FILES, key_of, numbers_in, sha256};
-use super::state_hash::hash_state;
+use super::state_hash::{hash_keys, hash_state};
 use super::{Archive, ArchiveError, Progress, Workspace};
 use crate::etcd_snapshot::TemporaryCheckpoint;
 
@@ -72,6 +72,16 @@ impl Base {
 
     pub fn leader_unix_ms(&self) -> u64 {
         self.manifest.leader_unix_ms
+    }
+
+    /// See [`super::hash_keys`]. `None` if an earlier version made it.
+    pub fn keys_hash(&self) -> Option<&[u8]> {
+        Some(&*self.manifest.keys_hash).filter(|hash| !hash.is_empty())
+    }
+
+    /// The `--initial-cluster-token` of its cluster.
+    pub fn cluster_name(&self) -> &str {
+        self.manifest.cluster.as_ref().map_or("", |cluster| &cluster.name)
     }
 
     pub(super) fn chunks(&self) -> impl Iterator<Item = &Chunk> {
@@ -260,6 +270,9 @@ fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, 
     let engine = store.open_checkpoint(name)?;
     engine.verify()?;
     let view = engine.view();
+    if state::replication(&*view)?.seeding().is_some() {
+        return Err(ArchiveError::Local("the cluster is importing a base of its primary".to_owned()));
+    }
     let applied = state::applied(&*view)?.unwrap_or_default();
     let base = ArchivedBase { index: applied.index, revision: mvcc::revision(&*view)?.0, ..ArchivedBase::default() };
     let members = state::membership(&*view)?.map(|(_, membership)| membership.members).unwrap_or_default();
@@ -280,6 +293,7 @@ fn describe(store: &Store, name: &str, progress: &Progress) -> Result<Manifest, 
         feature_level: storage::feature_level(&*view)?.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         state_hash: hash_state(&*view, progress)?,
+        keys_hash: hash_keys(&*view, Revision(0), progress)?.sha256.to_vec().into(),
         ..Manifest::default()
     })
 }

@@ -7,7 +7,7 @@ use holdfast_proto::archive::{Drill, LogEnd, Pruned};
 use holdfast_proto::v1::{ArchiveInspection, ArchiveListing, DrillReport, RestorableRange};
 
 use super::error::split_damage;
-use super::objects::{BASES, DRILLS, ENDS, FILES, LOG, PROBES, PRUNED, numbers_in};
+use super::objects::{BASES, DRILLS, ENDS, EPOCHS, FILES, LOG, PROBES, PRUNED, numbers_in};
 use super::{Archive, ArchiveError, Base, ObjectInfo};
 
 /// The newest records of the log's end that are tried, until one is whole.
@@ -63,7 +63,7 @@ pub(super) fn log_end_in(key: &str) -> Option<[u64; 2]> {
 }
 
 impl Catalog {
-    fn sort(objects: Vec<ObjectInfo>) -> Self {
+    pub(super) fn sort(objects: Vec<ObjectInfo>) -> Self {
         let mut catalog = Self::default();
         for object in objects {
             (catalog.objects, catalog.bytes) = (catalog.objects + 1, catalog.bytes + object.bytes);
@@ -83,7 +83,7 @@ impl Catalog {
                 catalog.ends.push(object);
             } else if numbers_in::<1>(key, PROBES).is_some() {
                 catalog.probes.push(object);
-            } else {
+            } else if numbers_in::<2>(key, EPOCHS).is_none() {
                 let problem = format!("{key}: not an object of this archive");
                 catalog.unreadable.push((object, problem));
             }
@@ -130,6 +130,12 @@ impl Catalog {
         let stored =
             |base: &Base| self.manifests.iter().find(|it| it.key == base.info.key).map(|it| it.modified_unix_ms);
         self.bases.iter().map(|base| (base.info.created_unix_ms, stored(base).unwrap_or(u64::MAX))).collect()
+    }
+
+    /// The bases that the store had before this time, newest first.
+    pub fn bases_stored_before(&self, unix_ms: u64) -> Vec<&Base> {
+        let dated = self.bases.iter().zip(self.base_times()).rev();
+        dated.filter(|(_, (created, stored))| *created.min(stored) < unix_ms).map(|(base, _)| base).collect()
     }
 
     /// Bases whose log has not expired.
@@ -205,6 +211,12 @@ impl Archive {
             }
         }
         Ok(catalog)
+    }
+
+    /// Index and key of each base, oldest first. Reads no manifest.
+    pub async fn list_bases(&self) -> Result<Vec<(u64, String)>, ArchiveError> {
+        let with_index = |object: ObjectInfo| numbers_in(&object.key, BASES).map(|[index, _]| (index, object.key));
+        Ok(self.list(BASES).await?.into_iter().filter_map(with_index).collect())
     }
 
     /// Only the segments, by their first entry.

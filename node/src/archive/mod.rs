@@ -10,6 +10,7 @@
 //! - Objects never change. Each key contains the digest of its content (`objects.rs`), which every read verifies.
 //! - Segments may overlap, because committed entries are the same on all members. So any member may upload, and two may
 //!   do so at once. A hash chain over the entries proves that segments belong together.
+//! - A secondary cluster reads the log as it grows (`tail.rs`), and finds the next primary in `epochs.rs`.
 //! - Only `archiver/` needs a running member. It decides who uploads what, and when.
 //!
 //! See decisions/0022, and docs/internals/formats.md for the objects.
@@ -18,40 +19,42 @@ mod archiver;
 mod base;
 mod catalog;
 mod doctor;
+mod epochs;
 mod error;
 mod log_reader;
-mod memory_store;
 mod merge;
 mod objects;
 mod progress;
-#[cfg(not(madsim))]
-mod remote_store;
 mod replay;
 mod restore;
 mod retention;
 mod segment;
 mod state_hash;
 mod store;
+mod tail;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 mod verify;
 
-pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps};
+pub use archiver::{ArchiveSettings, Archiver, ArchiverDeps, Scratch};
 pub use base::{Base, BaseSource};
 pub use catalog::{Catalog, SegmentEntry};
+pub use epochs::EpochEntry;
 pub use error::ArchiveError;
-pub use memory_store::MemoryObjectStore;
 pub use objects::Archive;
 pub use progress::Progress;
-#[cfg(not(madsim))]
-pub use remote_store::RemoteStores;
+pub use replay::{Stop, write_effects};
 pub use restore::{Restored, Workspace};
 pub use retention::Retention;
-pub use segment::{SEGMENT_BYTES, Segment, start_of_chain};
+pub use segment::{SEGMENT_BYTES, Segment, start_of_chain, unix_ms_of};
 pub use state_hash::{KeysHash, hash_keys};
+#[cfg(not(madsim))]
+pub use store::RemoteStores;
 pub use store::{
-    ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation, check_url,
+    MemoryObjectStore, ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreAccess, StoreCall, StoreError,
+    StoreLocation, check_url,
 };
+pub use tail::{LogTail, SourceEnd};
 pub use verify::Verified;
 
 /// Time between two records of the log's end.

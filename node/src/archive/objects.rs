@@ -26,6 +26,7 @@ pub(super) const BASES: &str = "bases";
 pub(super) const FILES: &str = "files";
 pub(super) const PRUNED: &str = "pruned";
 pub(super) const DRILLS: &str = "drills";
+pub(super) const EPOCHS: &str = "epochs";
 pub(super) const PROBES: &str = "doctor";
 
 /// Larger than a segment with the largest entry.
@@ -159,6 +160,11 @@ impl Archive {
         Self { retry_delays: &[], ..self.clone() }
     }
 
+    #[must_use]
+    pub fn with_retries(&self) -> Self {
+        Self { retry_delays: RETRY_DELAYS, ..self.clone() }
+    }
+
     /// For restores: an object that cannot be read while the store answers other calls counts as damaged. Not for
     /// retention, which would delete it.
     #[must_use]
@@ -235,8 +241,21 @@ impl Archive {
     /// The objects in `dir`, or all if that is empty. Sorted by key.
     pub(super) async fn list(&self, dir: &str) -> Result<Vec<ObjectInfo>, ArchiveError> {
         let path = self.path(dir);
-        let listed = self.attempts(LIST_TIMEOUT, || self.store.list(path.trim_end_matches('/'))).await;
-        let mut objects = listed.map_err(|error| store_error("list", &path, &error))?;
+        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store.list(path.trim_end_matches('/'))).await).await
+    }
+
+    /// Those whose names begin with these numbers or higher ones.
+    pub(super) async fn list_from(&self, dir: &str, numbers: &[u64]) -> Result<Vec<ObjectInfo>, ArchiveError> {
+        let (path, after) = (self.path(dir), self.path(&key_of(dir, numbers, &[])));
+        self.sorted(dir, self.attempts(LIST_TIMEOUT, || self.store.list_after(&path, &after)).await).await
+    }
+
+    async fn sorted(
+        &self,
+        dir: &str,
+        listed: Result<Vec<ObjectInfo>, StoreError>,
+    ) -> Result<Vec<ObjectInfo>, ArchiveError> {
+        let mut objects = listed.map_err(|error| store_error("list", &self.path(dir), &error))?;
         let prefix = self.path("");
         let sorting = rt::spawn_blocking(move || {
             objects.retain(|object| object.key.starts_with(&prefix));

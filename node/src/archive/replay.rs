@@ -3,8 +3,6 @@
 use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
-use holdfast_proto::log::command::Request;
-use holdfast_proto::log::{Batch, Command, LeaseExpire};
 use holdfast_proto::v1::RestoreTarget;
 use holdfast_proto::v1::restore_target::Point;
 use holdfast_store::mvcc;
@@ -21,7 +19,7 @@ const GC_STEP_ROWS: usize = 10_000;
 
 /// Where a replay ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub enum Stop {
     End,
     /// After this entry.
     Index(u64),
@@ -63,12 +61,13 @@ pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> R
         let excluded = group.iter().position(|entry| stop.excludes(entry));
         let excluded = excluded.and_then(|position| group.drain(position..).next());
         while !group.is_empty() {
-            let effects = effects_of(engine, &group)?;
-            if stop.is_reached(effects.revision) {
-                return replay_partly(engine, group, stop).map(|()| true);
-            }
+            let effects = effects_of(engine, &group, stop)?;
+            let is_reached = stop.is_reached(effects.revision);
             group.drain(..effects.entry_count());
-            write(engine, effects)?;
+            write_effects(engine, effects)?;
+            if is_reached {
+                return Ok(true);
+            }
         }
         match (stop, excluded.map(|entry| entry.payload)) {
             (_, None) => {}
@@ -82,57 +81,27 @@ pub(super) fn replay(engine: &dyn Engine, entries: &[RawEntry], stop: Stop) -> R
     Ok(false)
 }
 
-/// Of the first entries. Apply has no side effects, so a result that goes too far can be discarded.
-fn effects_of(engine: &dyn Engine, entries: &[CommittedEntry]) -> Result<Effects, ArchiveError> {
-    Ok(StateMachine::default().apply_first(&*engine.view(), entries, &|_| false)?)
+/// Of the first entries.
+fn effects_of(engine: &dyn Engine, entries: &[CommittedEntry], stop: Stop) -> Result<Effects, ArchiveError> {
+    let last_revision = match stop {
+        Stop::Revision(revision) if !mutant_active!(RestoreKeepsWholeEntry) => revision,
+        _ => Revision(i64::MAX),
+    };
+    Ok(StateMachine::default().apply_until(&*engine.view(), entries, last_revision)?)
 }
 
 /// Also removes compacted history, so that the state grows no more than a member's.
-fn write(engine: &dyn Engine, effects: Effects) -> Result<(), ArchiveError> {
+pub fn write_effects(engine: &dyn Engine, effects: Effects) -> Result<(), ArchiveError> {
     engine.write(effects.batch)?;
-    let mut is_collected = effects.compacted.is_none();
-    while !is_collected {
+    if effects.compacted.is_some() || effects.is_seeded { collect_garbage(engine) } else { Ok(()) }
+}
+
+pub(super) fn collect_garbage(engine: &dyn Engine) -> Result<(), ArchiveError> {
+    loop {
         let step = mvcc::gc_step(&*engine.view(), GC_STEP_ROWS)?;
         engine.write(step.batch)?;
-        is_collected = step.done;
-    }
-    Ok(())
-}
-
-/// Applies the entries before the one that reaches the stop, and as few commands of that as possible.
-fn replay_partly(engine: &dyn Engine, entries: Vec<CommittedEntry>, stop: Stop) -> Result<(), ArchiveError> {
-    for entry in entries {
-        let effects = effects_of(engine, std::slice::from_ref(&entry))?;
-        let batch = match entry.payload {
-            CommittedPayload::Commands(batch) if stop.is_reached(effects.revision) => batch,
-            _ => {
-                write(engine, effects)?;
-                continue;
-            }
-        };
-        if mutant_active!(RestoreKeepsWholeEntry) {
-            return write(engine, effects);
+        if step.done {
+            return Ok(());
         }
-        let commands: Vec<Command> = batch.commands.into_iter().flat_map(one_revision_each).collect();
-        let first = |count: usize| {
-            let part = Batch { commands: commands[..count].to_vec(), parts: Vec::new(), ..batch };
-            effects_of(engine, &[CommittedEntry { log_id: entry.log_id, payload: CommittedPayload::Commands(part) }])
-        };
-        // Binary search: the first `short` commands do not reach the stop, and the first `enough` ones do.
-        let (mut short, mut enough) = (0, commands.len());
-        while short + 1 < enough {
-            let middle = short.midpoint(enough);
-            if stop.is_reached(first(middle)?.revision) { enough = middle } else { short = middle }
-        }
-        return write(engine, first(enough)?);
     }
-    Ok(())
-}
-
-/// Only an expiry writes several revisions, one for each lease.
-fn one_revision_each(command: Command) -> Vec<Command> {
-    let Some(Request::LeaseExpire(expire)) = &command.request else { return vec![command] };
-    let single = |id: &i64| Request::LeaseExpire(LeaseExpire { lease_ids: vec![*id], leader_term: expire.leader_term });
-    let others = Command { request: None, ..command.clone() };
-    expire.lease_ids.iter().map(|id| Command { request: Some(single(id)), ..others.clone() }).collect()
 }

@@ -13,7 +13,7 @@ use holdfast_store::{mvcc, state};
 
 use super::error::split_damage;
 use super::log_reader::LogReader;
-use super::replay::{Stop, replay};
+use super::replay::{Stop, collect_garbage, replay};
 use super::segment::unix_ms_of;
 use super::{Archive, ArchiveError, Base, Catalog, LOG_END_INTERVAL, Progress};
 
@@ -48,6 +48,15 @@ impl Workspace {
             return Ok(());
         }
         Err(ArchiveError::NoSpace { dir: self.dir.clone(), free: ByteSize(free), needed: ByteSize(needed) })
+    }
+
+    /// Awaits the work, and removes the directory.
+    pub async fn remove_after<T>(&self, work: impl Future<Output = T>) -> T {
+        let result = work.await;
+        if let Err(error) = self.clear(None).await {
+            tracing::warn!(dir = %self.dir.display(), %error, "scratch removal failed");
+        }
+        result
     }
 
     /// Closes the state, which may block, and removes the directory.
@@ -162,6 +171,22 @@ impl Archive {
         self.restore_from(catalog, bases, target, workspace, progress).await
     }
 
+    /// For a secondary, whose source has the rest: the first of the bases that is whole, and as much of the log up to
+    /// `stop` as the archive has. The state has no garbage.
+    pub async fn restore_towards(
+        &self,
+        catalog: &Catalog,
+        (bases, stop): (Vec<&Base>, Stop),
+        workspace: &Workspace,
+        progress: &Progress,
+    ) -> Result<Restored, ArchiveError> {
+        let mut restored =
+            self.restore_first_base(catalog, bases, RestoreTarget::default(), workspace, progress).await?;
+        self.replay_log(catalog, &mut restored, stop, workspace, progress).await?;
+        let engine = Arc::clone(&restored.engine);
+        workspace.run(move |_| collect_garbage(&*engine)).await.map(|()| restored)
+    }
+
     /// Replays the log on the first of the bases that is whole.
     async fn restore_from(
         &self,
@@ -177,8 +202,10 @@ impl Archive {
         let is_at_end = restored.applied.index >= catalog.last_index() && catalog.missing_log().is_none();
         let (point, revision) = (restored.point(), restored.revision);
         let not_covered = |detail| ArchiveError::NotCovered { target, detail };
+        let is_seeding = state::replication(&*restored.engine.view()).is_ok_and(|row| row.seeding().is_some());
         let error = match (replayed, stop) {
             (Err(error), _) => error,
+            _ if is_seeding => not_covered("the secondary was importing a base then; use its primary's archive".into()),
             (Ok(true), Stop::Revision(wanted)) if wanted != revision => {
                 not_covered(format!("the cluster has skipped it, and continued at revision {revision}"))
             }

@@ -46,7 +46,7 @@ pub(super) fn is_fork(one: &Link, other: &Link) -> bool {
 }
 
 /// The leader's time in an entry with commands.
-pub(super) fn unix_ms_of(entry: &RawEntry) -> Option<u64> {
+pub fn unix_ms_of(entry: &RawEntry) -> Option<u64> {
     let payload = (entry.kind == KIND_BATCH).then(|| entry.payload.clone())?;
     BatchTime::decode(payload).ok().map(|batch| batch.leader_unix_ms)
 }
@@ -74,7 +74,7 @@ impl Segment {
         &self.entries
     }
 
-    pub(super) fn entries_after(&self, index: u64) -> &[RawEntry] {
+    pub fn entries_after(&self, index: u64) -> &[RawEntry] {
         &self.entries[self.entries.partition_point(|entry| entry.log_id.index <= index)..]
     }
 

@@ -7,11 +7,21 @@ use super::ConfigError;
 use super::flags::{SETTINGS, is_about_archive};
 use super::resolve::FlagReader;
 use super::values::{self, InvalidValue};
-use crate::archive::{ArchiveSettings, Retention, StoreLocation, check_url};
+use crate::archive::{ArchiveSettings, Retention, StoreAccess, check_url};
 
 /// Of weeks and of months.
 const POINTS_MAX: u64 = 1200;
 const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Settings that also serve to read the archives of other clusters.
+const ACCESS_SETTINGS: [&str; 2] = ["archive-options-file", "archive-scratch-dir"];
+
+pub(super) fn access(reader: &FlagReader<'_>, data_dir: &Path) -> Result<StoreAccess, ConfigError> {
+    let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
+    let [options_file, scratch_dir] = ACCESS_SETTINGS.map(path);
+    let scratch_dir = scratch_dir?.unwrap_or(StoreAccess::new(data_dir).scratch_dir);
+    Ok(StoreAccess { options_file: options_file?, scratch_dir })
+}
 
 /// `None` without `--archive-url`.
 pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Option<ArchiveSettings>, ConfigError> {
@@ -20,7 +30,7 @@ pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Optio
     let invalid = |expected| ConfigError::Conflict(format!("invalid --archive-url: expected {expected}"));
     let Some(url) = given.map(|text| check_url(text)).transpose().map_err(invalid)? else {
         let mut given = SETTINGS.iter().filter(|it| is_about_archive(it) && reader.sources.get(it.name).is_some());
-        return match given.find(|setting| setting.name != "archive-url") {
+        return match given.find(|setting| setting.name != "archive-url" && !ACCESS_SETTINGS.contains(&setting.name)) {
             // An empty URL switches the archive off.
             Some(setting) if reader.sources.get("archive-url").is_none() => {
                 Err(ConfigError::Conflict(format!("--{} needs --archive-url", setting.name)))
@@ -28,10 +38,8 @@ pub(super) fn settings(reader: &FlagReader<'_>, data_dir: &Path) -> Result<Optio
             _ => Ok(None),
         };
     };
-    let path = |name| reader.read(name, "", |text| Ok(Some(PathBuf::from(text)).filter(|_| !text.is_empty())));
     let period = |name| reader.sources.get(name).map(|given| reader.parse(name, given, period)).transpose();
-    let location = StoreLocation { url, options_file: path("archive-options-file")? };
-    let default = ArchiveSettings::new(location, path("archive-scratch-dir")?.unwrap_or(data_dir.join("scratch")));
+    let default = ArchiveSettings::new(access(reader, data_dir)?.location(&url));
     Ok(Some(ArchiveSettings {
         base_interval: period("archive-base-interval")?.unwrap_or(default.base_interval),
         drill_interval: period("drill-schedule")?,

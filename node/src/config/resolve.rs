@@ -60,6 +60,7 @@ pub fn resolve(sources: &Sources, has_data: impl Fn(&Path) -> bool) -> Result<Co
     let settings = Settings {
         zone: reader.read("zone", "", zone)?,
         // All members may share one file.
+        store_access: archive::access(&reader, &data_dir)?,
         archive: archive::settings(&reader, &data_dir)?.filter(|_| role != MemberRole::Witness),
         role,
         placement: placement::placement(&reader)?,

@@ -187,8 +187,9 @@ pub async fn run_auto(compaction: Arc<Compaction>, retention: AutoCompaction) {
         let Ok(newest) = compaction.member.revision() else { return };
         // Followers sample too, in case they become leader.
         let Some(upto) = keep.next_compaction(newest) else { return };
-        if !compaction.member.replica().is_leader() || compaction.member.switched_off(Feature::AutoCompaction).is_some()
-        {
+        let member = &compaction.member;
+        let is_off = member.switched_off(Feature::AutoCompaction).is_some() || member.check_primary().is_err();
+        if !member.replica().is_leader() || is_off {
             return;
         }
         match compact(&compaction, upto).await {

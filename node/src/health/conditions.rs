@@ -37,6 +37,8 @@ impl Health {
             Condition::NoLeader => replica.live_leader().is_none(),
             Condition::LeaderLost => self.leader_loss.is_lost() && self.has(Condition::NoLeader),
             Condition::NoLeaderYet => !self.leader_loss.has_had_leader() && self.has(Condition::NoLeader),
+            Condition::Secondary => !member.applier().role.is_primary(),
+            Condition::Detached => member.applier().role.is_detached(),
             Condition::Unknown => false,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_base::types::{FeatureLevel, LeaseId, Revision};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader};
-use holdfast_proto::log::Policy;
+use holdfast_proto::log::{Policy, Replication};
 use holdfast_proto::v1::Switch;
 use holdfast_proto::v1::switch::Feature;
 use holdfast_store::storage::{self, EngineError, Usage};
@@ -83,6 +83,16 @@ impl Member {
     /// The limits and switches, as of the applied state. `None` if there are none.
     pub fn policy(&self) -> Option<Arc<Policy>> {
         self.applier.policy.get()
+    }
+
+    /// The role of the cluster, as of the applied state.
+    pub fn replication(&self) -> Arc<Replication> {
+        self.applier.role.get()
+    }
+
+    /// Fails unless the cluster is a primary, as of the applied state.
+    pub fn check_primary(&self) -> Result<(), RequestError> {
+        if self.applier.role.is_primary() { Ok(()) } else { Err(RequestError::NotPrimary(self.replication())) }
     }
 
     /// The switch of a feature, if it is off.

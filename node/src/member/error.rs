@@ -1,8 +1,10 @@
 //! Errors of operations, and whether the operation may have been executed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::types::MemberId;
+use holdfast_proto::log::Replication;
 use holdfast_store::mvcc::ReadError;
 use holdfast_store::storage::{EngineError, is_no_space};
 
@@ -16,6 +18,9 @@ pub enum RequestError {
     /// The sender took this member for the leader. Not executed.
     #[error("not leader")]
     NotLeader { leader: Option<MemberId> },
+    /// Only a primary executes the request. With the cluster's role. Not executed.
+    #[error("not the primary")]
+    NotPrimary(Arc<Replication>),
     /// Too many requests are queued. Not executed.
     #[error("too many requests; retry later")]
     Overloaded,

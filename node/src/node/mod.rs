@@ -72,11 +72,12 @@ use holdfast_store::state::{self, KeyCounts};
 use holdfast_store::storage::RowCache;
 use holdfast_store::watch::WatchHub;
 
-use crate::apply::{Applier, ApplyStops, Markers, PendingParts};
-use crate::archive::Archiver;
+use crate::apply::{Applier, ApplyStops, Markers, PendingParts, RoleCache};
+use crate::archive::{Archiver, Scratch};
 use crate::node::io::Io;
 use crate::node::settings::Settings;
 use crate::raft::{self, AckSaver, MemberAttributes, PeerPool, PurgeHold, Replica};
+use crate::replication::{Replicator, ReplicatorDeps};
 use crate::{admin, api, gateway, journal};
 use bootstrap::self_join;
 use data_dir::identity::NodeIdentity;
@@ -218,10 +219,11 @@ impl Node {
         let ack_saver =
             AckSaver::start(peers.acknowledged(), Arc::clone(&io.disk), settings.data_dir.clone(), &io.halt);
         let metrics = node_metrics(&settings, &resolved.identity, &early_metrics);
-        let (components, archiver) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
+        let (components, purge_hold) = build(&settings, &io, (&resolved, peers), opened, locks, &metrics).await?;
+        let (archiver, replicator) = start_archives(&settings, &io, &components, purge_hold).await;
 
-        let options =
-            api_options(&settings, &io, (&components, archiver.clone()), &metrics, (tokens, access), stopping_seen);
+        let parts = (&components, archiver.clone(), replicator);
+        let options = api_options(&settings, &io, parts, &metrics, (tokens, access), stopping_seen);
         let inbound_calls = open_ports(&options, &settings, (&router, startup), resolved.first_members).await?;
         let (ready_sender, ready) = rt::watch::channel(false);
         let publish =
@@ -270,12 +272,12 @@ async fn open_ports(
 ) -> Result<api::InboundCalls, StartError> {
     let api::ApiOptions { components, metrics, .. } = options;
     let (services, replica) = (api::client_services(options), components.member.replica());
-    let admin = admin::routes(components, metrics);
+    let admin = admin::routes(options);
     let json = gateway::routes(&services.grpc, components.member.limits(), metrics);
     let http =
         gateway::with_access_rules(admin.clone().merge(json).merge(admin::console_routes()), settings.access.clone());
     // The peer port first: elections need it.
-    peer_port.replace(api::peer_routes(&services, replica.service(), admin::peer_routes(components, metrics)));
+    peer_port.replace(api::peer_routes(&services, replica.service(), admin::peer_routes(options)));
     if let Some(first_members) = first_members
         && !replica.is_initialized().await?
     {
@@ -301,7 +303,7 @@ async fn open_journal(settings: &Settings, io: &Io) {
 fn api_options(
     settings: &Settings,
     io: &Io,
-    (components, archiver): (&Components, Option<Archiver>),
+    (components, archiver, replicator): (&Components, Option<Archiver>, Arc<Replicator>),
     metrics: &Metrics,
     (tokens, peer_port): (TokenProvider, PeerPortAccess),
     stopping: rt::watch::Receiver<bool>,
@@ -314,6 +316,7 @@ fn api_options(
         audit: settings.audit.clone(),
         components: components.clone(),
         archiver,
+        replicator,
         monitor: journal::Monitor::start(
             &components.member,
             io.journal.clone(),
@@ -349,7 +352,7 @@ fn new_applier(
         auth_cache: Arc::clone(&opened.auth),
         policy: Arc::clone(&opened.policy),
         halt: io.halt.clone(),
-        member,
+        role: RoleCache::new(std::mem::take(&mut opened.role)),
         corrupt_entries: opened.corrupt_entries.clone(),
         state_lock: Arc::default(),
         key_counts: KeyCounts::default(),
@@ -373,7 +376,7 @@ async fn build(
     mut opened: OpenedData,
     locks: Vec<Arc<dyn DiskLock>>,
     metrics: &Metrics,
-) -> Result<(Components, Option<Archiver>), StartError> {
+) -> Result<(Components, PurgeHold), StartError> {
     let (applier, applied) = new_applier(settings, io, peers.member_id(), &mut opened, metrics);
     let purge_hold = settings.archive.as_ref().map(|archive| PurgeHold::new(archive.log_bytes_max)).unwrap_or_default();
     let membership = holdfast_store::state::membership(opened.store.engine().view().as_ref()).ok().flatten();
@@ -407,35 +410,34 @@ async fn build(
     let (disk, record) = ((Arc::clone(&io.disk), locks), Arc::clone(&resolved.bootstrap_record));
     let member = Arc::new(Member::new(member_settings, replica, applier, disk, record, metrics.clone()));
     let has_joined = (resolved.bootstraps_cluster || has_published) && !is_forming && !members.is_forming();
-    let components = components::start(&member, settings, &resolved.identity, has_joined);
-    let archiver = start_archiver(settings, io, &components, purge_hold, metrics).await;
-    Ok((components, archiver))
+    Ok((components::start(&member, settings, &resolved.identity, has_joined), purge_hold))
 }
 
-/// `None` without an archive.
-async fn start_archiver(
+/// The work on this cluster's archive, if it has one, and on those of others.
+async fn start_archives(
     settings: &Settings,
     io: &Io,
     components: &Components,
     purge_hold: PurgeHold,
-    metrics: &Metrics,
-) -> Option<Archiver> {
-    let cluster_name = settings.cluster_name.clone();
-    let settings = settings.archive.clone()?;
-    let (store, engines) = (io.object_stores.open(&settings.location), Arc::clone(&io.engines));
-    let (Components { member, health, reads, .. }, metrics) = (components.clone(), metrics.add_archive());
-    Some(
+) -> (Option<Archiver>, Arc<Replicator>) {
+    let (Components { member, health, reads, writes, .. }, access) =
+        (components.clone(), settings.store_access.clone());
+    let (disk, engines) = (Arc::clone(&io.disk), Arc::clone(&io.engines));
+    let scratch = Scratch::open(disk, engines, access.scratch_dir.clone(), member.member_id()).await;
+    let archiver = settings.archive.clone().map(|archive| {
         Archiver::start(ArchiverDeps {
-            member,
+            member: Arc::clone(&member),
             health,
             reads,
-            settings,
-            cluster_name,
-            store,
-            engines,
+            store: io.object_stores.open(&archive.location),
+            settings: archive,
+            cluster_name: settings.cluster_name.clone(),
+            scratch: scratch.clone(),
             purge_hold,
-            metrics,
+            metrics: member.metrics().add_archive(),
         })
-        .await,
-    )
+    });
+    let stores = Arc::clone(&io.object_stores);
+    let deps = ReplicatorDeps { member, writes, archiver: archiver.clone(), stores, access, scratch };
+    (archiver, Replicator::start(deps))
 }

@@ -216,6 +216,7 @@ pub struct OpenedData {
     pub revision: Revision,
     pub auth: Arc<auth::AuthCache>,
     pub policy: Arc<PolicyCache>,
+    pub role: holdfast_proto::log::Replication,
     pub applied: Option<LogId>,
     /// Whether recovery has seen damage in the entries that it has read.
     pub is_log_damaged: bool,
@@ -433,12 +434,13 @@ async fn open_once(settings: &Settings, io: &Io, resolved: &ResolvedIdentity) ->
         let leases = LeaseTable::load(view.as_ref()).map_err(in_state)?;
         let auth = Arc::new(auth::AuthCache::new(&auth::AuthState::load(view.as_ref()).map_err(in_state)?));
         let policy = Arc::new(PolicyCache::new(policy::load(view.as_ref()).map_err(in_state)?));
+        let role = holdfast_store::state::replication(view.as_ref()).map_err(in_state)?;
         drop(view);
         // Left by an interrupted replacement of the state.
         Store::remove_set_aside(io.disk.as_ref(), &settings.data_dir).map_err(in_state)?;
         let corrupt_entries = report_unapplied(&log.corrupt_entries(), applied);
         let (log, store) = (Arc::new(log), Arc::new(store));
-        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, applied, is_log_damaged })
+        Ok(OpenedData { log, corrupt_entries, store, leases, revision, auth, policy, role, applied, is_log_damaged })
     })
     .await
 }

@@ -9,7 +9,7 @@ use holdfast_store::auth::AuthSettings;
 use holdfast_store::wal::WalOptions;
 
 use crate::api::AuditSettings;
-use crate::archive::ArchiveSettings;
+use crate::archive::{ArchiveSettings, StoreAccess};
 use crate::gateway::HttpAccess;
 use crate::member::{AutoCompaction, LearnerPromotion, Placement};
 use crate::raft::Timing;
@@ -83,6 +83,7 @@ pub struct Settings {
     pub auth: AuthSettings,
     pub audit: AuditSettings,
     pub archive: Option<ArchiveSettings>,
+    pub store_access: StoreAccess,
     /// What does not have its default, as text by name, for the journal.
     pub given: BTreeMap<String, String>,
     /// The highest level that this node supports. Another one than [`FeatureLevel::SUPPORTED`] is for tests, in which

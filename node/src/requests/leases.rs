@@ -4,7 +4,8 @@
 //! TTL, so they never expire early, but may live longer. A deposed leader must neither extend nor end a lease: renewals
 //! require confirmed leadership, and expiry is a logged command with the leader's term.
 //!
-//! Clients cannot renew without a quorum, so a leader also restarts the leases when its own has returned.
+//! Clients cannot renew without a quorum, so a leader also restarts the leases when its own has returned. A secondary
+//! has no deadlines: its leases end with the entries of its primary.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_base::env::{mutant_active, sometimes};
 use holdfast_base::rt;
-use holdfast_base::types::{FeatureLevel, LeaseId, MemberId};
+use holdfast_base::types::{Condition, FeatureLevel, LeaseId, MemberId};
 use holdfast_proto::log::{Batch, Outcome, outcome};
 use holdfast_proto::peer;
 use holdfast_store::lease::LeaseTable;
@@ -104,6 +105,7 @@ impl Leases {
         ids: &[LeaseId],
         deadline: Deadline,
     ) -> Result<Vec<i64>, RequestError> {
+        self.member.check_primary()?;
         let envelope = Some(self.member.peers().envelope(leader.0));
         let request = peer::LeaseRenewRequest { envelope, lease_ids: ids.iter().map(|id| id.0).collect() };
         let answer = self.member.client_of(leader)?.lease_renew(with_timeout(request, deadline)).await;
@@ -139,6 +141,7 @@ impl Leases {
                 WhenReplaced::Retry,
                 || self.lease_remaining_as_leader(id, deadline),
                 |leader| async move {
+                    self.member.check_primary()?;
                     let request = peer::LeaseRemainingRequest {
                         envelope: Some(self.member.peers().envelope(leader.0)),
                         lease_id: id.0,
@@ -193,19 +196,21 @@ impl Leases {
         if !now.is_leader || now.term != before.term {
             return Err(RequestError::NotLeader { leader: now.leader });
         }
-        self.promote(now.term);
-        Ok(())
+        self.promote(now.term)
     }
 
-    /// Restarts all leases, once per term. The caller has confirmed leadership in `term`.
-    fn promote(&self, term: u64) {
-        let mut promoted_in = self.promoted_in.lock();
-        if *promoted_in < Some(term) {
-            self.table().promote(self.member.uptime(), self.member.timing().election_max());
+    /// Restarts all leases, once per term and time as a primary. The caller has confirmed leadership in `term`.
+    fn promote(&self, term: u64) -> Result<(), RequestError> {
+        let (mut promoted_in, mut table) = (self.promoted_in.lock(), self.table());
+        // With the table locked, as apply has it when it changes the role.
+        self.member.check_primary()?;
+        if *promoted_in < Some(term) || (*promoted_in == Some(term) && !table.is_promoted()) {
+            table.promote(self.member.uptime(), self.member.timing().election_max());
             *promoted_in = Some(term);
             self.commands_finished.notify_waiters();
             self.has_lost_quorum.store(false, Ordering::Relaxed);
         }
+        Ok(())
     }
 
     /// Whether this member leads with a quorum. Records if it does not.
@@ -266,8 +271,8 @@ async fn run_checkpoints(leases: &Leases) {
     }
 }
 
-/// Waits only for the commit, because renewals must not wait for the apply of other writes. Apply rejects no
-/// checkpoint.
+/// Waits only for the commit, because renewals must not wait for the apply of other writes. Apply rejects a
+/// checkpoint only after a demotion, and the next promotion resets them all.
 async fn checkpoint(leases: &Leases, term: u64) -> Result<(), RequestError> {
     let writes = &leases.writes.lease_writes;
     let turn = writes.wait_for_turn().await;
@@ -299,11 +304,12 @@ async fn checkpoint(leases: &Leases, term: u64) -> Result<(), RequestError> {
 async fn run_expiries(leases: &Leases) {
     loop {
         rt::sleep(rt::periodic_pause(EXPIRY_TICK)).await;
-        if !leases.member.replica().is_leader() {
+        if !leases.member.replica().is_leader() || leases.health.has(Condition::Secondary) {
             leases.demote();
             continue;
         }
         let promoted_in = *leases.promoted_in.lock();
+        let promoted_in = promoted_in.filter(|_| leases.table().is_promoted());
         match promoted_in {
             Some(term) if term == leases.member.replica().term() => {
                 while expire(leases, term).await == Expiry::HasBacklog {}
@@ -380,7 +386,7 @@ async fn expire(leases: &Leases, term: u64) -> Expiry {
         leases.table().restart_in_doubt(leases.member.uptime());
     }
     match result {
-        _ if expired.is_empty() => {}
+        _ if expired.is_empty() || leases.health.has(Condition::Secondary) => {}
         Ok(applied) if applied.outcomes.iter().any(is_rejection) => {
             let doc = "docs/runbooks/corrupt-alarm.md";
             tracing::warn!(leases = expired.len(), doc, "lease expiry blocked by alarm");

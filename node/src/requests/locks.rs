@@ -81,6 +81,7 @@ impl Reads {
                     | RequestError::Stopped(_)
                     | RequestError::LogCorrupt
                     | RequestError::Paused
+                    | RequestError::NotPrimary(_)
                     | RequestError::Read(_)),
                 ) => {
                     return Err(error);

@@ -25,7 +25,7 @@ const RULES: [Rule; 16] = [
     },
     Rule {
         paths: &["object_store", "reqwest"],
-        allowed: &["archive/remote_store.rs"],
+        allowed: &["archive/store/remote.rs"],
         why: "the object store is a trait, so that the simulator can make it fail",
     },
     Rule {

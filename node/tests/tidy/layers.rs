@@ -37,7 +37,7 @@ const LAYERS: [Layer; 12] = [
     Layer { modules: &["health", "journal"], why: "health only observes: it must not depend on what acts on it" },
     Layer { modules: &["requests"], why: "requests must not depend on the client's protocol, nor on background work" },
     Layer {
-        modules: &["control", "repair", "etcd_snapshot", "archive"],
+        modules: &["control", "repair", "etcd_snapshot", "archive", "replication"],
         why: "background work must not depend on the client's protocol, nor one kind of it on another",
     },
     Layer { modules: &["api"], why: "this layer is the gRPC API, which the layers above also use" },
@@ -49,7 +49,7 @@ const LAYERS: [Layer; 12] = [
 ];
 
 /// Allowed imports within a layer: importer, imported module, reason. Never in both directions.
-const NEIGHBOURS: [(&str, &str, &str); 19] = [
+const NEIGHBOURS: [(&str, &str, &str); 20] = [
     ("codec", "types", "records and keys contain ids and revisions"),
     ("env", "types", "basic types of every layer"),
     ("env", "rt", "supervised tasks, and threads for log output"),
@@ -68,6 +68,7 @@ const NEIGHBOURS: [(&str, &str, &str); 19] = [
     ("auth", "lock", "a fencing guard reads the keys of a lock"),
     ("raft", "apply", "committed entries are applied"),
     ("archive", "etcd_snapshot", "both read a temporary checkpoint"),
+    ("replication", "archive", "a secondary reads the archive of its primary"),
     ("auth", "lease", "attaching or revoking a lease needs write permission for its keys"),
 ];
 

@@ -24,7 +24,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(400);
 const CAMPAIGN_RESTORES: usize = 3;
 
 pub fn settings() -> ArchiveSettings {
-    ArchiveSettings::new(StoreLocation { url: "s3://sim".to_owned(), options_file: None }, "/data/scratch".into())
+    ArchiveSettings::new(StoreLocation { url: "s3://sim".to_owned(), options_file: None })
 }
 
 /// Gives a third of the campaigns an archive on a faulty store. Its periods are so short that all of its work happens.

@@ -84,6 +84,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         auth: AuthSettings::default(),
         audit: AuditSettings::Off,
         archive: options.archive.clone(),
+        store_access: holdfast_node::archive::StoreAccess::new("/data".as_ref()),
         feature_level: options.feature_levels.get(&index).copied().unwrap_or(FeatureLevel::SUPPORTED),
     }
 }

@@ -15,6 +15,7 @@ mod login_queues;
 mod member_policy;
 mod options;
 mod overload_sample;
+pub(super) mod primary;
 mod record;
 mod request_head;
 pub(super) mod shutdown;
@@ -293,6 +294,10 @@ impl RpcMethod {
             result = work(request, call).instrument(call_record.span.clone()) => result.map(R::into),
             status = self.wait_until_cut_off() => Err(status),
         };
+        // Afterwards, because the import may have begun while the read waited.
+        if self.class != MethodClass::Essential {
+            result = self.context.check_not_seeding().and(result);
+        }
         if result.as_ref().is_err_and(BudgetUsedUp::is_cause_of) {
             result = Err(self.context.admission().reject_by_overload(class.priority()).into());
         }

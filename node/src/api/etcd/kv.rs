@@ -75,6 +75,7 @@ impl KvService {
         let read = async |mut range: RangeRequest, call| {
             // A given revision may be newer than the local state.
             let age_max = staleness_max(&head.metadata)?.filter(|_| range.revision <= 0);
+            let age_max = age_max.filter(|_| self.context.member().check_primary().is_ok());
             range.serializable |= age_max.is_some_and(|age_max| self.context.reads().is_current_within(age_max));
             self.read_range(range, call, Reply::of_key, Reply::of_read).await
         };
@@ -128,7 +129,7 @@ impl KvService {
         let kind = || range_kind(&request);
         match (request.serializable, is_cheap) {
             (true, _) => self.context.serializable_barrier(&call).await,
-            (false, true) => self.context.read_barrier(&call).await?,
+            (false, true) => self.context.key_barrier(&call).await?,
             (false, false) => Box::pin(self.context.range_barrier(kind(), &call)).await?,
         }
         let (start_by, class, state_id) = (call.deadline, call.class, context.member().store().installs());

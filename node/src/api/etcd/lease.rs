@@ -154,7 +154,7 @@ impl LeaseService {
 
     async fn answer_leases(&self, call: CallContext) -> Result<Reply<LeaseLeasesResponse>, Status> {
         let tenants = self.context.admission().admit_tenants(call.requester(), Vec::new)?;
-        self.context.read_barrier(&call).await?;
+        self.context.key_barrier(&call).await?;
         let context = self.context.clone();
         let read = move |view: &CountedView<'_>| {
             let leases: Vec<_> =

@@ -95,9 +95,9 @@ impl RangeStreamReader {
         if self.request.serializable {
             self.context.serializable_barrier(&self.call).await;
         } else {
-            self.context.read_barrier(&self.call).await?;
+            self.context.key_barrier(&self.call).await?;
         }
-        Ok(())
+        self.context.check_not_seeding()
     }
 
     /// Reads from this member's state until that is damaged, and the rest from an upstream.

@@ -1,12 +1,8 @@
 //! Backup: the archive, for `holdfastctl backup` and `holdfastctl restore`. Archiver: its part of the peer port.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::Stream;
 use holdfast_base::metrics::RpcKind::{ServerStream, Unary};
-use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
 use holdfast_proto::archive::archiver_server::Archiver as ArchiverApi;
 use holdfast_proto::archive::{ExchangeRequest, FindRequest, FindResponse, MemberState};
@@ -21,25 +17,21 @@ use holdfast_proto::v1::{
 use holdfast_store::storage::View;
 use holdfast_store::{mvcc, state};
 use prost::Message;
-use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
+use super::job::{self, Job};
 use crate::api::ApiOptions;
 use crate::api::call::shutdown::TerminationSignal;
 use crate::api::call::{ApiContext, CallContext, LearnerPolicy, RequiredRole, RpcMethod};
 use crate::api::grpc_status::{self, OrStatus as _};
-use crate::api::wire::response_stream::streamed;
-use crate::archive::{ArchiveError, Archiver, Progress};
+use crate::archive::{ArchiveError, Archiver};
 use crate::member::Member;
 
 const SERVICE: &str = "holdfast.v1.Backup";
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
-/// A client must read a message in this time.
-const SEND_TIMEOUT: Duration = Duration::from_secs(600);
 /// By which a client's clock may be ahead.
 const FUTURE_S_MAX: u64 = 5;
 
-type Updates = Pin<Box<dyn Stream<Item = Result<BackupUpdate, Status>> + Send>>;
+type Updates = job::Updates<BackupUpdate>;
 
 pub struct BackupService {
     context: ApiContext,
@@ -54,29 +46,6 @@ pub struct BackupService {
     doctor: RpcMethod,
     drill: RpcMethod,
     read_keys: RpcMethod,
-}
-
-/// What the work of one call gets.
-struct Job {
-    archiver: Archiver,
-    progress: Progress,
-    updates: mpsc::Sender<Result<Update, Status>>,
-}
-
-impl Job {
-    /// Returns whether the client has taken it.
-    async fn send(&self, update: Result<Update, Status>) -> bool {
-        rt::timeout(SEND_TIMEOUT, Box::pin(self.updates.send(update))).await.is_ok_and(|sent| sent.is_ok())
-    }
-}
-
-/// Ends a job when its client is gone.
-struct CancelOnDrop(Progress);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.cancel();
-    }
 }
 
 impl BackupService {
@@ -133,12 +102,11 @@ impl BackupService {
         }
     }
 
-    /// Runs `work` as a task of its own, which cleans up also if the client leaves. Sends its progress meanwhile.
     async fn stream<Q, F>(
         &self,
         rpc: &RpcMethod,
         request: Request<Q>,
-        work: impl FnOnce(Q, std::sync::Arc<Job>) -> F + Send + 'static,
+        work: impl FnOnce(Q, Archiver, Arc<Job<Update>>) -> F + Send + 'static,
     ) -> Result<Response<Updates>, Status>
     where
         Q: Message + 'static,
@@ -158,45 +126,17 @@ impl BackupService {
                 return Err(status);
             }
         };
-        let ((updates, mut received), progress) = (mpsc::channel(1), CancelOnDrop(Progress::default()));
-        let job = std::sync::Arc::new(Job { archiver, progress: progress.0.clone(), updates });
-        rt::spawn(async move {
-            let result = work(request, job.clone()).await;
-            drop(permit);
-            job.send(result.map_err(to_status)).await;
-        });
-        let (rpc, mut stopping) = (rpc.clone(), self.stopping.clone());
-        Ok(streamed(async_stream::stream! {
-            loop {
-                let next = tokio::select! {
-                    biased;
-                    stopped = stopping.shutdown_requested() => Some(Err(stopped)),
-                    next = received.recv() => next,
-                    () = rt::sleep(PROGRESS_INTERVAL) => Some(Ok(Update::Progress(progress.0.now()))),
-                };
-                match next {
-                    Some(Ok(update)) => {
-                        let update = BackupUpdate { update: Some(update) };
-                        rpc.record_response(&update);
-                        yield Ok(update);
-                    }
-                    Some(Err(status)) => {
-                        call_record.finish(Some(&status));
-                        yield Err(status);
-                        return;
-                    }
-                    None => break,
-                }
-            }
-            call_record.finish(None);
-            // As a whole, so that the stream owns it.
-            drop(progress);
-        }))
+        let work = move |job| async move {
+            let _permit = permit;
+            work(request, archiver, job).await.map_err(to_status)
+        };
+        let to_message = |update| BackupUpdate { update: Some(update) };
+        Ok(job::stream((rpc.clone(), call_record), self.stopping.clone(), (Update::Progress, to_message), work))
     }
 }
 
 /// Never `Unavailable`: the member works, and clients would report a lost connection.
-fn to_status(error: ArchiveError) -> Status {
+pub(super) fn to_status(error: ArchiveError) -> Status {
     let message = format!("holdfast: {error}");
     match error {
         ArchiveError::NotCovered { .. } => Status::out_of_range(message),
@@ -226,55 +166,51 @@ impl Backup for BackupService {
     }
 
     async fn list(&self, request: Request<ListArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(
-            &self.list,
-            request,
-            |_, job| async move { job.archiver.list(&job.progress).await.map(Update::Listing) },
-        )
+        self.stream(&self.list, request, |_, archiver, job| async move {
+            archiver.list(&job.progress).await.map(Update::Listing)
+        })
         .await
     }
 
     async fn verify(&self, request: Request<VerifyArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.verify, request, |request, job| async move {
-            job.archiver.verify(request.level(), &job.progress).await.map(Update::Verified)
+        self.stream(&self.verify, request, |request, archiver, job| async move {
+            archiver.verify(request.level(), &job.progress).await.map(Update::Verified)
         })
         .await
     }
 
     async fn create_base(&self, request: Request<CreateBaseRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.create_base, request, |_, job| async move {
-            job.archiver.create_base(&job.progress).await.map(Update::Base)
+        self.stream(&self.create_base, request, |_, archiver, job| async move {
+            archiver.create_base(&job.progress).await.map(Update::Base)
         })
         .await
     }
 
     async fn prune(&self, request: Request<PruneArchiveRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.prune, request, |request, job| async move {
-            job.archiver.prune(request.dry_run, &job.progress).await.map(Update::Pruned)
+        self.stream(&self.prune, request, |request, archiver, job| async move {
+            archiver.prune(request.dry_run, &job.progress).await.map(Update::Pruned)
         })
         .await
     }
 
     async fn doctor(&self, request: Request<DoctorRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.doctor, request, |_, job| async move {
-            job.archiver.doctor(&job.progress).await.map(Update::Doctor)
+        self.stream(&self.doctor, request, |_, archiver, job| async move {
+            archiver.doctor(&job.progress).await.map(Update::Doctor)
         })
         .await
     }
 
     async fn drill(&self, request: Request<DrillRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(
-            &self.drill,
-            request,
-            |_, job| async move { job.archiver.drill(&job.progress).await.map(Update::Drill) },
-        )
+        self.stream(&self.drill, request, |_, archiver, job| async move {
+            archiver.drill(&job.progress).await.map(Update::Drill)
+        })
         .await
     }
 
     async fn read_keys(&self, request: Request<ReadArchivedKeysRequest>) -> Result<Response<Updates>, Status> {
-        self.stream(&self.read_keys, request, |request, job| async move {
+        self.stream(&self.read_keys, request, |request, archiver, job| async move {
             let send = |keys| job.send(Ok(Update::Keys(keys)));
-            job.archiver.read_keys(request, &job.progress, send).await.map(Update::Keys)
+            archiver.read_keys(request, &job.progress, send).await.map(Update::Keys)
         })
         .await
     }

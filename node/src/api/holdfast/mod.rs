@@ -4,9 +4,11 @@
 
 pub(super) mod backup;
 pub(super) mod guarded_kv;
+mod job;
 pub(super) mod members;
 pub(super) mod operations;
 pub(super) mod policy;
+pub(super) mod replication;
 pub(super) mod scrub;
 pub(super) mod tokens;
 pub(super) mod topology;

@@ -1,6 +1,7 @@
 //! Topology: members, zones and fault tolerance of the cluster, for `holdfastctl topology` and `status`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::metrics::RpcKind::Unary;
@@ -23,6 +24,7 @@ use crate::api::call::{ApiContext, CallContext, RequiredRole, RpcMethod};
 use crate::archive::Archiver;
 use crate::health::{self, MemberHealth, Remedy};
 use crate::member::Deadline;
+use crate::replication::Replicator;
 
 /// As for the alert `HoldfastCertificateExpires`.
 const CERTIFICATE_WARNING_S: i64 = 7 * 86_400;
@@ -34,6 +36,7 @@ pub struct TopologyService {
     tls: TlsMetrics,
     peer_port: PeerPortAccess,
     archiver: Option<Archiver>,
+    replicator: Arc<Replicator>,
 }
 
 impl TopologyService {
@@ -44,14 +47,15 @@ impl TopologyService {
         };
         let (tls, archiver) = (options.metrics.tls.clone(), options.archiver.clone());
         let (topology, describe, peer_port) = (method("Topology"), method("Describe"), options.peer_port.clone());
-        Self { context: context.clone(), topology, describe, tls, peer_port, archiver }
+        let replicator = Arc::clone(&options.replicator);
+        Self { context: context.clone(), topology, describe, tls, peer_port, archiver, replicator }
     }
 
     fn description(&self) -> Result<DescribeResponse, Status> {
         let member = self.context.member();
         let zone = member.members().get(member.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
         let (header, feature_level) = (Some(member.header()?), member.feature_level()?.0);
-        Ok(DescribeResponse { header, zone, feature_level, is_secondary: false })
+        Ok(DescribeResponse { header, zone, feature_level, is_secondary: member.check_primary().is_err() })
     }
 
     /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.
@@ -99,6 +103,7 @@ impl TopologyService {
         let found = context.health().topology(deadline, |by| context.reads().read_barrier(by)).await;
         let (assessment, mut local) = (found.assessment, self.certificate_problems());
         local.extend(self.archiver.iter().flat_map(Archiver::problems));
+        local.extend(self.replicator.problems());
         local.extend(self.peer_port_problem().into_iter().chain(self.token_problem()));
         let shared = assessment.outage().into_iter().chain(found.warnings.clone());
         // The peers of a member that a game day has cut off do not know the reason.
@@ -106,6 +111,7 @@ impl TopologyService {
         let problems = shared.map(to_wire).chain(local.iter().map(|it| problem_to_wire(it.clone(), true)));
         let alarms: BTreeSet<_> =
             context.member().alarms().iter().flatten().map(|alarm| alarm.alarm().as_str_name()).collect();
+        let has_role = *context.member().replication() != Default::default();
         let topology = TopologyResponse {
             header: Some(context.member().header()?),
             members: found.members.into_iter().map(member_to_wire).collect(),
@@ -119,7 +125,7 @@ impl TopologyService {
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),
             feature_level: context.member().feature_level()?.0,
-            replication: None,
+            replication: has_role.then(|| self.replicator.status()).transpose()?,
             has_read_quorum: found.has_read_quorum,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             preferred_leader_zones: context.member().placement().leader_zones.clone(),

@@ -66,12 +66,18 @@ impl ApiContext {
             // Administration waits behind no client, because it is how an overload ends.
             _ => None,
         };
+        if tenants.is_some() {
+            self.require_primary(call).await?;
+        }
         if let Some(keyed) = &call.idempotency {
             self.require_level(call, grpc_status::keys_need_upgrade).await?;
             command.idempotency = Some(keyed.to_wire(command.guard.as_ref()));
         }
         let cost = WriteCost::check(self, &command, tenants.as_ref(), call).await?;
         match self.execute(command, cost, tenants, call).await? {
+            Some(Outcome::Rejection(rejection)) if rejection.reason() == Reason::NotPrimary => {
+                Err(self.reject_as_secondary(call))
+            }
             Some(Outcome::Rejection(rejection)) => {
                 if rejection.reason() == Reason::StorageLimit {
                     let metrics = &self.member().state_metrics().admission;
@@ -228,9 +234,9 @@ impl ApiContext {
         self.authenticator().authorize_locally(&call.caller, &[need])
     }
 
-    /// The same before [`crate::requests::Reads::read`]. Rejects the read at once if that would.
+    /// [`ApiContext::key_barrier`] before [`crate::requests::Reads::read`]. Rejects the read at once if that would.
     pub async fn range_barrier(&self, kind: Option<u64>, call: &CallContext) -> Result<(), Status> {
         let _place = self.reads().admit_read(kind, call.class, call.deadline).await?;
-        self.read_barrier(call).await
+        self.key_barrier(call).await
     }
 }

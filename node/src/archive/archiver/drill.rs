@@ -8,8 +8,8 @@ use holdfast_proto::archive::Summary;
 use holdfast_proto::v1::{DrillReport, DrillRestore, RestoreTarget};
 use holdfast_store::mvcc;
 
+use super::Archiver;
 use super::maintenance::Inspected;
-use super::{Archiver, finish};
 use crate::archive::{Archive, ArchiveError, Progress, hash_keys};
 
 impl Archiver {
@@ -97,7 +97,7 @@ impl Archiver {
             rt::spawn_blocking(move || hash_keys(&*store.engine().view(), Revision(revision), &hashing)).await??;
         let (started, catalog) = (rt::now(), &inspected.catalog);
         let workspace = self.new_workspace();
-        let restoring = finish(&workspace, async {
+        let restoring = workspace.remove_after(async {
             let restored =
                 archive.restore_keys(catalog, RestoreTarget::revision(revision), &workspace, progress).await?;
             let recovery_time_ms = rt::elapsed_since(started).as_millis() as u64;

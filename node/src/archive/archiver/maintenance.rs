@@ -96,7 +96,7 @@ fn due_tasks(knowledge: &ArchiveState, settings: &ArchiveSettings, applied: u64)
 
 impl Archiver {
     fn due_tasks(&self) -> Vec<Task> {
-        if self.switched_off().is_some() {
+        if self.switched_off().is_some() || self.member().replication().seeding().is_some() {
             return Vec::new();
         }
         let applied = self.member().replica().applied().index;
@@ -325,7 +325,7 @@ mod tests {
             ..Summary::default()
         };
         let location = StoreLocation { url: String::new(), options_file: None };
-        due_tasks(&knowledge, &ArchiveSettings::new(location, "/scratch".into()), applied)
+        due_tasks(&knowledge, &ArchiveSettings::new(location), applied)
     }
 
     #[test]

@@ -16,33 +16,28 @@ mod log_end;
 mod log_upload;
 mod maintenance;
 mod requests;
+mod scratch;
 mod sharing;
 mod status;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::metrics::ArchiveMetrics;
-use holdfast_base::rt;
 use holdfast_base::types::Condition;
-use holdfast_store::storage::EngineFactory;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::knowledge::ArchiveState;
+pub use self::scratch::Scratch;
 use crate::archive::{Archive, ArchiveError, ObjectStore, Retention, StoreLocation, Workspace};
 use crate::health::Health;
 use crate::member::Member;
 use crate::raft::PurgeHold;
 use crate::requests::Reads;
 
-/// Space that restores into the scratch directory leave free: more than the log needs to be kept for the archive.
-const RESERVED_BYTES: u64 = 1024 * 1024 * 1024;
 /// Concurrent requests of operators.
 const REQUESTS_MAX: usize = 2;
-/// Of directories in the scratch directory, which may have other content.
-const SCRATCH_PREFIX: &str = "restore-";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveSettings {
@@ -54,12 +49,10 @@ pub struct ArchiveSettings {
     pub retention: Retention,
     /// Size up to which a member's log keeps entries that are not archived.
     pub log_bytes_max: u64,
-    /// For drills and other restores on a member.
-    pub scratch_dir: PathBuf,
 }
 
 impl ArchiveSettings {
-    pub fn new(location: StoreLocation, scratch_dir: PathBuf) -> Self {
+    pub fn new(location: StoreLocation) -> Self {
         Self {
             location,
             base_interval: Duration::from_secs(24 * 3600),
@@ -67,7 +60,6 @@ impl ArchiveSettings {
             drill_interval: None,
             retention: Retention::default(),
             log_bytes_max: 4 * 1024 * 1024 * 1024,
-            scratch_dir,
         }
     }
 }
@@ -80,7 +72,7 @@ pub struct ArchiverDeps {
     /// For listings of the archive.
     pub cluster_name: String,
     pub store: Arc<dyn ObjectStore>,
-    pub engines: Arc<dyn EngineFactory>,
+    pub scratch: Scratch,
     pub purge_hold: PurgeHold,
     pub metrics: ArchiveMetrics,
 }
@@ -101,13 +93,10 @@ struct Inner {
 
 impl Archiver {
     /// Also starts the background tasks.
-    pub async fn start(deps: ArchiverDeps) -> Self {
+    pub fn start(deps: ArchiverDeps) -> Self {
         let (changing, requests) = (Semaphore::new(1), Arc::new(Semaphore::new(REQUESTS_MAX)));
         let archiver =
             Self { inner: Arc::new(Inner { deps, knowledge: Mutex::new(ArchiveState::new()), changing, requests }) };
-        if let Err(error) = archiver.remove_old_workspaces().await {
-            tracing::warn!(dir = %archiver.settings().scratch_dir.display(), %error, "scratch removal failed");
-        }
         let halt = archiver.member().halt();
         halt.supervise("archive-exchange", exchange::run(archiver.clone()));
         halt.supervise("archive-log", log_upload::run(archiver.clone()));
@@ -128,7 +117,7 @@ impl Archiver {
         &self.inner.deps.reads
     }
 
-    fn settings(&self) -> &ArchiveSettings {
+    pub fn settings(&self) -> &ArchiveSettings {
         &self.inner.deps.settings
     }
 
@@ -137,7 +126,7 @@ impl Archiver {
     }
 
     /// Fails until the first member of a new cluster is published, and a restored one has its first revision.
-    fn archive(&self) -> Result<Archive, ArchiveError> {
+    pub fn archive(&self) -> Result<Archive, ArchiveError> {
         let history_id = self.member().history_id();
         if history_id == 0 || self.health().has(Condition::Restoring) {
             return Err(ArchiveError::Local("the cluster has not started yet".to_owned()));
@@ -150,40 +139,7 @@ impl Archiver {
         self.member().peers().name_or_id(self.member().member_id().0)
     }
 
-    /// A directory that does not exist yet. Pass it to [`finish`] afterwards.
     fn new_workspace(&self) -> Workspace {
-        Workspace {
-            disk: Arc::clone(self.member().disk()),
-            engines: Arc::clone(&self.inner.deps.engines),
-            dir: self.settings().scratch_dir.join(format!("{}{:016x}", self.scratch_prefix(), rt::random_u64())),
-            reserved_bytes: RESERVED_BYTES,
-        }
+        self.inner.deps.scratch.new_workspace()
     }
-
-    /// Members on one machine may share the scratch directory.
-    fn scratch_prefix(&self) -> String {
-        format!("{SCRATCH_PREFIX}{}-", self.member().member_id())
-    }
-
-    async fn remove_old_workspaces(&self) -> std::io::Result<()> {
-        let (disk, dir) = (Arc::clone(self.member().disk()), self.settings().scratch_dir.clone());
-        let prefix = self.scratch_prefix();
-        rt::spawn_blocking(move || {
-            let names = if disk.exists(&dir)? { disk.list(&dir)? } else { Vec::new() };
-            names
-                .iter()
-                .filter(|name| name.starts_with(&prefix))
-                .try_for_each(|name| disk.remove_dir_all(&dir.join(name)))
-        })
-        .await?
-    }
-}
-
-/// Awaits the work, and removes its directory.
-async fn finish<T>(workspace: &Workspace, work: impl Future<Output = T>) -> T {
-    let result = work.await;
-    if let Err(error) = workspace.clear(None).await {
-        tracing::warn!(dir = %workspace.dir.display(), %error, "scratch removal failed");
-    }
-    result
 }

@@ -12,7 +12,7 @@ use holdfast_proto::v1::{
 use holdfast_store::mvcc::{RangeChunks, RangeCounts};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Archiver, finish};
+use super::Archiver;
 use crate::archive::{Archive, ArchiveError, Progress, Restored};
 
 impl Archiver {
@@ -37,7 +37,7 @@ impl Archiver {
         }
         if level >= Level::Replay {
             let workspace = self.new_workspace();
-            finish(&workspace, archive.verify_replay(catalog, verified, &workspace, progress)).await?;
+            workspace.remove_after(archive.verify_replay(catalog, verified, &workspace, progress)).await?;
         }
         self.record_damage(&inspected);
         Ok(inspected.verified.report(level, &inspected.catalog, inspected.archived))
@@ -90,27 +90,30 @@ impl Archiver {
             )));
         };
         let catalog = archive.catalog().await?;
-        finish(&workspace, async {
-            let restored = match archive.restore_keys(&catalog, target, &workspace, progress).await {
-                Err(ArchiveError::NotCovered { target, detail }) if all.len() > 1 => {
-                    let others = "; for an earlier cluster, add the --timeline that `holdfast restore --list` shows";
-                    return Err(ArchiveError::NotCovered { target, detail: detail + others });
-                }
-                restored => restored?,
-            };
-            progress.begin("reading keys", 0);
-            let (range, warnings) = (RangeRequest { key, range_end, ..RangeRequest::default() }, &restored.warnings);
-            let about = ArchivedKeys { timeline, warnings: warnings.clone(), ..ArchivedKeys::default() };
-            let sent = match restored.is_complete {
-                true => send_keys(&restored, range, about, send).await,
-                false => {
-                    let detail = format!("{}; use --to 'revision {}'", warnings.join("; "), restored.revision);
-                    Err(ArchiveError::NotCovered { target, detail })
-                }
-            };
-            workspace.clear(Some(restored)).await.and(sent)
-        })
-        .await
+        workspace
+            .remove_after(async {
+                let restored = match archive.restore_keys(&catalog, target, &workspace, progress).await {
+                    Err(ArchiveError::NotCovered { target, detail }) if all.len() > 1 => {
+                        let others =
+                            "; for an earlier cluster, add the --timeline that `holdfast restore --list` shows";
+                        return Err(ArchiveError::NotCovered { target, detail: detail + others });
+                    }
+                    restored => restored?,
+                };
+                progress.begin("reading keys", 0);
+                let (range, warnings) =
+                    (RangeRequest { key, range_end, ..RangeRequest::default() }, &restored.warnings);
+                let about = ArchivedKeys { timeline, warnings: warnings.clone(), ..ArchivedKeys::default() };
+                let sent = match restored.is_complete {
+                    true => send_keys(&restored, range, about, send).await,
+                    false => {
+                        let detail = format!("{}; use --to 'revision {}'", warnings.join("; "), restored.revision);
+                        Err(ArchiveError::NotCovered { target, detail })
+                    }
+                };
+                workspace.clear(Some(restored)).await.and(sent)
+            })
+            .await
     }
 }
 

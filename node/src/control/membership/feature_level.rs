@@ -33,7 +33,9 @@ impl Membership {
         while rt::elapsed_since(started) < INITIAL_MEMBERS_TIMEOUT {
             let level = self.member.applied_members().map_or(FeatureLevel::default(), |members| lowest_level(&members));
             if level > FeatureLevel::default() {
-                if self.member.feature_level().is_ok_and(|current| current >= level) {
+                // A secondary has the level of its primary.
+                let is_secondary = self.member.check_primary().is_err();
+                if is_secondary || self.member.feature_level().is_ok_and(|current| current >= level) {
                     return;
                 }
                 let raise = command::as_internal(command::raise_feature_level(level));

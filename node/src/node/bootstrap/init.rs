@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   all members of --join answer, are empty, and have the same list
-//!     --> the first one with the role `data` writes the first state: empty, or restored
+//!     --> the first one with the role `data` writes the first state: empty, restored, or that of a secondary
 //!     --> it starts as the only voter; the others are in its membership, without a vote
 //!     --> they join like any empty member; clients are served once a majority votes
 //! ```
@@ -28,14 +28,14 @@ use tonic::{Code, Status};
 
 use super::service::{BootstrapService, InitCall};
 use super::{HELLO_TIMEOUT, earlier_data};
-use crate::archive::{Archive, ObjectStore, Progress, StoreLocation, check_url};
+use crate::archive::{Archive, ObjectStore, Progress, check_url};
 use crate::etcd_snapshot::DigestCheck;
 use crate::net::{self, Dialer};
 use crate::node::StartError;
 use crate::node::io::Io;
 use crate::node::open::spawn_disk_work;
 use crate::node::restore::{
-    self, ArchiveRestoreOptions, NewCluster, NewRevisions, RestoreError, RestoreOptions, marker,
+    self, ArchiveRestoreOptions, NewCluster, NewRevisions, RestoreError, RestoreOptions, SecondaryOptions, marker,
 };
 use crate::node::settings::Settings;
 
@@ -233,12 +233,46 @@ async fn create(
             let point = format!("revision {}", restored.imported.revision);
             Ok(Created { cluster_id: restored.cluster.0, point, warnings: warning.into_iter().collect() })
         }
-        Some(Source::Follow(_)) => Err("this version has no secondary clusters".to_owned()),
+        Some(Source::Follow(source)) => {
+            let seeding = async {
+                let (url, _, archive) = open_archive(settings, io, (&source.url, &source.timeline), progress).await?;
+                let plan = SecondaryOptions { url, delay_ms: source.delay_ms, name: name.clone(), data_dir, cluster };
+                restore::create_secondary(io, &archive, plan, progress).await.map_err(describe)
+            };
+            seeding.await.map_err(|error| format!("cannot follow, on {name}: {error}"))
+        }
         Some(Source::Archive(source)) => {
             let restoring = from_archive(settings, io, (request, source), cluster, progress);
             restoring.await.map_err(|error| format!("restore failed on {name}: {error}"))
         }
     }
+}
+
+/// The URL, its store, and the timeline in it.
+async fn open_archive(
+    settings: &Settings,
+    io: &Io,
+    (url, timeline): (&str, &str),
+    progress: &Progress,
+) -> Result<(String, Arc<dyn ObjectStore>, Archive), String> {
+    let url = check_url(url).map_err(|expected| format!("invalid URL of the archive: expected {expected}"))?;
+    let store = io.object_stores.open(&settings.store_access.location(&url));
+    progress.begin("listing the archive", 0);
+    let timelines = Archive::timelines(&store).await.map_err(|error| error.to_string())?;
+    // A timeline begins with the ID of its cluster, which `init` has printed.
+    let is_wanted = |it: &&String| **it == timeline || it.starts_with(&format!("{timeline:0>16}-"));
+    let chosen: Vec<_> = timelines.iter().filter(|it| timeline.is_empty() || is_wanted(it)).collect();
+    let archive = match chosen.as_slice() {
+        [timeline] => Archive::new(Arc::clone(&store), timeline).passing_unreadable(),
+        _ if timelines.is_empty() => return Err(format!("no archive in {url}; give the cluster's --archive-url")),
+        _ => {
+            return Err(format!(
+                "choose a --timeline of {url}: it has {}; `holdfast restore --from {url} --list` shows their times",
+                timelines.join(", ")
+            ));
+        }
+    };
+    Ok((url, store, archive))
 }
 
 async fn from_archive(
@@ -248,24 +282,7 @@ async fn from_archive(
     cluster: NewCluster,
     progress: &Progress,
 ) -> Result<Created, String> {
-    let url = check_url(&source.url).map_err(|expected| format!("invalid --restore-from: expected {expected}"))?;
-    let options_file = settings.archive.as_ref().and_then(|archive| archive.location.options_file.clone());
-    let store = io.object_stores.open(&StoreLocation { url: url.clone(), options_file });
-    progress.begin("listing the archive", 0);
-    let timelines = Archive::timelines(&store).await.map_err(|error| error.to_string())?;
-    // A timeline begins with the ID of its cluster, which `init` has printed.
-    let is_wanted = |it: &&String| **it == source.timeline || it.starts_with(&format!("{:0>16}-", source.timeline));
-    let chosen: Vec<_> = timelines.iter().filter(|it| source.timeline.is_empty() || is_wanted(it)).collect();
-    let archive = match chosen.as_slice() {
-        [timeline] => Archive::new(Arc::clone(&store), timeline).passing_unreadable(),
-        _ if timelines.is_empty() => return Err(format!("no archive in {url}; give the old cluster's --archive-url")),
-        _ => {
-            return Err(format!(
-                "choose a --timeline of {url}: it has {}; `holdfast restore --from {url} --list` shows their times",
-                timelines.join(", ")
-            ));
-        }
-    };
+    let (_, store, archive) = open_archive(settings, io, (&source.url, &source.timeline), progress).await?;
     let (revisions, warning) = revisions(request, Some(&store)).await;
     let options = ArchiveRestoreOptions {
         target: source.target.unwrap_or_default(),

@@ -19,7 +19,7 @@ use crate::archive::{Archive, ArchiveError, Progress, Restored, Workspace};
 use crate::node::io::Io;
 
 /// Holds the state until it is installed.
-const WORKSPACE: &str = "restored.tmp";
+pub(super) const WORKSPACE: &str = "restored.tmp";
 const COPY_BYTES: u64 = 4 * 1024 * 1024;
 
 #[derive(Clone, Debug)]

@@ -18,6 +18,7 @@
 mod from_archive;
 pub(super) mod marker;
 mod revisions;
+mod secondary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -38,6 +39,7 @@ use crate::node::io::Io;
 pub use from_archive::{ArchiveRestoreOptions, ArchiveRestoreSummary, restore_archive};
 use marker::{BOOTSTRAP_LOG_ID, FILE, RestoreMarker};
 pub use revisions::NewRevisions;
+pub(super) use secondary::{SecondaryOptions, create_secondary};
 
 /// An empty file that exists while the directory is incomplete.
 const UNFINISHED_MARKER: &str = "RESTORING";
@@ -118,6 +120,8 @@ pub enum RestoreError {
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
+    #[error("{0}")]
+    NotFollowable(String),
     #[error("no member to restore")]
     NoMembers,
     #[error("{0}")]

@@ -171,7 +171,11 @@ impl ScrubPass {
     fn newest_point(&self, compacted: Revision) -> Result<(HistoryPoint, Option<u64>), RequestError> {
         let engine = self.scrubber.member.store().engine();
         let view = engine.view();
-        let bounds = RevisionBounds::load(&*view)?;
+        let mut bounds = RevisionBounds::load(&*view)?;
+        // An import may add to the newest revision.
+        if holdfast_store::state::replication(&*view)?.seeding().is_some() {
+            bounds.revision = Revision(bounds.revision.0 - 1).max(bounds.oldest());
+        }
         let compacted = compacted.max(bounds.oldest());
         let applied = state::applied(&*view)?.filter(|_| bounds.revision >= compacted);
         Ok((HistoryPoint { compacted, revision: bounds.revision.max(compacted) }, applied.map(|last| last.index)))

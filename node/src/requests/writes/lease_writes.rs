@@ -12,7 +12,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_base::codec::message::decode_batch;
 use holdfast_base::types::LeaseId;
+use holdfast_proto::log::ReplicationChange;
 use holdfast_proto::log::command::Request;
+use holdfast_proto::log::replication_change::Change;
 use parking_lot::Mutex;
 
 #[derive(Clone, Debug, Default)]
@@ -29,6 +31,8 @@ pub(crate) enum LeaseCommand {
     Grant(LeaseId),
     /// A revocation or an expiry.
     End(LeaseId),
+    /// It may end the cluster's time as a primary, or begin one, and so concerns all leases.
+    ChangeRole,
 }
 
 impl LeaseCommand {
@@ -74,7 +78,12 @@ pub(super) fn changed_leases(encoded: Bytes) -> Vec<LeaseCommand> {
         Request::LeaseGrant(grant) => vec![LeaseCommand::Grant(LeaseId(grant.id))],
         Request::LeaseRevoke(revoke) => vec![LeaseCommand::End(LeaseId(revoke.id))],
         Request::LeaseExpire(expire) => expire.lease_ids.into_iter().map(LeaseId).map(LeaseCommand::End).collect(),
+        Request::ReplicationChange(ReplicationChange {
+            change: Some(Change::Demote(_) | Change::Supersede(_) | Change::Promote(_)),
+            ..
+        }) => vec![LeaseCommand::ChangeRole],
         Request::Put(_)
+        | Request::ReplicationChange(_)
         | Request::DeleteRange(_)
         | Request::Txn(_)
         | Request::Compact(_)
@@ -133,7 +142,7 @@ impl LeaseWrites {
         self.change(term, |writes| {
             let first = *writes.first_read_index.get_or_insert(read_index);
             let of_lease = |lease: &OfLease| if lease.pending > 0 { read_index } else { lease.committed_index };
-            let commands = ids.iter().copied().flat_map(LeaseCommand::both);
+            let commands = ids.iter().copied().flat_map(LeaseCommand::both).chain([LeaseCommand::ChangeRole]);
             index = commands.filter_map(|it| writes.leases.get(&it)).map(of_lease).fold(first, u64::max).min(index);
         });
         index

@@ -25,6 +25,7 @@ mod raft;
 #[cfg(test)]
 mod reference;
 mod repair;
+mod role;
 mod scrub;
 mod space;
 mod state;
@@ -45,6 +46,7 @@ pub use peer::{OnePeerMetrics, PeerMetrics};
 pub use process::{ProcessUsage, memory_limit_bytes, process_read_bytes};
 pub use raft::ReplicationMetrics;
 pub use repair::RepairMetrics;
+pub use role::RoleMetrics;
 pub use scrub::ScrubMetrics;
 pub use space::SpaceMetrics;
 pub use state::StateMetrics;
@@ -82,6 +84,7 @@ pub struct Metrics {
     pub disk: DiskMetrics,
     pub raft: ReplicationMetrics,
     pub repair: RepairMetrics,
+    pub role: RoleMetrics,
     pub space: SpaceMetrics,
     pub state: StateMetrics,
     pub peers: PeerMetrics,
@@ -98,6 +101,7 @@ impl Metrics {
             repair: RepairMetrics::register(&registry),
             disk: DiskMetrics::register(&registry),
             raft: ReplicationMetrics::register(&registry),
+            role: RoleMetrics::register(&registry),
             space: SpaceMetrics::register(&registry),
             state: StateMetrics::register(&registry),
             peers: PeerMetrics::register(&registry),

@@ -49,6 +49,10 @@ pub enum Condition {
     LeaderLost,
     /// With `NoLeader`: since this member's start.
     NoLeaderYet,
+    /// The cluster is not a primary.
+    Secondary,
+    /// With `Secondary`: it is superseded or imports a base, so its watches would not show the primary's events.
+    Detached,
     /// Another member reports a state that has no row here: it is starting, or has a newer version.
     Unknown,
 }
@@ -113,6 +117,8 @@ table! {
     NoLeader       OK               yes       yes        no         no               -
     LeaderLost     OK               yes       yes        yes        no               -
     NoLeaderYet    OK               yes       yes        yes        no               -
+    Secondary      OK               yes       yes        yes        no               -
+    Detached       OK               yes       yes        yes        no               -
     Unknown        OK               no        yes        no         no               -
 }
 

@@ -30,6 +30,8 @@ impl FeatureLevel {
     pub const DECOMMISSIONING: Self = Self(5);
     /// Adds the replacement of a voter by a member at other URLs.
     pub const PREDECESSORS: Self = Self(5);
+    /// Adds secondary clusters.
+    pub const REPLICATION: Self = Self(5);
     /// The highest level that this version supports. Levels are listed in docs/internals/formats.md.
     pub const SUPPORTED: Self = Self(5);
 }

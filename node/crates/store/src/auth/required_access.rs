@@ -98,6 +98,7 @@ fn required_access_of_request(request: &Request) -> Vec<RequiredAccess> {
         | Request::LeaseExpire(_)
         | Request::LeaseCheckpoint(_)
         | Request::PolicyChange(_)
+        | Request::ReplicationChange(_)
         | Request::RaiseFeatureLevel(_) => vec![RequiredAccess::Root],
     }
 }

@@ -29,9 +29,9 @@ use holdfast_base::types::{KeyRange, RangeEnd};
 use crate::mvcc::Overlay;
 use crate::storage::{Column, EngineError, Scan, View};
 
-const POLICY: &[u8] = b"policy";
+pub(crate) const POLICY: &[u8] = b"policy";
 /// End of the rows of this module.
-const ROWS_END: &[u8] = b"policy0";
+pub(crate) const ROWS_END: &[u8] = b"policy0";
 
 /// Without the usage.
 pub fn load(view: &dyn View) -> Result<Policy, EngineError> {

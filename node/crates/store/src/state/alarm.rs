@@ -16,7 +16,8 @@ use holdfast_proto::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::rejection::Reason;
-use holdfast_proto::log::{Command, Rejection};
+use holdfast_proto::log::replication_change::Change;
+use holdfast_proto::log::{Command, Rejection, ReplicationChange, source_position};
 
 use super::command;
 use super::command::error::CommandError;
@@ -69,14 +70,14 @@ pub fn rejection_by_alarm(view: &dyn View, command: &Command) -> Result<Option<R
     let Some(request) = &command.request else { return Ok(None) };
     match Alarms::load(view)?.check_alarms(request) {
         Err(CommandError::Rejected(rejection)) => Ok(Some(rejection)),
-        Err(CommandError::Read(_) | CommandError::Unknown | CommandError::UnsupportedLevel(_)) | Ok(()) => Ok(None),
+        Err(_) | Ok(()) => Ok(None),
     }
 }
 
 /// Removes all alarms.
 pub(super) fn clear(overlay: &mut Overlay<'_>) -> Result<(), EngineError> {
-    let alarms = Alarms::load(overlay)?;
-    alarms.active.into_keys().for_each(|(kind, member)| overlay.delete(Column::Meta, alarm_key(kind, member)));
+    let before = Alarms::load(overlay)?;
+    Alarms::from_wire(&[]).store(overlay, &before);
     Ok(())
 }
 
@@ -97,35 +98,63 @@ impl Alarms {
         Ok(Self { active })
     }
 
+    /// Those of a primary, as its secondary keeps them.
+    pub fn from_wire(alarms: &[source_position::Alarm]) -> Self {
+        let parse = |raised: &source_position::Alarm| {
+            let by = if raised.raised_by_member { RaisedBy::Member } else { RaisedBy::Operator };
+            raised.alarm.map(|alarm| ((alarm.alarm(), MemberId(alarm.member_id)), by))
+        };
+        Self { active: alarms.iter().filter_map(parse).collect() }
+    }
+
+    pub fn to_wire(&self) -> Vec<source_position::Alarm> {
+        let to_wire = |(&(kind, member), by): (_, &RaisedBy)| source_position::Alarm {
+            alarm: Some(alarm_member(kind, member)),
+            raised_by_member: *by == RaisedBy::Member,
+        };
+        self.active.iter().map(to_wire).collect()
+    }
+
+    /// Writes the rows that differ from those of `before`.
+    pub fn store(&self, overlay: &mut Overlay<'_>, before: &Self) {
+        for (kind, member) in before.active.keys().filter(|alarm| !self.active.contains_key(alarm)) {
+            overlay.delete(Column::Meta, alarm_key(*kind, *member));
+        }
+        for ((kind, member), by) in self.active.iter().filter(|(alarm, by)| before.active.get(alarm) != Some(by)) {
+            overlay.put(Column::Meta, alarm_key(*kind, *member), by.row());
+        }
+    }
+
     /// NOSPACE forbids growth, CORRUPT any change. Alarms can always be cleared, and users and limits changed, to lock
-    /// out a client that fills the disk. Leases can always be renewed, which may take a checkpoint.
+    /// out a client that fills the disk. Leases can always be renewed, which may take a checkpoint. Roles can always
+    /// change, while a secondary's own alarm pauses it.
     pub fn check_alarms(&self, request: &Request) -> Result<(), CommandError> {
-        if matches!(
-            request,
-            Request::Alarm(_) | Request::AuthChange(_) | Request::PolicyChange(_) | Request::LeaseCheckpoint(_)
-        ) {
-            return Ok(());
-        }
-        if self.is_active(AlarmType::Corrupt) {
-            return Err(CommandError::rejected(
-                Reason::Corrupt,
-                "alarm CORRUPT raised; replace the damaged member, then disarm it",
-            ));
-        }
         let grows = match request {
-            Request::Put(_) | Request::LeaseGrant(_) => true,
+            Request::Put(_)
+            | Request::LeaseGrant(_)
+            | Request::ReplicationChange(ReplicationChange {
+                change: Some(Change::Follow(_) | Change::Import(_)),
+                ..
+            }) => true,
             Request::Txn(txn) => command::puts_of(txn) > 0,
             Request::DeleteRange(_)
             | Request::Compact(_)
             | Request::JumpRevision(_)
             | Request::LeaseRevoke(_)
             | Request::LeaseExpire(_)
-            | Request::LeaseCheckpoint(_)
+            | Request::RaiseFeatureLevel(_) => false,
+            Request::Alarm(_)
             | Request::AuthChange(_)
-            | Request::RaiseFeatureLevel(_)
             | Request::PolicyChange(_)
-            | Request::Alarm(_) => false,
+            | Request::LeaseCheckpoint(_)
+            | Request::ReplicationChange(_) => return Ok(()),
         };
+        if self.is_active(AlarmType::Corrupt) {
+            return Err(CommandError::rejected(
+                Reason::Corrupt,
+                "alarm CORRUPT raised; replace the damaged member, then disarm it",
+            ));
+        }
         if grows && self.is_active(AlarmType::Nospace) {
             return Err(CommandError::rejected(
                 Reason::NoSpace,
@@ -137,7 +166,7 @@ impl Alarms {
 
     /// Returns the alarms listed or changed. Member 0 clears the alarms of all members. As in etcd, unknown actions and
     /// types have no effect, nor does raising `None`.
-    pub fn apply(&mut self, overlay: &mut Overlay<'_>, request: &AlarmRequest, by: RaisedBy) -> Vec<AlarmMember> {
+    pub fn apply(&mut self, request: &AlarmRequest, by: RaisedBy) -> Vec<AlarmMember> {
         let Ok(kind) = AlarmType::try_from(request.alarm) else { return Vec::new() };
         let member = MemberId(request.member_id);
         match AlarmAction::try_from(request.action) {
@@ -146,7 +175,6 @@ impl Alarms {
                 let known = self.active.get(&(kind, member)).copied();
                 let by = if known == Some(RaisedBy::Operator) { RaisedBy::Operator } else { by };
                 self.active.insert((kind, member), by);
-                overlay.put(Column::Meta, alarm_key(kind, member), by.row());
                 vec![alarm_member(kind, member)]
             }
             Ok(AlarmAction::Deactivate) => {
@@ -156,10 +184,7 @@ impl Alarms {
                 };
                 let on = self.active.iter().filter(|(alarm, raised)| is_meant(alarm, **raised));
                 let taken_back: Vec<_> = on.map(|(alarm, _)| *alarm).collect();
-                for (kind, member) in &taken_back {
-                    self.active.remove(&(*kind, *member));
-                    overlay.delete(Column::Meta, alarm_key(*kind, *member));
-                }
+                self.active.retain(|alarm, _| !taken_back.contains(alarm));
                 taken_back.into_iter().map(|(kind, member)| alarm_member(kind, member)).collect()
             }
             Ok(AlarmAction::Activate) | Err(_) => Vec::new(),

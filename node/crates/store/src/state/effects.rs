@@ -41,6 +41,12 @@ pub struct Effects {
     pub deleted_users: Vec<String>,
     /// Set if limits or switches changed.
     pub policy: Option<log::Policy>,
+    /// Set if the row of the cluster's role changed.
+    pub replication: Option<log::Replication>,
+    /// The last entry has ended the import of a base, whose changes no effect describes.
+    pub is_seeded: bool,
+    /// Only from [`super::StateMachine::audit`].
+    pub executed: Vec<ExecutedCommand>,
     /// The last membership and its log position.
     pub membership: Option<(LogId, peer::Membership)>,
     /// The last compacted revision.
@@ -48,6 +54,18 @@ pub struct Effects {
     pub revision: Revision,
     /// Transactions that were executed.
     pub txns: u64,
+}
+
+/// A command that was neither rejected nor a repetition.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ExecutedCommand {
+    pub command: log::Command,
+    /// The leader's time in its entry.
+    pub unix_ms: u64,
+    /// The newest revision before it.
+    pub revision: Revision,
+    /// Its part of [`Effects::events`].
+    pub events: std::ops::Range<usize>,
 }
 
 impl Effects {

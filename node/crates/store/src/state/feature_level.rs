@@ -8,7 +8,7 @@ use holdfast_proto::peer::MemberInfo;
 use super::command::error::CommandError;
 use super::meta;
 use crate::mvcc::Overlay;
-use crate::storage::{Column, feature_level, feature_level_row};
+use crate::storage::{Column, View, feature_level, feature_level_row};
 
 /// Raises the level if every member, learners included, has published that it supports it. `supported` is that of this
 /// member, which may have returned to an earlier version since: then it must stop.
@@ -22,17 +22,23 @@ pub(super) fn raise(
     if level <= before {
         return Ok(FeatureLevelRaised { level_before: before.0, level: before.0 });
     }
-    let members = meta::membership(overlay)?.map(|(_, membership)| membership.members).unwrap_or_default();
-    let lacking: Vec<String> =
-        members.iter().filter(|member| member.feature_level < level.0).map(describe_member).collect();
-    if !lacking.is_empty() {
-        let detail = format!("level {level}: {}; upgrade and start them, or remove them", lacking.join(", "));
-        return Err(CommandError::rejected(Reason::FeatureLevelUnsupported, detail));
-    }
+    check_members(overlay, level)?;
     UnsupportedLevel::check(level, supported, &request.version)?;
     let (key, value) = feature_level_row(level, &request.version);
     overlay.put(Column::Meta, key, value);
     Ok(FeatureLevelRaised { level_before: before.0, level: level.0 })
+}
+
+/// Rejects a level that a member does not support.
+pub(super) fn check_members(view: &dyn View, level: FeatureLevel) -> Result<(), CommandError> {
+    let members = meta::membership(view)?.map(|(_, membership)| membership.members).unwrap_or_default();
+    let lacking: Vec<String> =
+        members.iter().filter(|member| member.feature_level < level.0).map(describe_member).collect();
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let detail = format!("level {level}: {}; upgrade and start them, or remove them", lacking.join(", "));
+    Err(CommandError::rejected(Reason::FeatureLevelUnsupported, detail))
 }
 
 fn describe_member(member: &MemberInfo) -> String {

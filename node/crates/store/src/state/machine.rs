@@ -1,7 +1,7 @@
 //! The state machine: computes the effects of log entries.
 //!
 //! [`StateMachine::apply`] executes the commands in order. Those that pass all checks go to `command/context.rs`,
-//! `txn/` or a function in this file.
+//! `txn/`, `replication/` or a function in this file.
 
 use std::time::Duration;
 
@@ -17,21 +17,22 @@ use holdfast_proto::log::outcome::Result as Answer;
 use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
     AuthChange, AuthChanged, Batch, Command, DeferredTxn, FeatureLevelRaised, LeaseCheckpoint, LeaseCheckpointed,
-    LeaseExpire, LeaseExpired, Outcome, Policy, PolicyChange, RaiseFeatureLevel, Rejection,
+    LeaseExpire, LeaseExpired, Outcome, Policy, PolicyChange, RaiseFeatureLevel, Replication,
 };
 use prost::Message as _;
 
 use super::alarm::{Alarms, RaisedBy};
 use super::command::context::{CommandContext, lease_id};
 use super::command::error::CommandError;
-use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects};
+use super::effects::{ApplyError, CommittedEntry, CommittedPayload, Effects, ExecutedCommand};
 use super::idempotency::{self, KeyedWrite};
+use super::replication::{self, EntryRole};
 use super::txn::read_budget::{ReadBudget, ResponseUse};
 use super::txn::{self, fencing};
 use super::{auth as users, command, feature_level, meta, policy as tenants, revision_jump, times, witness};
 use crate::auth::{self, AuthState, Caller};
 use crate::lease::{self, Checkpoint, LeaseChange};
-use crate::mvcc::{Overlay, ReadError, RevisionBounds};
+use crate::mvcc::{Overlay, RevisionBounds};
 use crate::policy;
 use crate::storage::{Column, EngineError, View};
 
@@ -57,10 +58,24 @@ impl Default for StateMachine {
     }
 }
 
+/// What the caller of apply needs. No row of an entry that is applied in whole depends on it.
+#[derive(Clone, Copy)]
+pub(super) struct RunOptions {
+    /// See [`WRITE_BYTES_MAX`].
+    bytes_max: usize,
+    /// No command is executed after this revision.
+    pub last_revision: Revision,
+    is_audited: bool,
+}
+
+impl RunOptions {
+    const ONE_WRITE: Self = Self { bytes_max: WRITE_BYTES_MAX, last_revision: Revision(i64::MAX), is_audited: false };
+}
+
 impl StateMachine {
-    /// Computes the effects of consecutive entries. Writes nothing.
+    /// Computes the effects of consecutive entries, up to one that changes the cluster's role. Writes nothing.
     pub fn apply(&self, view: &dyn View, entries: &[CommittedEntry]) -> Result<Effects, ApplyError> {
-        self.apply_up_to(usize::MAX, view, entries, &|_| true)
+        self.run(RunOptions { bytes_max: usize::MAX, ..RunOptions::ONE_WRITE }, view, entries, &|_| true)
     }
 
     /// The same for as many of the first entries as suit one engine write, at least one: see [`Effects::entry_count`].
@@ -73,19 +88,35 @@ impl StateMachine {
         entries: &[CommittedEntry],
         is_awaited: &dyn Fn(&Batch) -> bool,
     ) -> Result<Effects, ApplyError> {
-        self.apply_up_to(WRITE_BYTES_MAX, view, entries, is_awaited)
+        self.run(RunOptions::ONE_WRITE, view, entries, is_awaited)
     }
 
-    fn apply_up_to(
+    /// The same for a restore. Stops after the command that writes `last_revision`, which may be inside an entry.
+    pub fn apply_until(
         &self,
-        bytes_max: usize,
+        view: &dyn View,
+        entries: &[CommittedEntry],
+        last_revision: Revision,
+    ) -> Result<Effects, ApplyError> {
+        self.run(RunOptions { last_revision, ..RunOptions::ONE_WRITE }, view, entries, &|_| false)
+    }
+
+    /// The effects of one entry, with [`Effects::executed`].
+    pub fn audit(&self, view: &dyn View, entry: CommittedEntry) -> Result<Effects, ApplyError> {
+        self.run(RunOptions { is_audited: true, ..RunOptions::ONE_WRITE }, view, &[entry], &|_| false)
+    }
+
+    fn run(
+        &self,
+        options: RunOptions,
         view: &dyn View,
         entries: &[CommittedEntry],
         is_awaited: &dyn Fn(&Batch) -> bool,
     ) -> Result<Effects, ApplyError> {
-        let mut run = ApplyRun::begin(view, *self)?;
+        let mut run = ApplyRun::begin(view, *self, options)?;
         for entry in entries {
-            if run.overlay.changed_bytes() > bytes_max {
+            // Watchers and leases must see a change of the role before the entries after it.
+            if run.overlay.changed_bytes() > options.bytes_max || run.is_stopped() {
                 break;
             }
             run.advance_to(entry.log_id)?;
@@ -115,27 +146,32 @@ impl StateMachine {
     }
 }
 
-struct ApplyRun<'v> {
-    overlay: Overlay<'v>,
+pub(super) struct ApplyRun<'v> {
+    pub overlay: Overlay<'v>,
     /// After the commands so far.
-    revision_bounds: RevisionBounds,
+    pub revision_bounds: RevisionBounds,
     applied: Option<LogId>,
-    leader_unix_ms: u64,
-    alarms: Alarms,
-    auth: AuthState,
-    policy: Policy,
+    pub leader_unix_ms: u64,
+    /// The primary's, while its entries are applied.
+    pub alarms: Alarms,
+    pub auth: AuthState,
+    pub policy: Policy,
+    pub replication: Replication,
+    pub role: EntryRole,
     /// The time in the current entry. It may be earlier than `leader_unix_ms`.
-    stamp_unix_ms: u64,
-    machine: StateMachine,
+    pub stamp_unix_ms: u64,
+    pub machine: StateMachine,
+    pub options: RunOptions,
     /// The current entry's outcomes.
-    is_awaited: bool,
+    pub is_awaited: bool,
     /// For all outcomes together.
-    reads: ReadBudget,
-    effects: Effects,
+    pub reads: ReadBudget,
+    pub effects: Effects,
 }
 
 impl<'v> ApplyRun<'v> {
-    fn begin(view: &'v dyn View, machine: StateMachine) -> Result<Self, EngineError> {
+    fn begin(view: &'v dyn View, machine: StateMachine, options: RunOptions) -> Result<Self, EngineError> {
+        let replication = replication::load(view)?;
         Ok(Self {
             overlay: Overlay::new(view),
             revision_bounds: RevisionBounds::load(view)?,
@@ -144,12 +180,24 @@ impl<'v> ApplyRun<'v> {
             alarms: Alarms::load(view)?,
             auth: AuthState::load(view)?,
             policy: policy::load(view)?,
+            role: if replication.is_primary() { EntryRole::Primary } else { EntryRole::Secondary },
+            replication,
             stamp_unix_ms: 0,
             machine,
+            options,
             is_awaited: true,
             reads: ReadBudget::default(),
             effects: Effects::default(),
         })
+    }
+
+    /// Whether no further entry belongs to this run.
+    pub fn is_stopped(&self) -> bool {
+        self.role == EntryRole::Changed || self.is_at_last_revision()
+    }
+
+    fn is_at_last_revision(&self) -> bool {
+        self.revision_bounds.revision >= self.options.last_revision
     }
 
     /// Applying an entry twice or skipping one would make this member differ permanently.
@@ -165,13 +213,16 @@ impl<'v> ApplyRun<'v> {
         }
     }
 
-    /// The time never goes back, whatever the leaders' clocks do.
-    fn advance_clock(&mut self, leader_unix_ms: u64) -> Result<(), EngineError> {
+    /// The time never goes back, whatever the leaders' clocks do. A secondary has that of its primary.
+    pub fn advance_clock(&mut self, leader_unix_ms: u64) -> Result<(), EngineError> {
+        self.stamp_unix_ms = leader_unix_ms;
+        if self.role == EntryRole::Secondary {
+            return Ok(());
+        }
         if leader_unix_ms / 1000 > self.leader_unix_ms / 1000 && !self.machine.is_witness {
             times::record(&mut self.overlay, leader_unix_ms, self.revision_bounds.revision)?;
         }
         self.leader_unix_ms = self.leader_unix_ms.max(leader_unix_ms);
-        self.stamp_unix_ms = leader_unix_ms;
         idempotency::expire(&mut self.overlay, leader_unix_ms)
     }
 
@@ -184,12 +235,15 @@ impl<'v> ApplyRun<'v> {
                 witness::mark(&mut self.overlay);
             }
         }
+        if let Some(replication) = &self.effects.replication {
+            replication::store(&mut self.overlay, replication);
+        }
         self.effects.revision = self.revision_bounds.revision;
         self.effects.batch = self.overlay.into_batch();
         self.effects
     }
 
-    fn commands<'c>(
+    pub fn commands<'c>(
         &mut self,
         log_id: LogId,
         commands: impl ExactSizeIterator<Item = &'c Command>,
@@ -197,6 +251,9 @@ impl<'v> ApplyRun<'v> {
         let mut outcomes = Vec::with_capacity(commands.len());
         self.effects.events.reserve(commands.len());
         for command in commands {
+            if self.is_at_last_revision() {
+                break;
+            }
             outcomes.push(self.command(log_id, command)?);
         }
         Ok(outcomes)
@@ -212,7 +269,7 @@ impl<'v> ApplyRun<'v> {
                 if self.overlay.rollback() {
                     sometimes!(CommandRolledBack);
                 }
-                let result = Some(Answer::Rejection(to_rejection(halt, log_id)?));
+                let result = Some(Answer::Rejection(halt.into_rejection(log_id)?));
                 return Ok(Outcome { result, ..Outcome::default() });
             }
         };
@@ -243,6 +300,7 @@ impl<'v> ApplyRun<'v> {
             let needs = auth::required_access_of_command(request, command.guard.as_ref());
             users::check_access(&self.overlay, &self.auth, &Caller::from_wire(command.caller.as_ref()), &needs)?;
         }
+        self.check_role(request)?;
         let mut keyed = KeyedWrite::of(&self.overlay, command)?;
         if let Some(keyed) = &mut keyed {
             // Before alarms and guards, which may have changed since the first attempt.
@@ -251,7 +309,12 @@ impl<'v> ApplyRun<'v> {
             }
             keyed.make_space(&mut self.overlay, self.stamp_unix_ms)?;
         }
+        let (revision, first_event) = (self.revision_bounds.revision, self.effects.events.len());
         let answer = self.answer(log_id, command, request)?;
+        if self.options.is_audited {
+            let (unix_ms, events) = (self.stamp_unix_ms, first_event..self.effects.events.len());
+            self.effects.executed.push(ExecutedCommand { command: command.clone(), unix_ms, revision, events });
+        }
         if let Some(keyed) = keyed {
             keyed.store(&mut self.overlay, &answer, self.reads.is_storable())?;
         }
@@ -261,7 +324,7 @@ impl<'v> ApplyRun<'v> {
 
     fn answer(&mut self, log_id: LogId, command: &Command, request: &Request) -> Result<Answer, CommandError> {
         self.alarms.check_alarms(request)?;
-        check_values(request, &command.value_checksums)?;
+        command::check_values(request, &command.value_checksums)?;
         if let Some(guard) = command.guard.as_ref().filter(|_| !mutant_active!(GuardIgnored)) {
             fencing::check(&self.overlay, guard)?;
         }
@@ -286,6 +349,9 @@ impl<'v> ApplyRun<'v> {
             Request::AuthChange(request) => self.change_auth(request).map(Answer::AuthChange),
             Request::RaiseFeatureLevel(request) => self.raise_feature_level(request).map(Answer::RaiseFeatureLevel),
             Request::PolicyChange(request) => self.change_policy(request).map(Answer::PolicyChange),
+            Request::ReplicationChange(request) => {
+                self.change_replication(log_id, request).map(Answer::ReplicationChange)
+            }
         }
     }
 
@@ -319,6 +385,10 @@ impl<'v> ApplyRun<'v> {
         if !revision_jump::take(&mut self.overlay)? {
             return Ok(CompactionResponse { header: self.header() });
         }
+        self.jump_to(revision)
+    }
+
+    pub fn jump_to(&mut self, revision: Revision) -> Result<CompactionResponse, CommandError> {
         self.revision_bounds.revision = revision.max(self.revision_bounds.revision.next());
         self.compact(&CompactionRequest { revision: self.revision_bounds.revision.0, physical: false })
     }
@@ -355,7 +425,7 @@ impl<'v> ApplyRun<'v> {
             return Ok(expired);
         }
         for id in request.lease_ids.iter().copied().map(LeaseId) {
-            if lease::granted(&self.overlay, id)?.is_none() {
+            if self.is_at_last_revision() || lease::granted(&self.overlay, id)?.is_none() {
                 continue;
             }
             sometimes!(LeaseExpired);
@@ -381,8 +451,11 @@ impl<'v> ApplyRun<'v> {
 
     fn alarm(&mut self, request: &AlarmRequest, by: RaisedBy) -> AlarmResponse {
         let before = self.alarms.clone();
-        let alarms = self.alarms.apply(&mut self.overlay, request, by);
-        self.effects.alarms_changed |= self.alarms != before;
+        let alarms = self.alarms.apply(request, by);
+        if self.role != EntryRole::Followed {
+            self.alarms.store(&mut self.overlay, &before);
+            self.effects.alarms_changed |= self.alarms != before;
+        }
         AlarmResponse { header: self.header(), alarms }
     }
 
@@ -405,6 +478,10 @@ impl<'v> ApplyRun<'v> {
     }
 
     fn raise_feature_level(&mut self, request: &RaiseFeatureLevel) -> Result<FeatureLevelRaised, CommandError> {
+        if !self.may_raise(FeatureLevel(request.level)) {
+            let level = crate::storage::feature_level(&self.overlay)?.0;
+            return Ok(FeatureLevelRaised { level_before: level, level });
+        }
         let raised = feature_level::raise(&mut self.overlay, self.machine.supported, request)?;
         if FeatureLevel(raised.level_before) < FeatureLevel::TIME_INDEX {
             times::record(&mut self.overlay, self.leader_unix_ms, self.revision_bounds.revision)?;
@@ -419,38 +496,4 @@ impl<'v> ApplyRun<'v> {
 
 fn raised_by(command: &Command) -> RaisedBy {
     if command.raised_by_member { RaisedBy::Member } else { RaisedBy::Operator }
-}
-
-/// Rejects the whole command if a checksum is wrong or missing.
-fn check_values(request: &Request, checksums: &[u32]) -> Result<(), CommandError> {
-    let mut given = checksums.iter();
-    let mut damaged_key = None;
-    command::for_each_put(request, &mut |put| {
-        if given.next() != Some(&command::checksum_of(put)) && damaged_key.is_none() {
-            damaged_key = Some(put.key.clone());
-        }
-    });
-    match damaged_key {
-        None if given.next().is_none() => Ok(()),
-        None => Err(CommandError::rejected(Reason::ChecksumMismatch, "more checksums than values")),
-        Some(key) => {
-            let detail = format!("value checksum mismatch: key {}", key.escape_ascii());
-            Err(CommandError::rejected(Reason::ChecksumMismatch, detail))
-        }
-    }
-}
-
-/// The response to a failed command, unless the node must stop.
-fn to_rejection(halt: CommandError, log_id: LogId) -> Result<Rejection, ApplyError> {
-    let (reason, error) = match halt {
-        CommandError::Rejected(rejection) => return Ok(rejection),
-        CommandError::Unknown => return Err(ApplyError::UnknownCommand { log_id }),
-        CommandError::UnsupportedLevel(source) => return Err(ApplyError::UnsupportedLevel { log_id, source }),
-        CommandError::Read(error @ ReadError::Compacted { .. }) => (Reason::Compacted, error),
-        CommandError::Read(error @ ReadError::FutureRevision { .. }) => (Reason::FutureRevision, error),
-        CommandError::Read(source @ (ReadError::ChecksumMismatch { .. } | ReadError::Engine(_))) => {
-            return Err(ApplyError::Read { log_id, source });
-        }
-    };
-    Ok(Rejection { reason: reason as i32, detail: error.to_string() })
 }

@@ -1,4 +1,5 @@
-//! The state of a witness: the log position, members, users, alarms and the feature level, but no keys and no leases.
+//! The state of a witness: the log position, members, users, alarms, the feature level and the cluster's role, but
+//! no keys and no leases.
 //!
 //! None of these depends on keys, so a witness computes the same as the other members.
 
@@ -7,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use holdfast_proto::log::command::Request;
 
-use super::{alarm, meta};
+use super::{alarm, meta, replication};
 use crate::mvcc::Overlay;
 use crate::storage::{Batch, Column, EngineError, FORMAT_ROW, Scan, View};
 
@@ -16,7 +17,10 @@ const MARKER: &[u8] = b"witness";
 
 /// Whether a witness executes the command.
 pub(super) fn executes(request: &Request) -> bool {
-    matches!(request, Request::AuthChange(_) | Request::Alarm(_) | Request::RaiseFeatureLevel(_))
+    matches!(
+        request,
+        Request::AuthChange(_) | Request::Alarm(_) | Request::RaiseFeatureLevel(_) | Request::ReplicationChange(_)
+    )
 }
 
 pub(super) fn mark(overlay: &mut Overlay<'_>) {
@@ -31,7 +35,7 @@ pub fn is_of_witness(view: &dyn View) -> Result<bool, EngineError> {
 pub fn witness_rows(view: &dyn View) -> Result<Batch, EngineError> {
     let mut batch = Batch::default();
     batch.put(Column::Meta, MARKER, Bytes::new());
-    for key in [FORMAT_ROW, meta::APPLIED, meta::MEMBERSHIP, meta::LEADER_TIME] {
+    for key in [FORMAT_ROW, meta::APPLIED, meta::MEMBERSHIP, meta::LEADER_TIME, replication::ROW] {
         if let Some(value) = view.get(Column::Meta, key)? {
             batch.put(Column::Meta, key, value);
         }

@@ -43,6 +43,7 @@
 //! stamped       u64, Unix milliseconds of the newest applied entry
 //! alarm/KIND/ID empty; KIND is the alarm's number as u8, ID the member's as u64
 //! policy...     see `policy/mod.rs` (feature level 3)
+//! replication   encoded holdfast.log.v1.Replication; see `state/replication/mod.rs` (feature level 5)
 //! ```
 
 /// Each column is a column family in RocksDB.

@@ -23,6 +23,7 @@ use holdfast_base::env::sometimes;
 use holdfast_base::memory::Reservation;
 use holdfast_base::metrics::RpcKind::BidiStream;
 use holdfast_base::rt;
+use holdfast_base::types::Condition;
 use holdfast_base::types::Revision;
 use holdfast_proto::etcdserverpb::watch_server::Watch;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -90,14 +91,17 @@ impl Watch for WatchService {
             should_move: upstream_after(self.context.health(), std::future::ready(())),
         };
         let (mut stopping, waiting_memory) = (self.stopping.clone(), net::call_memory(&extensions));
+        let context = self.context.clone();
         Ok(streamed(async_stream::stream! {
-            // Outside the loop, because it would subscribe again for every event.
+            // Outside the loop, because they would subscribe again for every event.
             let mut stopped = std::pin::pin!(stopping.shutdown_requested());
+            let mut detached = std::pin::pin!(context.health().wait_for(Condition::Detached));
             let failed = loop {
                 // A stream that always has events would never end by itself, and the shutdown would wait for it.
                 let next = tokio::select! {
                     biased;
                     status = &mut stopped => Err(status),
+                    () = &mut detached => Err(context.reject_as_detached()),
                     next = stream.next() => next,
                 };
                 match next {

@@ -16,11 +16,13 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_proto::log::auth_change::Change;
 use holdfast_proto::log::command::Request;
+use holdfast_proto::log::rejection::Reason;
 use holdfast_proto::log::{
     AuthChange, Command, Guard, JumpRevision, LeaseCheckpoint, LeaseExpire, PolicyChange, RaiseFeatureLevel,
-    lease_checkpoint, policy_change,
+    ReplicationChange, lease_checkpoint, policy_change, replication_change,
 };
 
+use self::error::CommandError;
 use crate::auth::Caller;
 use crate::lease::Checkpoint;
 
@@ -93,6 +95,11 @@ pub fn policy_change(change: policy_change::Change) -> Command {
     of(Request::PolicyChange(PolicyChange { change: Some(change) }))
 }
 
+/// Takes effect only in this epoch.
+pub fn replication_change(epoch: u64, change: replication_change::Change) -> Command {
+    as_internal(of(Request::ReplicationChange(ReplicationChange { epoch, change: Some(change) })))
+}
+
 /// Marks a command as internal.
 pub fn as_internal(command: Command) -> Command {
     Command { caller: Caller::Internal.to_wire(), ..command }
@@ -109,7 +116,26 @@ fn of(request: Request) -> Command {
     Command { request: Some(request), value_checksums, ..Command::default() }
 }
 
-pub(super) fn checksum_of(put: &PutRequest) -> u32 {
+/// Rejects the whole command if a checksum is wrong or missing.
+pub(super) fn check_values(request: &Request, checksums: &[u32]) -> Result<(), CommandError> {
+    let mut given = checksums.iter();
+    let mut damaged_key = None;
+    for_each_put(request, &mut |put| {
+        if given.next() != Some(&checksum_of(put)) && damaged_key.is_none() {
+            damaged_key = Some(put.key.clone());
+        }
+    });
+    match damaged_key {
+        None if given.next().is_none() => Ok(()),
+        None => Err(CommandError::rejected(Reason::ChecksumMismatch, "more checksums than values")),
+        Some(key) => {
+            let detail = format!("value checksum mismatch: key {}", key.escape_ascii());
+            Err(CommandError::rejected(Reason::ChecksumMismatch, detail))
+        }
+    }
+}
+
+fn checksum_of(put: &PutRequest) -> u32 {
     value_checksum(&put.key, &put.value)
 }
 
@@ -132,6 +158,7 @@ pub fn for_each_put(request: &Request, show: &mut dyn FnMut(&PutRequest)) {
         | Request::AuthChange(_)
         | Request::RaiseFeatureLevel(_)
         | Request::PolicyChange(_)
+        | Request::ReplicationChange(_)
         | Request::Alarm(_) => {}
     }
 }

@@ -139,8 +139,6 @@ pub fn read_txn(view: &dyn View, request: &TxnRequest) -> Result<TxnResponse, Re
     }
     response.map_err(|halt| match halt {
         CommandError::Read(error) => error.into(),
-        CommandError::Rejected(_) | CommandError::Unknown | CommandError::UnsupportedLevel(_) => {
-            ReadTxnError::NotReadOnly
-        }
+        _ => ReadTxnError::NotReadOnly,
     })
 }

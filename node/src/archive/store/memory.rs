@@ -8,7 +8,7 @@ use futures::FutureExt as _;
 use holdfast_base::rt;
 use parking_lot::Mutex;
 
-use super::store::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
+use super::{ObjectInfo, ObjectStore, PutMode, StoreCall, StoreError};
 
 #[derive(Debug, Default)]
 pub struct MemoryObjectStore {

@@ -1,11 +1,39 @@
 //! The interface to object stores.
 
+mod memory;
+#[cfg(not(madsim))]
+mod remote;
+
 use std::fmt::Debug;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
+
+pub use self::memory::MemoryObjectStore;
+#[cfg(not(madsim))]
+pub use self::remote::RemoteStores;
+
+/// What a member needs to read archives, also if it has none of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreAccess {
+    /// See [`StoreLocation::options_file`].
+    pub options_file: Option<PathBuf>,
+    /// For drills and other restores on a member.
+    pub scratch_dir: PathBuf,
+}
+
+impl StoreAccess {
+    pub fn new(data_dir: &Path) -> Self {
+        Self { options_file: None, scratch_dir: data_dir.join("scratch") }
+    }
+
+    pub fn location(&self, url: &str) -> StoreLocation {
+        StoreLocation { url: url.to_owned(), options_file: self.options_file.clone() }
+    }
+}
 
 /// Where an archive is, and how to log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +97,12 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
 
     /// All objects below a directory, in any order. Recent changes may be missing.
     fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>>;
+
+    /// Those of them whose keys sort after `after`. A store that can begin a listing there does not visit the others.
+    fn list_after<'a>(&'a self, dir: &'a str, after: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        let is_after = move |object: &ObjectInfo| object.key.as_str() > after;
+        self.list(dir).map(move |listed| Ok(listed?.into_iter().filter(is_after).collect())).boxed()
+    }
 
     /// The paths of the directories directly in `dir`, which is empty for the top.
     fn list_dirs<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<String>>;

@@ -19,8 +19,8 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStoreExt as _, RetryConfig};
 use parking_lot::Mutex;
 
-use super::objects::OBJECT_BYTES_MAX;
-use super::store::{ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation};
+use super::{ObjectInfo, ObjectStore, ObjectStoreFactory, PutMode, StoreCall, StoreError, StoreLocation};
+use crate::archive::objects::{CHUNK_TIMEOUT, OBJECT_BYTES_MAX};
 
 /// Concurrent calls, and so connections and open files.
 const CALLS_MAX: usize = 16;
@@ -82,7 +82,7 @@ impl Client {
         if let Some((_, backend)) = connected.as_ref().filter(|(known, _)| *known == options) {
             return Ok(Arc::clone(backend));
         }
-        let backend = connect(url, &parse_options(&options)?)?;
+        let backend = connect(url, &parse_options(&options, url)?)?;
         *connected = Some((options, Arc::clone(&backend)));
         Ok(backend)
     }
@@ -91,15 +91,23 @@ impl Client {
 /// Line number, name in lower case, and value.
 type StoreOption = (usize, String, String);
 
-/// Lines of `NAME=value`, as in the environment files of systemd and shells.
-fn parse_options(text: &str) -> Result<Vec<StoreOption>, String> {
+/// Lines of `NAME=value`, as in the environment files of systemd and shells. Those after a line `[PREFIX]` count only
+/// for a `url` at or below that prefix, because the archive of another region may need another login.
+fn parse_options(text: &str, url: &str) -> Result<Vec<StoreOption>, String> {
     let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let parse = |(number, line): (usize, &str)| {
+    let (mut options, mut is_for_url) = (Vec::new(), true);
+    for (number, line) in lines {
+        if let Some(prefix) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            let rest = url.strip_prefix(prefix.trim().trim_end_matches('/'));
+            is_for_url = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+            continue;
+        }
         let pair = line.trim_start_matches("export ").split_once('=');
         let (name, value) = pair.ok_or_else(|| format!("invalid options file: line {number} is not NAME=value"))?;
-        Ok((number, name.trim().to_ascii_lowercase(), value.trim().trim_matches(['"', '\'']).to_owned()))
-    };
-    lines.map(parse).collect()
+        let value = value.trim().trim_matches(['"', '\'']).to_owned();
+        options.extend(is_for_url.then(|| (number, name.trim().to_ascii_lowercase(), value)));
+    }
+    Ok(options)
 }
 
 fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
@@ -114,7 +122,7 @@ fn connect(url: &str, options: &[StoreOption]) -> Result<Backend, String> {
             let mut builder = <$builder>::from_env().with_url(format!("{scheme}://{bucket}")).with_retry(retry);
             // The library's default of 30 s for a whole request is shorter than the callers' timeouts.
             let timeout = "timeout".parse().map_err(|error| describe(&error))?;
-            builder = builder.with_config(timeout, format!("{}s", super::objects::CHUNK_TIMEOUT.as_secs()));
+            builder = builder.with_config(timeout, format!("{}s", CHUNK_TIMEOUT.as_secs()));
             for (number, name, value) in options {
                 // Without the name, which may be a part of a secret.
                 let key = name.parse().map_err(|_| format!("invalid options file: unknown name in line {number}"))?;
@@ -158,6 +166,11 @@ impl From<object_store::Error> for StoreError {
             other => Self::Failed(describe(&other)),
         }
     }
+}
+
+fn info_of(object: object_store::ObjectMeta) -> ObjectInfo {
+    let modified_unix_ms = u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0);
+    ObjectInfo { key: object.location.into(), bytes: object.size, modified_unix_ms }
 }
 
 impl RemoteStore {
@@ -206,13 +219,16 @@ impl ObjectStore for RemoteStore {
     }
 
     fn list<'a>(&'a self, dir: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        self.call(
+            dir,
+            |backend, path| async move { Ok(backend.list(Some(&path)).map_ok(info_of).try_collect().await?) },
+        )
+    }
+
+    fn list_after<'a>(&'a self, dir: &'a str, after: &'a str) -> StoreCall<'a, Vec<ObjectInfo>> {
+        let after = Path::parse(after).map_err(|error| StoreError::Failed(error.to_string()));
         self.call(dir, |backend, path| async move {
-            let objects = backend.list(Some(&path)).map_ok(|object| ObjectInfo {
-                key: object.location.into(),
-                bytes: object.size,
-                modified_unix_ms: u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0),
-            });
-            Ok(objects.try_collect().await?)
+            Ok(backend.list_with_offset(Some(&path), &after?).map_ok(info_of).try_collect().await?)
         })
     }
 
@@ -237,7 +253,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn sections_count_only_for_their_urls() {
+        let text = "a=all\n[s3://west/]\na=west\n[s3://east/kv]\na=east";
+        let values = |url| parse_options(text, url).unwrap().into_iter().map(|(.., value)| value).collect::<Vec<_>>();
+        assert_eq!([values("s3://west/kv"), values("s3://east/kv")], [["all", "west"], ["all", "east"]]);
+        assert_eq!([values("s3://western"), values("s3://east")], [["all"], ["all"]]);
+    }
+
+    #[test]
     fn options_are_checked_without_showing_them() {
+        let parse_options = |text| parse_options(text, "s3://bucket");
         let options =
             parse_options("# login\nexport AWS_REGION=\"eu\"\n\naws_server_side_encryption = AES256\n").unwrap();
         assert_eq!(options[0], (2, "aws_region".to_owned(), "eu".to_owned()));

@@ -1,0 +1,71 @@
+//! Rejects calls that only a primary answers. For writes, apply decides (`state/replication/`).
+
+use holdfast_base::rt;
+use holdfast_base::types::RequestClass;
+use holdfast_proto::log::Replication;
+use holdfast_proto::metadata::PRIMARY;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+use super::{ApiContext, CallContext};
+use crate::api::grpc_status;
+
+/// After a change of roles, while balancers and names may still lead here, clients are to repeat their calls. Later
+/// that would only hide the reason: etcd's Go client repeats a write only if the text is its own.
+const REPEATABLE_MS_MAX: u64 = 60_000;
+
+/// Names the primary.
+pub fn not_primary(row: &Replication) -> Status {
+    let (primary, state) = match (row.superseded_by(), row.successor()) {
+        (Some(by), _) => (by.primary.as_ref(), "it is superseded by"),
+        (None, Some(successor)) => (Some(successor), "the primary is changing to"),
+        (None, None) => (row.primary(), "the primary is"),
+    };
+    let urls = primary.map(|primary| primary.client_urls.join(",")).unwrap_or_default();
+    let detail = primary.map(|primary| format!(": {state} {primary} at {urls}")).unwrap_or_default();
+    let is_recent = rt::wall_unix_ms().abs_diff(row.changed_unix_ms) < REPEATABLE_MS_MAX;
+    let code = if is_recent { Code::Unavailable } else { Code::FailedPrecondition };
+    let mut status = Status::new(code, format!("{}{detail}", grpc_status::not_primary().message()));
+    status.metadata_mut().insert(PRIMARY, urls.parse().unwrap_or(MetadataValue::from_static("")));
+    status
+}
+
+impl ApiContext {
+    /// For a call that has changed nothing.
+    pub fn reject_as_secondary(&self, call: &CallContext) -> Status {
+        let status = not_primary(&self.member().replication());
+        // A lock takes several writes, and an earlier one may have been executed.
+        if call.class == RequestClass::Essential { status } else { grpc_status::as_not_proposed(status) }
+    }
+
+    /// Waits until a local read of keys or leases is linearizable. On a secondary it never is.
+    pub async fn key_barrier(&self, call: &CallContext) -> Result<(), Status> {
+        self.read_barrier(call).await?;
+        self.member().check_primary().map_err(|_| self.reject_as_secondary(call))
+    }
+
+    /// Keeps a write out of the log of a secondary.
+    pub async fn require_primary(&self, call: &CallContext) -> Result<(), Status> {
+        if self.member().check_primary().is_ok() {
+            return Ok(());
+        }
+        // This member may have yet to apply a promotion.
+        if self.member().replica().live_leader().is_some() {
+            let _checked_below = Box::pin(self.read_barrier(call)).await;
+        }
+        self.member().check_primary().map_err(|_| self.reject_as_secondary(call))
+    }
+
+    /// Fails while the keys are between two states of the primary.
+    pub fn check_not_seeding(&self) -> Result<(), Status> {
+        match self.member().applier().role.is_seeding() {
+            true => Err(grpc_status::as_not_proposed(grpc_status::seeding())),
+            false => Ok(()),
+        }
+    }
+
+    /// Why a cluster that is [`holdfast_base::types::Condition::Detached`] serves no watch.
+    pub fn reject_as_detached(&self) -> Status {
+        self.check_not_seeding().err().unwrap_or_else(|| not_primary(&self.member().replication()))
+    }
+}

@@ -1,0 +1,43 @@
+//! Caches the row of the cluster's role, which every write and linearizable read needs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use holdfast_proto::log::Replication;
+use parking_lot::Mutex;
+
+#[derive(Debug, Default)]
+pub struct RoleCache {
+    /// Lets requests on a primary skip the lock.
+    is_secondary: AtomicBool,
+    row: Mutex<Arc<Replication>>,
+}
+
+impl RoleCache {
+    pub fn new(row: Replication) -> Self {
+        Self { is_secondary: (!row.is_primary()).into(), row: Mutex::new(Arc::new(row)) }
+    }
+
+    pub fn get(&self) -> Arc<Replication> {
+        Arc::clone(&self.row.lock())
+    }
+
+    pub fn is_primary(&self) -> bool {
+        !self.is_secondary.load(Ordering::Acquire)
+    }
+
+    pub fn is_seeding(&self) -> bool {
+        !self.is_primary() && self.row.lock().seeding().is_some()
+    }
+
+    /// See [`holdfast_base::types::Condition::Detached`].
+    pub fn is_detached(&self) -> bool {
+        self.is_seeding() || (!self.is_primary() && self.row.lock().superseded_by().is_some())
+    }
+
+    pub(super) fn update(&self, row: Replication) {
+        let mut cached = self.row.lock();
+        self.is_secondary.store(!row.is_primary(), Ordering::Release);
+        *cached = Arc::new(row);
+    }
+}

@@ -1,0 +1,139 @@
+//! Keeps the records of promotions in the archives (`archive/epochs.rs`), and stops a primary that finds the mark of a
+//! forced one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use holdfast_base::rt;
+use holdfast_base::types::FeatureLevel;
+use holdfast_proto::log::Epoch;
+use holdfast_proto::log::replication_change::Change;
+use holdfast_proto::v1::ReplicatedCluster;
+
+use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator, STORE_TIMEOUT, within};
+use crate::archive::{Archive, ArchiveError};
+use crate::member::Deadline;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Before the first check, for which a load balancer waits.
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
+/// Longer than an operator waits, so that a slow store gets the records in the end.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// Clusters that one forced promotion marks.
+const MARKED_MAX: usize = 16;
+
+/// Runs as long as the node.
+pub(super) async fn run(replicator: Arc<Replicator>) {
+    let check = async {
+        loop {
+            let has_checked = replicator.has_checked_archive();
+            rt::sleep(rt::periodic_pause(if has_checked { POLL_INTERVAL } else { FIRST_INTERVAL })).await;
+            if replicator.member().replica().is_leader() || !has_checked {
+                // The archiver reports errors of the store.
+                let checked = replicator.check_records(if has_checked { BACKGROUND_TIMEOUT } else { STORE_TIMEOUT });
+                let is_done = !matches!(checked.await, Err(ReplicationError::Request(_)));
+                replicator.has_checked_archive.fetch_or(is_done, Ordering::Relaxed);
+            }
+        }
+    };
+    // Beside it, because the old primary's store may hang for days.
+    let (marker, error_lines) = (Arc::clone(&replicator), rt::LogLimit::new(ERROR_LOG_INTERVAL));
+    let mark = rt::every(POLL_INTERVAL, async move || {
+        if marker.member().replica().is_leader()
+            && let Err(error) = marker.mark_old_primaries(BACKGROUND_TIMEOUT).await
+            && error_lines.admit(rt::now()).is_some()
+        {
+            tracing::warn!(%error, doc = "docs/runbooks/region-lost.md", "old primary not marked, retrying");
+        }
+    });
+    join(check, mark).await;
+}
+
+pub(super) fn log_superseded(by: &Epoch) {
+    let primary = by.primary.clone().unwrap_or_default();
+    tracing::error!(event = "replication", %primary, doc = "docs/runbooks/region-lost.md", "cluster superseded");
+}
+
+impl Replicator {
+    /// Whether this member has tried to find a mark since its start. A region that returns must not take clients back.
+    pub fn has_checked_archive(&self) -> bool {
+        self.has_checked_archive.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn own_archive(&self) -> Option<Archive> {
+        Some(self.deps.archiver.as_ref()?.archive().ok()?.without_retries())
+    }
+
+    /// Records the present epoch in this cluster's archive, unless that has a later forced promotion.
+    pub(super) async fn check_records(&self, timeout: Duration) -> Result<(), ReplicationError> {
+        let Some(archive) = self.own_archive() else { return Ok(()) };
+        if self.member().feature_level()? < FeatureLevel::REPLICATION {
+            return Ok(());
+        }
+        let listed = within(timeout, archive.list_epochs()).await?;
+        let row = self.member().replication();
+        let mark = listed.iter().filter(|entry| entry.jump > row.last_jump()).max_by_key(|entry| entry.jump);
+        // A secondary finds it in its primary's archive.
+        if let Some(mark) = mark.filter(|_| row.is_primary()) {
+            let by = within(timeout, archive.get_epoch(mark)).await?;
+            self.propose(row.epoch_number(), Change::Supersede(by.clone()), Deadline::after(PROPOSAL_TIMEOUT)).await?;
+            log_superseded(&by);
+        } else if let Some(epoch) = row.epoch.as_ref().filter(|epoch| epoch.number > 0)
+            && !listed.iter().any(|entry| entry.is_of(epoch))
+        {
+            within(timeout, archive.put_epoch(epoch)).await?;
+        }
+        Ok(())
+    }
+
+    /// Puts the mark of the last forced promotion into the old primary's archive, and into those of the clusters that
+    /// its records name: a secondary that is behind does not know the present primary.
+    pub(super) async fn mark_old_primaries(&self, timeout: Duration) -> Result<(), ReplicationError> {
+        let row = self.member().replication();
+        let unmarked = row.epoch.as_ref().zip(row.fork()).filter(|_| row.marked_jump != row.last_jump());
+        let Some((epoch, fork)) = unmarked.filter(|_| row.is_primary()) else { return Ok(()) };
+        let mark = match epoch.is_forced {
+            true => epoch.clone(),
+            // No secondary of the old primary can continue with a later epoch.
+            false => Epoch { is_forced: true, previous_timeline: String::new(), ..epoch.clone() },
+        };
+        let mut seen = BTreeSet::from([self.cluster()?.timeline]);
+        let (mut next, mut result) =
+            (Vec::from_iter(fork.old_primary.iter().chain(&fork.old_successor).cloned()), Ok(()));
+        while !next.is_empty() {
+            next.retain(|cluster| seen.len() <= MARKED_MAX && seen.insert(cluster.timeline.clone()));
+            let marked = join_all(next.iter().map(|cluster| within(timeout, self.mark(cluster, &mark)))).await;
+            next.clear();
+            for named in marked {
+                result = named.map(|named| next.extend(named)).and(result);
+            }
+        }
+        result?;
+        self.propose(epoch.number, Change::MarkedJump(mark.jump()), Deadline::after(timeout)).await?;
+        tracing::info!(event = "replication", "old primary marked");
+        Ok(())
+    }
+
+    /// Returns the primaries of the newest epoch, and of the last forced one, that the cluster has recorded.
+    async fn mark(&self, cluster: &ReplicatedCluster, mark: &Epoch) -> Result<Vec<ReplicatedCluster>, ArchiveError> {
+        // A promoted cluster without an archive cannot be reached.
+        if cluster.archive_url.is_empty() {
+            return Ok(Vec::new());
+        }
+        let archive = self.archive_of(cluster)?;
+        let mut listed = archive.list_epochs().await?;
+        if listed.iter().all(|entry| entry.jump < mark.jump()) {
+            archive.put_epoch(mark).await?;
+        }
+        listed.retain(|entry| entry.jump < mark.jump());
+        let mut named = Vec::new();
+        for entry in listed.last().into_iter().chain(listed.iter().max_by_key(|entry| entry.jump)) {
+            named.extend(archive.get_epoch(entry).await?.primary);
+        }
+        Ok(named)
+    }
+}
