@@ -205,6 +205,8 @@ mod tests;
 pub use admin::cluster::JoinAs;
 pub use admin::diagnosis::Diagnosis;
 pub use admin::policy::{Limit, Switch, Tenant};
+pub use admin::replication::LostWritesEvent;
+pub use admin::replication::switchover::{Switched, Switchover, SwitchoverError};
 pub use admin::restore::{KeyDifference, KeyOutcome, PrefixRestore, RestoreEvent, RestoreSummary};
 pub use admin::scrub::ScrubPace;
 pub use admin::snapshot::{SavedSnapshot, SnapshotDownload};

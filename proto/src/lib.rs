@@ -28,12 +28,14 @@ pub mod metadata;
 pub mod pod;
 mod progress_line;
 mod restore_target;
+mod roles;
 mod size;
 #[doc(hidden)]
 pub mod status_text;
 
 pub use progress_line::ProgressLine;
 pub use restore_target::utc_text;
+pub use roles::cluster_text;
 pub use size::parse_size;
 
 pub mod mvccpb {

@@ -21,6 +21,16 @@ pub(crate) fn password(question: &str) -> io::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
+/// Shows `question`, and returns whether the next line of standard input is `yes`.
+pub(crate) fn confirm(question: &str) -> bool {
+    let mut line = String::new();
+    let answered = write!(io::stderr(), "{question}").and_then(|()| io::stdin().lock().read_line(&mut line));
+    if !io::stdin().is_terminal() {
+        warn("");
+    }
+    answered.is_ok() && line.trim() == "yes"
+}
+
 /// Turns the terminal's echo off until dropped. If that fails, the input is visible.
 struct EchoDisabled;
 

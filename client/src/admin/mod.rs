@@ -5,6 +5,7 @@
 //! | observe a cluster | `diagnosis`, `topology`, `operations`, `scrub` |
 //! | change members or settings | `bootstrap`, `cluster`, `maintenance`, `upgrade`, `policy` |
 //! | save and restore data | `archive`, `snapshot`, `restore` |
+//! | switch to another cluster | `replication` |
 //!
 //! Each module adds methods to [`Client`](crate::Client), and states whether they need Holdfast. Operations that stream
 //! their progress (`long_operation`) have a timeout for each message, and none for the whole. Users and roles are in
@@ -18,6 +19,7 @@ mod long_operation;
 mod maintenance;
 mod operations;
 pub(crate) mod policy;
+pub(crate) mod replication;
 pub(crate) mod restore;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;

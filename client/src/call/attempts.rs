@@ -229,7 +229,7 @@ where
         self.timeouts += u32::from(retry::is_timeout(failure));
         if is_write && is_in_doubt {
             self.doubt.get_or_insert_with(|| failure.clone());
-            let Some(key) = &self.key else { return false };
+            let Some(key) = &self.key else { return self.route.is_idempotent };
             self.deadline = self.deadline.min(rt::Instant::now() + key.repeat_time_left());
             return true;
         }

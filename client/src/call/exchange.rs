@@ -86,7 +86,7 @@ where
 
     pub(super) fn attempt_wait_with(&self, has_key: bool) -> Duration {
         let left = rt::time_until(self.deadline);
-        let can_repeat = self.route.request_kind == RequestKind::Read || has_key;
+        let can_repeat = self.route.request_kind == RequestKind::Read || has_key || self.route.is_idempotent;
         if !can_repeat || !self.route.has_choice() {
             return left;
         }

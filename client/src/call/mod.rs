@@ -105,6 +105,7 @@ answers!(
     v1::RecordEventResponse,
     v1::TrafficResponse,
     v1::InjectFaultResponse,
+    v1::ReplicationStatus,
 );
 
 /// Where a request goes, what repeating it would mean, and how long it may take.
@@ -118,6 +119,8 @@ pub(crate) struct Route {
     pub(crate) is_anonymous: bool,
     /// The method takes an idempotency key.
     pub(crate) accepts_key: bool,
+    /// A write that may be repeated without a key, because a second execution has no effect.
+    pub(crate) is_idempotent: bool,
     /// Reads one key, so a late response means a slow member and not a large result.
     pub(crate) is_point_read: bool,
     /// A member answers from its own state.
@@ -135,6 +138,7 @@ impl Route {
             timeout: None,
             is_anonymous: false,
             accepts_key: false,
+            is_idempotent: false,
             is_point_read: false,
             is_serializable: false,
             max_staleness: None,

@@ -48,6 +48,7 @@ fn after_unknown_outcome(command: &Command) -> &'static str {
         Command::Role(RoleCommand::Get { .. } | RoleCommand::List) => "",
         Command::Role(_) => ROLES,
         Command::Restore(_) => "repeat the command: it writes only what still differs",
+        Command::Replication(_) => "`replication status` shows the role; the command is safe to repeat",
         Command::MoveLeader(_) => "`topology` shows the leader",
         Command::Get(_)
         | Command::Watch(_)

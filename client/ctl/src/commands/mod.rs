@@ -25,7 +25,7 @@ use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
 use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
-use self::storage::{backup, compaction, defrag, restore, snapshot};
+use self::storage::{backup, compaction, defrag, replication, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
@@ -55,7 +55,7 @@ pub(crate) enum Command {
     Lock(lock::LockArgs),
     /// Campaigns in an election and leads until interrupted, or shows the leader
     Elect(lock::ElectArgs),
-    /// Creates a cluster from empty members that were started with --join, or restores one into them
+    /// Creates a cluster from empty members that were started with --join: new, restored, or a secondary
     #[command(after_help = init::HELP)]
     Init(init::InitArgs),
     /// Membership: list, add, decommission, remove, update, promote
@@ -119,6 +119,9 @@ pub(crate) enum Command {
     /// Brings the keys of a prefix back to an earlier time or revision, in the running cluster
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
+    /// Secondary clusters: status, switchover, demote, promote, lost-writes
+    #[command(subcommand)]
+    Replication(replication::ReplicationCommand),
     /// Transfers leadership to another member
     MoveLeader(move_leader::MoveLeaderArgs),
     /// Prints the completion script for a shell
@@ -167,6 +170,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Snapshot(command) => snapshot::snapshot(session, command).await,
         Command::Backup(command) => backup::backup(session, command).await,
         Command::Restore(args) => restore::restore(session, args).await,
+        Command::Replication(command) => replication::replication(session, command).await,
         Command::MoveLeader(args) => move_leader::move_leader(session, args).await,
         Command::Version => output::line(&format!("holdfastctl {VERSION}")),
     }

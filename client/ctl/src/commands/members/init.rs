@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::future::join_all;
-use holdfast_client::proto::peer::init_request::{Archive, Source};
+use holdfast_client::proto::peer::init_request::{Archive, Follow, Source};
 use holdfast_client::proto::peer::init_response::{Created, Result as InitResult};
 use holdfast_client::proto::peer::{EmptyMember, InitRequest};
 use holdfast_client::proto::v1::RestoreTarget;
@@ -31,13 +31,19 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct InitArgs {
     /// Begin with the state in this archive: the --archive-url of the old cluster
-    #[arg(long, value_name = "URL", requires = "to", group = "source")]
+    #[arg(long, value_name = "URL", requires = "to", groups = ["source", "archive"])]
     pub(crate) restore_from: Option<String>,
     /// latest, revision N, or a time: 14:31 (today, local), 2025-06-30T14:31:05Z
     #[arg(long, value_name = "TARGET", num_args = 1..=3, requires = "restore_from")]
     pub(crate) to: Vec<String>,
-    /// The old cluster, if the archive has several: its ID, or its timeline
-    #[arg(long, value_name = "ID", requires = "restore_from")]
+    /// Create a secondary, which follows this archive: the --archive-url of the primary
+    #[arg(long, value_name = "URL", groups = ["source", "archive"], conflicts_with = "keep_revisions")]
+    pub(crate) follow: Option<String>,
+    /// Stay this far behind the primary, so that the secondary can be promoted at a time before a mistake
+    #[arg(long, value_name = "DURATION", requires = "follow", value_parser = go::parse_duration)]
+    pub(crate) follow_delay: Option<Duration>,
+    /// The old cluster or the primary, if the archive has several: its ID, or its timeline
+    #[arg(long, value_name = "ID", requires = "archive")]
     pub(crate) timeline: Option<String>,
     /// Begin with this snapshot of Holdfast or etcd. The member that is first in the sorted --join reads it
     #[arg(long, value_name = "FILE", group = "source")]
@@ -71,15 +77,19 @@ pub(super) fn parse_cluster_id(text: &str) -> Result<u64, String> {
 
 impl InitArgs {
     fn request(&self) -> Result<InitRequest, Failure> {
-        let source = match (&self.restore_from, &self.restore_snapshot) {
-            (Some(url), _) => {
+        let timeline = self.timeline.clone().unwrap_or_default();
+        let source = match (&self.restore_from, &self.follow, &self.restore_snapshot) {
+            (Some(url), ..) => {
                 let target = RestoreTarget::parse(&self.to.join(" "));
                 let target = Some(target.map_err(|wrong| Failure::args(format!("--to: {wrong}")))?);
-                let (url, timeline) = (absolute_if_path(url), self.timeline.clone().unwrap_or_default());
-                Some(Source::Archive(Archive { url, timeline, target }))
+                Some(Source::Archive(Archive { url: absolute_if_path(url), timeline, target }))
             }
-            (None, Some(file)) => Some(Source::SnapshotFile(absolute_if_path(&file.to_string_lossy()))),
-            (None, None) => None,
+            (None, Some(url), _) => {
+                let delay_ms = self.follow_delay.map_or(0, |delay| delay.as_millis() as u64);
+                Some(Source::Follow(Follow { url: absolute_if_path(url), timeline, delay_ms }))
+            }
+            (None, None, Some(file)) => Some(Source::SnapshotFile(absolute_if_path(&file.to_string_lossy()))),
+            (None, None, None) => None,
         };
         let confirmation = self.confirm_new_cluster.clone().unwrap_or_default();
         Ok(InitRequest { source, keeps_revisions: self.keep_revisions, confirmation })

@@ -1,0 +1,152 @@
+//! `replication promote --force`: shows what is lost, waits for a confirmation, and promotes.
+
+use std::time::Duration;
+
+use clap::Args;
+use holdfast_client::proto::v1::promote_request::Force;
+use holdfast_client::proto::v1::replication_status::Role;
+use holdfast_client::proto::v1::restore_target::Point;
+use holdfast_client::proto::v1::{ReplicationStatus, RestoreTarget};
+use holdfast_client::proto::{cluster_text, utc_text};
+use tokio::time::{sleep, timeout};
+
+use super::output::{Outcome, name, seconds};
+use super::require_one_cluster;
+use crate::failure::{Failure, warn};
+use crate::input;
+use crate::output::go;
+use crate::session::Session;
+
+/// An idle primary writes to its archive every 5 s.
+const ALIVE_WITHIN_MS: u64 = 15_000;
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The cluster accepts writes meanwhile, and keeps trying afterwards.
+const MARK_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub(super) struct ForceArgs {
+    /// Without the primary: loses the writes that have not arrived, and stops that cluster for good
+    #[arg(long)]
+    pub(super) force: bool,
+    /// Keep only the writes before this time: 14:31 (today, local), 2025-06-30T14:31:05Z, or latest. Required on a
+    /// delayed secondary
+    #[arg(long, value_name = "TIME", num_args = 1..=2, requires = "force")]
+    at: Vec<String>,
+    /// The least revision to continue at, if the clock gives none above those issued
+    #[arg(long, value_name = "N", requires = "force", value_parser = clap::value_parser!(i64).range(1..))]
+    revision: Option<i64>,
+    /// Do not wait for a confirmation
+    #[arg(long, requires = "force")]
+    yes: bool,
+}
+
+impl ForceArgs {
+    /// 0 for all writes.
+    fn at_unix_ms(&self) -> Result<u64, Failure> {
+        if self.at.is_empty() {
+            return Ok(0);
+        }
+        match RestoreTarget::parse(&self.at.join(" ")).map(|target| target.point) {
+            Ok(None) => Ok(0),
+            Ok(Some(Point::UnixS(unix_s))) => Ok((unix_s * 1000).max(1)),
+            Ok(Some(Point::Revision(_))) => Err(Failure::args("--at: a revision is not supported; use a time")),
+            Err(wrong) => Err(Failure::args(format!("--at: {}", wrong.replace("revision 1234, ", "")))),
+        }
+    }
+}
+
+pub(super) async fn promote(session: &Session, args: &ForceArgs) -> Result<(), Failure> {
+    let force = Force { at_unix_ms: args.at_unix_ms()?, revision: args.revision.unwrap_or(0), dry_run: false };
+    let client = &session.client;
+    require_one_cluster(client).await?;
+    let status = client.replication_status().await?;
+    if status.role() == Role::Primary {
+        return session.printer.show(&Outcome::primary(status, "was the primary already"));
+    }
+    if status.delay_ms > 0 && args.at.is_empty() {
+        return Err(Failure::args(format!(
+            "cluster {} stays {} behind on purpose; use --at TIME to stop before a mistake, or --at latest",
+            name(&status),
+            go::duration(Duration::from_millis(status.delay_ms))
+        )));
+    }
+    let dry_run = Force { dry_run: true, ..force };
+    let preview = client.with_timeout(DRY_RUN_TIMEOUT).promote_by_force(status.epoch, dry_run).await?;
+    consequences(&status, &preview, force.at_unix_ms).iter().for_each(|line| warn(line));
+    if !args.yes && !input::confirm("Type yes to promote: ") {
+        return Err(Failure::error("not confirmed, nothing changed; type yes, or use --yes"));
+    }
+    let mut promoted = client.promote_by_force(status.epoch, force).await?;
+    let _marked_or_late = timeout(MARK_TIMEOUT, async {
+        while !promoted.is_fork_marked {
+            sleep(POLL_INTERVAL).await;
+            promoted.is_fork_marked = client.replication_status().await.is_ok_and(|now| now.is_fork_marked);
+        }
+    })
+    .await;
+    session.printer.show(&outcome(promoted))
+}
+
+/// `preview` is the response of the dry run.
+fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix_ms: u64) -> Vec<String> {
+    let fork = preview.fork.clone().unwrap_or_default();
+    let (old, age_ms) = (cluster_text(fork.old_primary.as_ref()), fork.unix_ms.saturating_sub(fork.complete_unix_ms));
+    let mut lines = vec![
+        format!("This makes cluster {} the primary by force. It is {}.", name(status), status.role_text()),
+        format!("  Kept:          revisions up to {}", fork.last_revision),
+        format!(
+            "  Lost at most:  the writes acknowledged since {} ({} ago)",
+            utc_text(fork.complete_unix_ms),
+            seconds(age_ms)
+        ),
+        "  Clients:       the revision jumps and older ones are compacted; watches must read again".to_owned(),
+    ];
+    let stopped = [&fork.old_primary, &fork.old_successor].map(Option::as_ref).into_iter().flatten();
+    lines.extend(stopped.filter(|cluster| !status.is_from(Some(cluster))).map(|cluster| {
+        let cluster = cluster_text(Some(cluster));
+        format!("  Stopped:       cluster {cluster}, FOR GOOD, unless it can follow this one; it must then be emptied")
+    }));
+    if !preview.problem.is_empty() {
+        lines.push(format!("WARNING: the primary's archive may have more writes: {}", preview.problem));
+    }
+    if status.successor.is_some() {
+        lines.push(
+            "WARNING: a switchover is under way. If both clusters answer, repeat `replication switchover` instead: it \
+             loses nothing."
+                .to_owned(),
+        );
+    } else if at_unix_ms == 0 && age_ms < ALIVE_WITHIN_MS && status.role() == Role::Secondary {
+        lines.push(format!(
+            "WARNING: THE PRIMARY MAY BE ALIVE: cluster {old} wrote to its archive {} ago. If it answers, use \
+             `replication switchover` instead: it loses nothing.",
+            seconds(age_ms)
+        ));
+    }
+    lines
+}
+
+fn outcome(status: ReplicationStatus) -> Outcome {
+    let fork = status.fork.clone().unwrap_or_default();
+    let mut outcome = Outcome::primary(status, "is the primary");
+    outcome.lines.extend([
+        format!(
+            "Revision {} is followed by {}. No write from before {} is lost.",
+            fork.last_revision,
+            fork.first_revision,
+            utc_text(fork.complete_unix_ms)
+        ),
+        if outcome.status.is_fork_marked {
+            "The old primary's archive is marked: that cluster stops accepting writes as soon as it reads the mark."
+        } else {
+            "The old primary's archive is NOT MARKED yet; this cluster keeps trying. `replication status` shows when \
+             it is."
+        }
+        .to_owned(),
+        "An old primary that lives on without its archive still accepts writes. Only guarded writes, with a fencing \
+         token, are safe against it: stop it, or keep clients away from it."
+            .to_owned(),
+        "Next: `holdfastctl replication lost-writes`, and docs/runbooks/region-lost.md".to_owned(),
+    ]);
+    outcome
+}

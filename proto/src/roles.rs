@@ -1,0 +1,37 @@
+//! What a [`ReplicationStatus`] means, for clients.
+
+use crate::v1::replication_status::Role;
+use crate::v1::{ReplicatedCluster, ReplicationStatus};
+
+/// `east (1a2b3c)`. Clusters may have the same name.
+pub fn cluster_text(cluster: Option<&ReplicatedCluster>) -> String {
+    match cluster {
+        None => "(unknown)".to_owned(),
+        Some(ReplicatedCluster { id, name, .. }) if name.is_empty() => format!("{id:x}"),
+        Some(ReplicatedCluster { id, name, .. }) => format!("{name} ({id:x})"),
+    }
+}
+
+impl ReplicationStatus {
+    /// Whether `other` is the responding cluster.
+    pub fn is_from(&self, other: Option<&ReplicatedCluster>) -> bool {
+        self.cluster.as_ref().zip(other).is_some_and(|(own, other)| own.timeline == other.timeline)
+    }
+
+    /// Whether the responding cluster was the primary, and waits for the promotion of its successor.
+    pub fn is_demoted(&self) -> bool {
+        self.role() == Role::Secondary && self.successor.is_some() && self.is_from(self.primary.as_ref())
+    }
+
+    /// The role and the cluster that it refers to: `secondary of east (1a2b3c)`.
+    pub fn role_text(&self) -> String {
+        let [primary, successor] = [&self.primary, &self.successor].map(|cluster| cluster_text(cluster.as_ref()));
+        match self.role() {
+            Role::Primary => "primary".to_owned(),
+            Role::Superseded => format!("superseded by {primary}"),
+            Role::Secondary if self.is_demoted() => format!("demoted in favor of {successor}"),
+            Role::Secondary if self.successor.is_none() => format!("secondary of {primary}"),
+            Role::Secondary => format!("secondary of {primary}, which is demoted in favor of {successor}"),
+        }
+    }
+}
