@@ -12,7 +12,7 @@ use crate::{Error, Options, Priority, rt};
 /// Longer timeouts are cut to this, so that clocks and `grpc-timeout` can represent them.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// A client of one cluster. Clones share connections and the known state of the cluster.
+/// A client of one cluster, or of a primary and its secondaries. Clones share connections and the known state.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) core: Arc<ClientCore>,
@@ -138,14 +138,19 @@ impl Client {
     }
 
     /// Replaces the endpoints by the client URLs of the members. Omits learners, which serve no requests, and members
-    /// without client URLs.
+    /// without client URLs. Endpoints of a secondary stay, and so do those that have never answered and may be such.
     ///
     /// # Errors
     /// Those of [`member_list`](Self::member_list). The endpoints then stay as they are.
     pub async fn sync_endpoints(&self) -> Result<Vec<String>, Error> {
         let list = self.member_list().await?;
+        if self.core.endpoints.all().iter().any(|slot| slot.cluster_id().is_none()) {
+            // Its answers name the cluster of each endpoint.
+            self.find_leader().await;
+        }
+        let cluster_id = list.header.unwrap_or_default().cluster_id;
         let serving = list.members.into_iter().filter(|member| !member.is_learner);
-        self.core.endpoints.replace(serving.flat_map(|member| member.client_ur_ls).collect());
+        self.core.endpoints.replace(serving.flat_map(|member| member.client_ur_ls).collect(), cluster_id);
         Ok(self.endpoints())
     }
 }

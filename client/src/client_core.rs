@@ -48,6 +48,7 @@ pub(crate) struct ClientCore {
     identity: Option<Identity>,
     /// A search for the leader is running.
     is_searching_leader: AtomicBool,
+    pub(crate) is_polling_roles: AtomicBool,
     last_search: Mutex<Option<LeaderSearch>>,
 }
 
@@ -64,6 +65,7 @@ impl ClientCore {
             counters: Counters::default(),
             identity: options.login.clone().map(Identity::new),
             is_searching_leader: AtomicBool::new(false),
+            is_polling_roles: AtomicBool::new(false),
             last_search: Mutex::default(),
             options,
         }
@@ -167,8 +169,9 @@ impl ClientCore {
     pub(crate) fn update_topology(self: &Arc<Self>, slot: &Endpoint, header: Option<&ResponseHeader>) {
         slot.record_response(header.map(|header| header.member_id).filter(|&member| member != 0));
         self.endpoints.close_breaker(slot);
-        let term = header.map_or(0, |header| header.raft_term);
-        if self.endpoints.update_term(term) == TermChange::NewTerm {
+        let Some(header) = header else { return };
+        self.record_cluster(slot, header.cluster_id);
+        if self.endpoints.update_term(header.cluster_id, header.raft_term) == TermChange::NewTerm {
             self.start_leader_search();
         }
     }
@@ -217,18 +220,22 @@ impl ClientCore {
 
     /// Queries every endpoint for the leader. The highest term wins, unless a later one was seen meanwhile.
     pub(crate) async fn find_leader(self: &Arc<Self>) -> Option<u64> {
-        let slots = self.endpoints.all();
+        let mut slots = self.endpoints.all();
+        slots.retain(|slot| !slot.is_excluded());
         let answers = join_all(slots.iter().map(|slot| self.status_of(slot))).await;
         let named = answers.iter().map(|answer| answer.as_ref().map(|status| status.leader));
         let endpoints = slots.iter().map(|slot| slot.address.clone());
         *self.last_search.lock() = Some(LeaderSearch::new(endpoints.zip(named)));
-        let newest = answers.into_iter().flatten().filter(|status| status.leader != 0).max_by_key(|s| s.raft_term);
-        let leader = newest.filter(|status| status.raft_term >= self.endpoints.term()).map(|status| status.leader);
+        // The roles may have become known meanwhile.
+        let answers = slots.iter().zip(answers).filter(|(slot, _)| !slot.is_excluded()).filter_map(|(_, it)| it);
+        let newest = answers.filter(|status| status.leader != 0).max_by_key(|status| status.raft_term);
+        let term = |status: &StatusResponse| self.endpoints.term(status.header.unwrap_or_default().cluster_id);
+        let leader = newest.filter(|status| status.raft_term >= term(status)).map(|status| status.leader);
         self.endpoints.set_leader(leader);
         leader
     }
 
-    async fn status_of(&self, slot: &Endpoint) -> Option<StatusResponse> {
+    async fn status_of(self: &Arc<Self>, slot: &Endpoint) -> Option<StatusResponse> {
         let connection = self.open(slot, rt::Instant::now() + LEADER_SEARCH_TIMEOUT).await.ok()?;
         let mut stub = MaintenanceClient::new(connection.channel);
         let answer = rt::timeout(LEADER_SEARCH_TIMEOUT, stub.status(StatusRequest {})).await.ok()?.ok()?.into_inner();
@@ -237,7 +244,8 @@ impl ClientCore {
         if answer.leader != 0 {
             self.endpoints.close_breaker(slot);
         }
-        self.endpoints.update_term(header.raft_term);
+        self.record_cluster(slot, header.cluster_id);
+        self.endpoints.update_term(header.cluster_id, header.raft_term);
         Some(answer)
     }
 }

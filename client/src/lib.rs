@@ -176,6 +176,19 @@
 //! for a while, and then tested by one request. See [`Options`] for the timeouts, all finite, and
 //! [`Client::sync_endpoints`] to follow membership changes. A [`Connector`] replaces TCP by another transport.
 //!
+//! # A primary and its secondaries
+//!
+//! Give the client the endpoints of all clusters. It sends every request to the primary, also serializable reads,
+//! watches and administration, and follows a switch:
+//!
+//! - **Planned**: requests wait within their deadline, so allow more than the few seconds that it takes. Watches,
+//!   leases and locks go on, and no write is executed twice.
+//! - **Forced**: the newest writes may be lost, also a lease or a lock, and watches end with [`Error::Compacted`]. The
+//!   client leaves an old primary that lives on within 5 s, if it reaches the new one.
+//!
+//! With only a secondary's endpoints, serializable reads, watches and the administration of that cluster work. Other
+//! requests fail with a text that names the primary. The client never connects to the URLs in that text.
+//!
 //! # OpenTelemetry
 //!
 //! With the cargo feature `opentelemetry`, each request is a span in the current context, and its W3C trace context

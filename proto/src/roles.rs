@@ -1,7 +1,7 @@
 //! What a [`ReplicationStatus`] means, for clients.
 
 use crate::v1::replication_status::Role;
-use crate::v1::{ReplicatedCluster, ReplicationStatus};
+use crate::v1::{ReplicatedCluster, ReplicationStatus, TopologyResponse};
 
 /// `east (1a2b3c)`. Clusters may have the same name.
 pub fn cluster_text(cluster: Option<&ReplicatedCluster>) -> String {
@@ -23,6 +23,11 @@ impl ReplicationStatus {
         self.role() == Role::Secondary && self.successor.is_some() && self.is_from(self.primary.as_ref())
     }
 
+    /// Whether it is a secondary of a primary that accepts writes, as far as it knows.
+    pub fn is_following(&self) -> bool {
+        self.role() == Role::Secondary && self.successor.is_none()
+    }
+
     /// The role and the cluster that it refers to: `secondary of east (1a2b3c)`.
     pub fn role_text(&self) -> String {
         let [primary, successor] = [&self.primary, &self.successor].map(|cluster| cluster_text(cluster.as_ref()));
@@ -30,8 +35,15 @@ impl ReplicationStatus {
             Role::Primary => "primary".to_owned(),
             Role::Superseded => format!("superseded by {primary}"),
             Role::Secondary if self.is_demoted() => format!("demoted in favor of {successor}"),
-            Role::Secondary if self.successor.is_none() => format!("secondary of {primary}"),
+            Role::Secondary if self.is_following() => format!("secondary of {primary}"),
             Role::Secondary => format!("secondary of {primary}, which is demoted in favor of {successor}"),
         }
+    }
+}
+
+impl TopologyResponse {
+    /// Whether the cluster is a primary. `availability` is only about its own log.
+    pub fn is_from_primary(&self) -> bool {
+        self.replication.as_ref().is_none_or(|replication| replication.role() == Role::Primary)
     }
 }

@@ -36,6 +36,7 @@ const READER_GONE: u8 = 128 + 13;
 
 /// Part of the errors of servers and of the client's own.
 const NO_LEADER: &str = "no leader";
+const NOT_PRIMARY: &str = "this cluster is not the primary";
 const SLOW: &str = "the cluster is slow or lacks a quorum; `topology` shows which voters are up";
 
 /// What to do after a failed request. `cli/advice.rs` has it for each command.
@@ -165,7 +166,7 @@ fn hints(error: &Error, advice: Advice) -> Vec<&'static str> {
         hints.push(advice.after_unknown_outcome);
     }
     hints.extend(hint(error));
-    if advice.may_read_locally && error.message().contains(NO_LEADER) {
+    if advice.may_read_locally && [NO_LEADER, NOT_PRIMARY].iter().any(|cause| error.message().contains(cause)) {
         hints.push("`get --consistency=s` reads the state of one member, which may be outdated");
     }
     hints
@@ -199,6 +200,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "bad leader transferee",
             "the target must be a voter that is up, has caught up and has disk space; `topology` shows which are",
         ),
+        (NOT_PRIMARY, "use the primary's endpoints; `replication status` shows the roles"),
         ("user name is empty", "authentication is on: use --user NAME:PASSWORD"),
         ("UnknownIssuer", "set --cacert to the CA of the servers' certificates"),
         ("BadSignature", "--cacert has another CA of the same name: use that of the servers' certificates"),

@@ -168,7 +168,7 @@ pub(crate) fn sees_working_leader(answer: &TopologyResponse) -> bool {
 }
 
 /// The leader's answer; without one, an answer of the newest term: the most pessimistic one that sees a working leader,
-/// or else of all. Those of removed members count last.
+/// or else of all. Those of removed members count last, and those of a secondary after those of a primary.
 pub(crate) fn best_view(answers: &[TopologyResponse]) -> Option<&TopologyResponse> {
     answers.iter().max_by_key(|answer| {
         let rank = match answer.availability() {
@@ -180,6 +180,7 @@ pub(crate) fn best_view(answers: &[TopologyResponse]) -> Option<&TopologyRespons
         };
         let header = answer.header.as_ref();
         (
+            answer.is_from_primary(),
             !is_from_removed_member(answer),
             is_from_leader(answer),
             header.map_or(0, |header| header.raft_term),

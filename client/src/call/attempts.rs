@@ -45,6 +45,8 @@ pub(super) struct Call<'a, Q, S> {
     /// The first failure of a write that may have been executed.
     pub(super) doubt: Option<Status>,
     last_failure: Option<Status>,
+    /// The last rejection by a cluster that is not the primary. It names the primary.
+    not_primary: Option<Status>,
     /// The endpoint that the next attempt avoids.
     avoided: Option<Arc<Endpoint>>,
     backoff: Backoff,
@@ -74,6 +76,7 @@ where
             timeouts: 0,
             doubt: None,
             last_failure: None,
+            not_primary: None,
             avoided: None,
             backoff: Backoff::new(BACKOFF_MAX),
             renewals: 0,
@@ -105,6 +108,9 @@ where
     async fn prepare(&mut self) -> Result<(), Error> {
         if self.deadline <= rt::Instant::now() {
             return Err(Error::Unavailable { code: Code::DeadlineExceeded, message: "deadline has passed".into() });
+        }
+        if !matches!(self.route.target, Target::At(_)) {
+            self.core.learn_roles(self.deadline).await;
         }
         if self.route.target == Target::Leader && !self.core.endpoints.knows_leader() {
             self.core.start_leader_search();
@@ -148,7 +154,8 @@ where
                 Err(status) if is_connect_deadline_exceeded(&status) => {
                     return Err(self.last_failure.take().unwrap_or(status));
                 }
-                Err(status) => status,
+                Err(status) if matches!(self.route.target, Target::At(_)) => status,
+                Err(status) => self.core.check_for_switch(&slot, status),
             };
             // A request that waits for its retry must not keep new ones waiting.
             drop(permit);
@@ -221,6 +228,10 @@ where
         }
         if retry::is_size_error(failure) {
             return false;
+        }
+        if retry::is_not_primary(failure) {
+            // The next cluster may need a token of its own.
+            (self.not_primary, self.renewals) = (Some(failure.clone()), 0);
         }
         let is_write = self.route.request_kind == RequestKind::Write;
         let is_in_doubt = kind == FailureKind::MaybeExecuted;
@@ -299,6 +310,9 @@ where
             && !retry::is_server_text(message)
         {
             message.push_str(&self.core.missing_leader_since(self.begun));
+            if let Some(rejection) = self.not_primary.as_ref().filter(|_| !message.contains(retry::NOT_PRIMARY)) {
+                *message = format!("{}; then: {message}", rejection.message());
+            }
         }
         error
     }

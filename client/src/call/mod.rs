@@ -106,6 +106,7 @@ answers!(
     v1::TrafficResponse,
     v1::InjectFaultResponse,
     v1::ReplicationStatus,
+    v1::DescribeResponse,
 );
 
 /// Where a request goes, what repeating it would mean, and how long it may take.
@@ -208,6 +209,7 @@ impl Client {
         F: Future<Output = Result<Response<S>, Status>>,
     {
         let (core, deadline) = (&self.core, self.request_deadline());
+        core.learn_roles(deadline).await;
         let mut attempts_left = core.endpoints.addresses().len().max(1);
         loop {
             attempts_left -= 1;

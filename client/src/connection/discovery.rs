@@ -1,4 +1,4 @@
-//! Finds out whether the cluster accepts idempotency keys, and in which zone each endpoint is.
+//! Finds out whether the cluster accepts idempotency keys, in which zone each endpoint is, and its role.
 //!
 //! A probe sends `Topology.Describe` to all endpoints, in a task of its own. At most one runs at a time. Callers wait
 //! only for the first response that decides their question, so a dead endpoint does not delay them.
@@ -93,7 +93,7 @@ impl ClientCore {
         connection: &Connection,
         wait: Duration,
     ) -> Result<bool, Status> {
-        let level = match describe(slot, connection, wait).await {
+        let level = match self.describe(slot, connection, wait).await {
             Ok(level) => level,
             // A gateway may allow only etcd's methods.
             Err(status) if retry::classify(&status) == FailureKind::Rejected => None,
@@ -136,7 +136,7 @@ impl ClientCore {
         connection: &Connection,
         wait: Duration,
     ) -> Result<(), Status> {
-        let level = describe(slot, connection, wait).await.map_err(|status| {
+        let level = self.describe(slot, connection, wait).await.map_err(|status| {
             self.record_failure(slot, connection, &status);
             retry::after_failed_probe(&status)
         })?;
@@ -149,6 +149,16 @@ impl ClientCore {
         self.start_probe(if has_response { REFRESH_INTERVAL } else { SHORT_REFRESH_INTERVAL });
         let is_found = |_: &Findings| self.endpoints.all().iter().any(|slot| slot.is_in_zone(zone));
         self.discovery.wait_for_first_probe(deadline, is_found).await;
+    }
+
+    /// The first callers wait briefly for an endpoint of the primary. A secondary would serve some of their requests.
+    pub(crate) async fn learn_roles(self: &Arc<Self>, deadline: rt::Instant) {
+        let is_probed = self.discovery.findings.borrow().finished_at.is_some();
+        if !is_probed && self.endpoints.has_several() {
+            self.start_probe(REFRESH_INTERVAL);
+            self.discovery.wait_for_first_probe(deadline, |_| self.endpoints.is_choice_confirmed()).await;
+            self.endpoints.skip_choice_unless_probed();
+        }
     }
 
     /// Starts a probe, unless one is running or ended less than `age_max` ago.
@@ -176,8 +186,9 @@ impl ClientCore {
         });
     }
 
-    async fn probe(&self, slot: &Endpoint) {
+    async fn probe(self: &Arc<Self>, slot: &Endpoint) {
         let level = self.feature_level(slot).await;
+        slot.record_probe();
         self.discovery.findings.send_modify(|findings| match level {
             // One member at the level is enough.
             Ok(level) => findings.accepts_keys = findings.accepts_keys.max(Some(level >= IDEMPOTENCY_FEATURE_LEVEL)),
@@ -186,29 +197,37 @@ impl ClientCore {
     }
 
     /// 0 for a server without `Describe`.
-    async fn feature_level(&self, slot: &Endpoint) -> Result<u32, Status> {
+    pub(super) async fn feature_level(self: &Arc<Self>, slot: &Endpoint) -> Result<u32, Status> {
         let timeout = self.options.read_attempt_timeout;
         let connection = self.open(slot, rt::Instant::now() + self.options.connect_timeout + timeout).await?;
-        let level = describe(slot, &connection, timeout).await;
+        let level = self.describe(slot, &connection, timeout).await;
         if level.as_ref().is_err_and(retry::is_transport_error) {
             slot.disconnect(&connection);
         }
         level.map(Option::unwrap_or_default)
     }
-}
 
-/// Records the endpoint's zone and returns the feature level; `None` for a server without `Describe`.
-async fn describe(slot: &Endpoint, connection: &Connection, wait: Duration) -> Result<Option<u32>, Status> {
-    let mut stub = TopologyClient::new(connection.channel.clone());
-    match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
-        Ok(Ok(response)) => {
-            let description = response.into_inner();
-            slot.record_zone(description.zone);
-            Ok(Some(description.feature_level))
+    /// Records the endpoint's zone and role, and returns the feature level; `None` for a server without `Describe`.
+    async fn describe(
+        self: &Arc<Self>,
+        slot: &Endpoint,
+        connection: &Connection,
+        wait: Duration,
+    ) -> Result<Option<u32>, Status> {
+        let mut stub = TopologyClient::new(connection.channel.clone());
+        match rt::timeout(wait, stub.describe(DescribeRequest {})).await {
+            Ok(Ok(response)) => {
+                let description = response.into_inner();
+                let cluster_id = description.header.unwrap_or_default().cluster_id;
+                self.endpoints.record_role(cluster_id, &description);
+                self.record_cluster(slot, cluster_id);
+                slot.record_zone(description.zone);
+                Ok(Some(description.feature_level))
+            }
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
+            Ok(Err(status)) => Err(status),
+            Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
         }
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
-        Ok(Err(status)) => Err(status),
-        Err(_) => Err(Status::deadline_exceeded(request_timeout_text(&slot.address))),
     }
 }
 

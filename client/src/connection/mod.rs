@@ -4,6 +4,7 @@
 //! endpoints      selects the endpoint of an attempt, and remembers the leader
 //! breaker        skips an endpoint for a while after it has failed
 //! discovery      finds the zone of each endpoint, and whether the cluster accepts idempotency keys
+//! primary_search follows a switch of the primary, with the endpoints of several clusters
 //! leader_search  why no leader was found, for the error of a request that times out
 //! connect        turns an address into a channel; a simulator replaces the transport here
 //! dial           the socket below a channel
@@ -19,5 +20,6 @@ mod dial;
 pub(crate) mod discovery;
 pub(crate) mod endpoints;
 pub(crate) mod leader_search;
+mod primary_search;
 pub(crate) mod tls;
 mod trust;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::metadata::*;
 use holdfast_proto::v1::DescribeResponse;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tonic::Status;
@@ -70,17 +71,37 @@ impl Arrival {
         self.headers.get(name).map(|value| value.to_str().expect("ASCII").to_owned())
     }
 
+    pub(super) fn watch_start(&self) -> i64 {
+        match pb::WatchRequest::decode(self.body.clone()).expect("a watch").request_union {
+            Some(pb::watch_request::RequestUnion::CreateRequest(create)) => create.start_revision,
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn is_serializable(&self) -> bool {
         self.method == "Range" && pb::RangeRequest::decode(self.body.clone()).expect("a range").serializable
     }
 }
 
+#[derive(Clone)]
 struct Session {
     unanswered: u64,
     written_at: rt::Instant,
 }
 
+/// The cluster among its partners.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Role {
+    pub(super) cluster_id: u64,
+    pub(super) origin: &'static str,
+    pub(super) epoch: u64,
+    /// The code with which it rejects what only a primary serves. `None` on a primary.
+    pub(super) rejection: Option<tonic::Code>,
+    pub(super) compacted_revision: i64,
+}
+
 pub(super) struct State {
+    pub(super) role: Role,
     pub(super) members: [Member; 3],
     pub(super) leader: Option<usize>,
     pub(super) without_leader: WithoutLeader,
@@ -111,6 +132,7 @@ impl Cluster {
     pub(super) fn new() -> Self {
         let member = |_| Member { link: Link::Up, latency: ms(4), level: Some(IDEMPOTENCY_FEATURE_LEVEL) };
         Self(Arc::new(Mutex::new(State {
+            role: Role::default(),
             members: NAMES.map(member),
             leader: Some(0),
             without_leader: WithoutLeader::Reject,
@@ -160,6 +182,13 @@ impl Cluster {
         let mut state = self.state();
         state.term += 1;
         state.leader = Some(winner);
+    }
+
+    /// Applies all writes of `primary`.
+    pub(super) fn follow(&self, primary: &Self) {
+        let (mut state, primary) = (self.state(), primary.state());
+        state.revision = primary.revision;
+        (state.sessions, state.records) = (primary.sessions.clone(), primary.records.clone());
     }
 
     pub(super) fn forget_sessions(&self) {
@@ -246,24 +275,49 @@ impl State {
     }
 
     fn header(&self, member: usize, revision: i64) -> Option<pb::ResponseHeader> {
-        Some(pb::ResponseHeader { member_id: member as u64 + 1, revision, raft_term: self.term, ..Default::default() })
+        let (cluster_id, member_id) = (self.role.cluster_id, member as u64 + 1);
+        Some(pb::ResponseHeader { cluster_id, member_id, revision, raft_term: self.term })
     }
 
     fn respond(&mut self, arrival: &Arrival) -> Result<http::Response<Body>, Status> {
         let (member, header) = (arrival.member, self.header(arrival.member, self.revision));
+        let is_served = ["Status", "Describe", "Watch", "MemberList"].contains(&arrival.method.as_str());
+        if let Some(code) = self.role.rejection.filter(|_| !is_served && !arrival.is_serializable()) {
+            return Err(crate::retry::not_sent(code, format!("{}: use http://primary", crate::retry::NOT_PRIMARY)));
+        }
         Ok(match arrival.method.as_str() {
+            "Watch" => self.watch(arrival),
+            "MemberList" => {
+                let client_ur_ls = vec![format!("{}/b", self.role.cluster_id)];
+                grpc(&pb::MemberListResponse {
+                    header,
+                    members: vec![pb::Member { client_ur_ls, ..Default::default() }],
+                })
+            }
             "Status" => {
                 let leader = self.leader.map_or(0, |leader| leader as u64 + 1);
                 grpc(&pb::StatusResponse { header, leader, raft_term: self.term, ..Default::default() })
             }
             "Describe" => {
                 let feature_level = self.members[member].level.ok_or(Status::unimplemented("unknown service"))?;
-                grpc(&DescribeResponse { is_secondary: false, header, zone: NAMES[member].to_owned(), feature_level })
+                let Role { origin, epoch, rejection, .. } = self.role;
+                let (zone, origin, is_secondary) = (NAMES[member].to_owned(), origin.to_owned(), rejection.is_some());
+                grpc(&DescribeResponse { header, zone, feature_level, is_secondary, origin, epoch })
             }
             "Range" => grpc(&pb::RangeResponse { header, ..Default::default() }),
             "LeaseKeepAlive" => grpc(&pb::LeaseKeepAliveResponse { header, id: 7, ttl: 600 }),
             _ => self.write(arrival)?,
         })
+    }
+
+    /// Creates the watch, and then stays silent.
+    fn watch(&self, arrival: &Arrival) -> http::Response<Body> {
+        let (header, compacted) = (self.header(arrival.member, self.revision), self.role.compacted_revision);
+        let canceled = (1..compacted).contains(&arrival.watch_start());
+        let compact_revision = if canceled { compacted } else { 0 };
+        let first = pb::WatchResponse { header, created: true, canceled, compact_revision, ..Default::default() };
+        let frames = |body: Body| http_body_util::BodyStream::new(body).chain(futures::stream::pending());
+        grpc(&first).map(|body| Body::new(StreamBody::new(frames(body))))
     }
 
     fn write(&mut self, arrival: &Arrival) -> Result<http::Response<Body>, Status> {

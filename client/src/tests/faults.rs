@@ -16,7 +16,7 @@ fn random_member() -> usize {
 }
 
 /// Open loop: 200 requests a second, reads and writes of different keys in turn. Returns the results and durations.
-async fn load(client: &Client) -> Vec<(Result<(), Error>, Duration)> {
+pub(super) async fn load(client: &Client) -> Vec<(Result<(), Error>, Duration)> {
     let mut requests = Vec::new();
     for number in 0..LOAD_TIME.as_millis() / 5 {
         let (client, key) = (client.clone(), number.to_string());

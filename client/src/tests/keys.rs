@@ -3,7 +3,7 @@
 use holdfast_proto::metadata::*;
 use tonic::{Code, Status};
 
-use super::cluster::{Cluster, Fault, Link, WithoutLeader, overloaded};
+use super::cluster::{Cluster, Fault, Link, NAMES, WithoutLeader, overloaded};
 use super::{ms, secs, timed};
 use crate::{BreakerState, Client, Error, ExecutionStatus, Get, Guard, Put, retry, rt};
 
@@ -224,8 +224,8 @@ async fn header_only_replay_fails_only_if_the_caller_needs_more() {
 async fn concurrent_writes_share_one_probe_that_a_dead_member_does_not_delay() {
     let cluster = Cluster::new();
     let client = cluster.client();
-    client.get("k").await.expect("healthy");
-    let unused = (cluster.take_arrivals()[0].member + 1) % 3;
+    let first = client.core.endpoints.addresses_by_preference(None).remove(0);
+    let unused = NAMES.iter().position(|name| *name != first).expect("three");
     cluster.set_link(unused, Link::Silent);
     let writes = (0..20).map(|number| client.put("k", format!("{number}")).into_future());
     let (_, took) = timed(futures::future::join_all(writes)).await;

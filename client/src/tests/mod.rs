@@ -5,6 +5,7 @@ mod faults;
 mod keys;
 mod limits;
 mod reads;
+mod regions;
 
 use std::future::IntoFuture;
 use std::time::Duration;

@@ -29,6 +29,25 @@ export interface Problem {
     doc: string;
 }
 
+export interface ReplicatedCluster {
+    id?: Int64;
+    name?: string;
+    archive_url?: string;
+}
+
+export interface Replication {
+    /** Absent on a primary. */
+    role?: "SECONDARY" | "SUPERSEDED";
+    primary?: ReplicatedCluster;
+    successor?: ReplicatedCluster;
+    epoch?: Int64;
+    delay_ms?: Int64;
+    lag_ms?: Int64;
+    lag_revisions?: Int64;
+    is_seeding?: boolean;
+    comparison?: { unix_ms?: Int64; revision?: Int64; is_equal?: boolean };
+}
+
 export interface Topology {
     header?: { member_id?: Int64; revision?: Int64 };
     members?: Member[];
@@ -43,6 +62,7 @@ export interface Topology {
     problems?: Problem[];
     alarms?: string[];
     preferred_leader_zones?: string[];
+    replication?: Replication;
 }
 
 export interface Sample {

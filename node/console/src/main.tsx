@@ -9,6 +9,7 @@ import { Login } from "./login";
 import { Problems, Verdict, verdict } from "./overview";
 import { type Polled, usePoll } from "./poll";
 import { Protection } from "./protection";
+import { Replication } from "./replication";
 import { Charts, PERIOD_S } from "./traffic";
 import { Zones } from "./zones";
 
@@ -19,6 +20,7 @@ function Cluster({ topology, restart }: { topology: Topology; restart: () => voi
         <>
             <Verdict topology={topology} />
             <Problems topology={topology} />
+            <Replication status={topology.replication} />
             <Zones topology={topology} traffic={traffic.error ? undefined : traffic.answer} />
             {traffic.error?.needsLogin ? (
                 <Login onLogin={restart} />

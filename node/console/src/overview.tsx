@@ -5,6 +5,15 @@ import { counted, duration, nameOf, number } from "./format";
 import { Facts, type Tone } from "./parts";
 
 export function verdict(topology: Topology): [Tone, string] {
+    const { role, successor } = topology.replication ?? {};
+    if (role === "SUPERSEDED") return ["bad", "Superseded: another cluster is the primary"];
+    if (successor) return ["bad", "No primary: writes wait for a promotion"];
+    const [tone, text] = health(topology);
+    return [tone, role ? `Secondary · ${text}` : text];
+}
+
+/** Of the cluster itself, whatever its role. */
+function health(topology: Topology): [Tone, string] {
     const problems = topology.problems?.length ?? 0;
     switch (topology.availability) {
         case "AVAILABLE":
@@ -39,9 +48,10 @@ export function Verdict({ topology }: { topology: Topology }) {
     const canRead =
         topology.availability === "AVAILABLE" || topology.availability === "READ_ONLY" || topology.has_read_quorum;
     const leader = topology.members?.find((member) => member.role === "LEADER");
+    const { role, is_seeding } = topology.replication ?? {};
     const facts = {
-        Writes: topology.availability === "AVAILABLE" ? "yes" : "no",
-        Reads: canRead ? "yes" : "serializable only",
+        Writes: topology.availability === "AVAILABLE" && !role ? "yes" : "no",
+        Reads: is_seeding ? "no" : canRead && !role ? "yes" : "serializable only",
         Voters: `${topology.voters_up ?? 0} of ${topology.voters} up, ${topology.quorum} needed`,
         Leader: (canRead || waitsForVoter(topology)) && leader ? nameOf(leader) : "none",
         Alarms: topology.alarms?.join(", ") ?? "none",

@@ -29,7 +29,7 @@ use self::storage::{backup, compaction, defrag, replication, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
-use crate::session::endpoints::ClusterArgs;
+use crate::session::endpoints::{ClusterArgs, require_one_cluster};
 
 /// Output of `version` and `--version` after the program's name. The API version is etcd's.
 pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
@@ -133,7 +133,28 @@ pub(crate) enum Command {
     Version,
 }
 
+impl Command {
+    /// Whether it concerns the members of a cluster, so that it must not follow the primary to another one.
+    fn needs_one_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::Member(_)
+                | Self::MoveLeader(_)
+                | Self::Upgrade(_)
+                | Self::Gameday(_)
+                | Self::Wait(_)
+                | Self::Alarm(_)
+                | Self::Backup(_)
+                | Self::Scrub(_)
+                | Self::Replication(_)
+        )
+    }
+}
+
 pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
+    if command.needs_one_cluster() {
+        require_one_cluster(&session.client).await?;
+    }
     match command {
         Command::Put(args) => put::put(session, args).await,
         Command::Get(args) => get::get(session, args).await,

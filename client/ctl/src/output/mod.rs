@@ -13,6 +13,7 @@ pub(crate) mod age;
 pub(crate) mod go;
 pub(crate) mod json;
 pub(crate) mod keys;
+pub(crate) mod replication;
 mod table;
 
 use std::io::Write;

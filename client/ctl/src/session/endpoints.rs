@@ -1,11 +1,13 @@
 //! The members that a command addresses one by one: the given endpoints, or with `--cluster` all of them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use holdfast_client::Error;
+use futures::future::join_all;
 use holdfast_client::proto::etcdserverpb::{Member, MemberListResponse};
 use holdfast_client::proto::v1::MemberRole;
+use holdfast_client::{Client, Error};
 
 use crate::failure::{Failure, warn};
 use crate::session::Session;
@@ -15,6 +17,8 @@ pub(crate) const NO_CLIENT_URL: &str = "no client URL: the member has not starte
 
 /// Timeout of the linearizable member list, including a login, before a serializable one is requested.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Long enough for a member in another region. One that is down must not delay a promotion.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {
@@ -86,6 +90,27 @@ pub(crate) async fn known_members(session: &Session) -> Result<MemberListRespons
     let list = client.member_list_serializable().await?;
     warn(&format!("WARNING: member list not confirmed by a quorum, may be outdated: {why} (see `topology`)"));
     Ok(list)
+}
+
+/// Fails if the endpoints belong to several clusters, as those of an application with a secondary do.
+pub(crate) async fn require_one_cluster(client: &Client) -> Result<(), Failure> {
+    let (client, endpoints) = (client.with_timeout(IDENTIFY_TIMEOUT), client.endpoints());
+    if endpoints.len() == 1 {
+        return Ok(());
+    }
+    let statuses = join_all(endpoints.iter().map(|endpoint| client.status(endpoint))).await;
+    let mut clusters = BTreeMap::<u64, Vec<&str>>::new();
+    for (endpoint, status) in endpoints.iter().zip(statuses) {
+        if let Some(header) = status.ok().and_then(|status| status.header) {
+            clusters.entry(header.cluster_id).or_default().push(endpoint);
+        }
+    }
+    if clusters.len() <= 1 {
+        return Ok(());
+    }
+    let lists: Vec<_> = clusters.iter().map(|(id, endpoints)| format!("{id:x} at {}", endpoints.join(","))).collect();
+    let lists = lists.join(", and ");
+    Err(Failure::args(format!("endpoints of several clusters: {lists}; this command needs those of only one")))
 }
 
 #[cfg(test)]

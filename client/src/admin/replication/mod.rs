@@ -10,15 +10,17 @@ use std::time::Duration;
 use holdfast_proto::v1::lost_writes_update::Update;
 use holdfast_proto::v1::promote_request::{Force, Kind};
 use holdfast_proto::v1::replication_client::ReplicationClient;
+use holdfast_proto::v1::topology_client::TopologyClient;
 use holdfast_proto::v1::{
-    BackupProgress, DeclineRequest, DemoteRequest, LostWrite, LostWritesRequest, LostWritesSummary, PromoteRequest,
-    ReplicatedCluster, ReplicationStatus, ReplicationStatusRequest,
+    BackupProgress, DeclineRequest, DemoteRequest, DescribeRequest, LostWrite, LostWritesRequest, LostWritesSummary,
+    PromoteRequest, ReplicatedCluster, ReplicationStatus, ReplicationStatusRequest,
 };
 
 use crate::admin::long_operation::{interrupted, next_message};
 use crate::call::Route;
 use crate::connection::endpoints::Target;
-use crate::{Client, Error};
+use crate::retry::RequestKind;
+use crate::{Client, Code, Error};
 
 /// A delayed secondary first applies what it has held back.
 const FORCE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -54,6 +56,17 @@ impl Client {
         let send = |channel, request| async move { ReplicationClient::new(channel).status(request).await };
         let route = Route { is_point_read: true, is_serializable: !linearizable, ..Route::read() };
         self.unary(route, ReplicationStatusRequest { linearizable }, send).await
+    }
+
+    /// Whether the member at `endpoint` belongs to a cluster that is not a primary. Needs no login and no quorum.
+    pub async fn is_secondary(&self, endpoint: &str) -> Result<bool, Error> {
+        let send = |channel, request| async move { TopologyClient::new(channel).describe(request).await };
+        let route = Route { is_anonymous: true, ..Route::at(RequestKind::Read, endpoint) };
+        match self.unary(route, DescribeRequest {}, send).await {
+            // etcd has no secondaries.
+            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(false),
+            described => described.map(|description| description.is_secondary),
+        }
     }
 
     /// Stops the writes of the primary of `epoch`, and allows `successor` to be promoted.

@@ -51,6 +51,9 @@ pub enum FailureKind {
 
 pub(crate) const OVERLOADED: &str = "etcdserver: too many requests";
 
+/// Of a secondary, or of a cluster that is demoted or superseded.
+pub(crate) const NOT_PRIMARY: &str = "holdfast: this cluster is not the primary";
+
 /// Of a server that did not decode the request. This client's library has another text.
 const REQUEST_TOO_LARGE: &str = "grpc: received message larger than max";
 
@@ -111,6 +114,12 @@ pub(crate) fn is_overload(status: &Status) -> bool {
     status.message().starts_with(OVERLOADED)
 }
 
+/// Whether only the primary serves the request, and this cluster is not the primary.
+#[must_use]
+pub fn is_not_primary(status: &Status) -> bool {
+    status.message().starts_with(NOT_PRIMARY)
+}
+
 /// Whether the time of the attempt has run out, here or on the server.
 pub(crate) fn is_timeout(status: &Status) -> bool {
     matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled)
@@ -135,7 +144,9 @@ pub fn classify(status: &Status) -> FailureKind {
     if was_never_sent(status) {
         return FailureKind::NotExecuted;
     }
-    if FINAL.iter().any(|known| text.starts_with(known)) {
+    // The code is `Unavailable` while a switch may be under way.
+    let is_secondary = is_not_primary(status) && status.code() == Code::FailedPrecondition;
+    if is_secondary || FINAL.iter().any(|known| text.starts_with(known)) {
         return FailureKind::Rejected;
     }
     if status.metadata().contains_key(NOT_PROPOSED) || NOT_EXECUTED.iter().any(|known| text.starts_with(known)) {

@@ -178,6 +178,7 @@ pub(super) async fn renew_once(
     id: i64,
     deadline: rt::Instant,
 ) -> Result<LeaseKeepAliveResponse, Error> {
+    core.learn_roles(deadline).await;
     let mut backoff = Backoff::new(BACKOFF_MAX);
     let mut session = None;
     loop {
@@ -212,7 +213,7 @@ async fn renew(
     timeout: Duration,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let deadline = rt::Instant::now() + timeout;
-    let mut current = match session.take() {
+    let mut current = match session.take().filter(|current| !current.slot.is_excluded()) {
         Some(current) => {
             // The channel holds one request: a request still queued there means that the stream is stuck.
             current.requests.try_send(LeaseKeepAliveRequest { id }).map_err(|_| no_response_error(&current.slot))?;
@@ -239,7 +240,7 @@ async fn renew(
 
 async fn open(core: &Arc<ClientCore>, id: i64, deadline: rt::Instant) -> Result<Session, Status> {
     let slot = core.endpoints.pick(&Target::Leader);
-    let connection = core.quick_connection(&slot, deadline).await?;
+    let connection = core.quick_connection(&slot, deadline).await.map_err(|it| core.check_for_switch(&slot, it))?;
     let (requests, receiver) = mpsc::channel(1);
     // Queued before the stream is opened: servers answer the call only once it has a request.
     let _ = requests.try_send(LeaseKeepAliveRequest { id });
@@ -263,7 +264,7 @@ fn on_failure(core: &Arc<ClientCore>, slot: &Endpoint, connection: &Connection, 
         return Status::unavailable(format!("token rejected: {}: {}", slot.address, status.message()));
     }
     core.record_failure(slot, connection, &status);
-    status
+    core.check_for_switch(slot, status)
 }
 
 fn no_response_error(slot: &Endpoint) -> Status {

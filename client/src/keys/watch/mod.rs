@@ -13,12 +13,12 @@ mod position;
 
 use std::collections::VecDeque;
 use std::future::IntoFuture;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use holdfast_proto::etcdserverpb::watch_client::WatchClient;
 use holdfast_proto::etcdserverpb::watch_create_request::FilterType;
@@ -219,6 +219,7 @@ impl Driver {
 
     /// Returns once a server has created or rejected the watch, or `deadline` has passed.
     async fn begin(&mut self, deadline: rt::Instant) -> Result<(), Error> {
+        self.core.learn_roles(deadline).await;
         let mut last = Status::new(Code::DeadlineExceeded, "no endpoint answered in time");
         let created = rt::timeout_at(deadline, async {
             while !self.session.as_ref().is_some_and(|session| session.created) && self.end.is_none() {
@@ -262,18 +263,23 @@ impl Driver {
     /// only for the message.
     async fn advance(&mut self) -> Result<(), Status> {
         let Some(session) = &mut self.session else {
-            let opened = self.open().await;
-            return match opened {
+            let slot = self.core.endpoints.pick(&Target::Any);
+            return match self.open(Arc::clone(&slot)).await {
                 Ok(session) => {
                     self.session = Some(session);
                     Ok(())
                 }
-                Err(status) => Err(self.handle_failure(status).await),
+                Err(status) => Err(self.handle_failure(self.core.check_for_switch(&slot, status)).await),
             };
         };
         // Creating a watch needs no quorum: a server that is slow at it is unhealthy.
         let received = if session.created {
-            session.responses.message().await
+            let excluded = pin!(self.core.endpoints.wait_for_exclusion(&session.slot));
+            match select(excluded, pin!(session.responses.message())).await {
+                // Counts as a failure of the endpoint, but keeps its connection.
+                Either::Left(_) => Err(retry::not_sent(Code::Unavailable, "another cluster is the primary")),
+                Either::Right((received, _)) => received,
+            }
         } else {
             let timeout = self.core.options.read_attempt_timeout;
             match rt::timeout(timeout, session.responses.message()).await {
@@ -300,6 +306,10 @@ impl Driver {
                 self.has_new_token = true;
                 return Err(self.handle_failure(Status::unavailable(reason)).await);
             }
+            Step::End(Error::WatchCanceled { reason }) if reason.contains(retry::NOT_PRIMARY) => {
+                let text = &reason[reason.find(retry::NOT_PRIMARY).unwrap_or(0)..];
+                return Err(self.handle_failure(Status::failed_precondition(text)).await);
+            }
             Step::End(error) => {
                 self.drop_session();
                 self.end = Some(error);
@@ -308,9 +318,8 @@ impl Driver {
         Ok(())
     }
 
-    async fn open(&self) -> Result<Session, Status> {
+    async fn open(&self, slot: Arc<Endpoint>) -> Result<Session, Status> {
         let timeout = self.core.options.read_attempt_timeout;
-        let slot = self.core.endpoints.pick(&Target::Any);
         let connection = self.core.quick_connection(&slot, rt::Instant::now() + timeout).await?;
         let mut create = self.request.clone();
         create.start_revision = self.position.next_revision().unwrap_or_default();
@@ -346,9 +355,10 @@ impl Driver {
     }
 
     /// Ends the session and decides whether the watch resumes; if so, waits for the backoff.
-    async fn handle_failure(&mut self, status: Status) -> Status {
+    async fn handle_failure(&mut self, mut status: Status) -> Status {
         if let Some(session) = self.drop_session() {
             self.core.record_failure(&session.slot, &session.connection, &status);
+            status = self.core.check_for_switch(&session.slot, status);
         }
         if retry::classify(&status) == FailureKind::Rejected {
             self.end = Some(retry::into_error(RequestKind::Read, &status));

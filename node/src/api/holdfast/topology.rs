@@ -51,7 +51,7 @@ impl TopologyService {
         let member = self.context.member();
         let zone = member.members().get(member.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
         let (header, feature_level) = (Some(member.header()?), member.feature_level()?.0);
-        Ok(DescribeResponse { header, zone, feature_level, is_secondary: false })
+        Ok(DescribeResponse { header, zone, feature_level, ..DescribeResponse::default() })
     }
 
     /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.

@@ -1,4 +1,6 @@
 //! `probe`: writes, reads, watches and locks like an application, again and again, and exports the results as metrics.
+//!
+//! A secondary accepts none of that. There it reads, and checks that the cluster follows its primary.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -6,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use futures::StreamExt as _;
+use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::{Client, Update};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -15,11 +18,13 @@ use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
+use crate::output::replication::problems;
 use crate::output::{self, go};
 use crate::session::Session;
 
 /// Keys of a probe that has ended disappear after this time.
 const LEASE_TTL_S: i64 = 30;
+const ROLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SCRAPES_MAX: usize = 16;
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,13 +56,16 @@ enum Check {
     Read,
     Watch,
     Lock,
+    SerializableRead,
+    Follow,
 }
 
 type CheckError = Box<dyn std::error::Error>;
 
 impl Check {
-    const ALL: [(Self, &'static str); 4] =
-        [(Self::Write, "write"), (Self::Read, "read"), (Self::Watch, "watch"), (Self::Lock, "lock")];
+    const OF_PRIMARY: &[(Self, &str)] =
+        &[(Self::Write, "write"), (Self::Read, "read"), (Self::Watch, "watch"), (Self::Lock, "lock")];
+    const OF_SECONDARY: &[(Self, &str)] = &[(Self::SerializableRead, "read"), (Self::Follow, "follow")];
 }
 
 struct Prober {
@@ -69,9 +77,27 @@ struct Prober {
     lease: Option<holdfast_client::Session>,
     /// The revision of the last write that was acknowledged, while its lease lives.
     written: Option<i64>,
+    is_secondary: bool,
 }
 
 impl Prober {
+    /// The checks of the next round. The role stays as it was if no member reports it.
+    async fn checks(&mut self) -> &'static [(Check, &'static str)] {
+        if let Ok(status) = self.client.with_timeout(ROLE_TIMEOUT).replication_status_serializable().await {
+            self.is_secondary = status.role() != Role::Primary;
+        }
+        if self.is_secondary {
+            (self.lease, self.written) = (None, None);
+            return Check::OF_SECONDARY;
+        }
+        Check::OF_PRIMARY
+    }
+
+    async fn follow(&self) -> Result<(), CheckError> {
+        let problems = problems(&self.client.replication_status().await?);
+        problems.into_iter().next().map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
     async fn write(&mut self) -> Result<i64, CheckError> {
         self.written = None;
         let lease = match self.lease.take() {
@@ -119,6 +145,8 @@ impl Prober {
                 Check::Read => self.read().await,
                 Check::Watch => self.watch().await,
                 Check::Lock => self.lock().await,
+                Check::SerializableRead => Ok(self.client.get(&*self.key).serializable().await.map(drop)?),
+                Check::Follow => self.follow().await,
             }
         };
         // A little longer than one request, whose own error is more useful.
@@ -191,11 +219,20 @@ impl Metrics {
 
 /// Logs a check only when its result changes.
 async fn repeat(prober: &mut Prober, interval: Duration, metrics: &Metrics) -> Infallible {
-    let (mut ticks, mut is_failing) = (tokio::time::interval(interval), [false; Check::ALL.len()]);
+    let (mut ticks, mut is_failing) = (tokio::time::interval(interval), [false; Check::OF_PRIMARY.len()]);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        for ((check, name), is_failing) in Check::ALL.into_iter().zip(&mut is_failing) {
+        let was_secondary = prober.is_secondary;
+        let checks = prober.checks().await;
+        if prober.is_secondary != was_secondary {
+            warn(if was_secondary { "The cluster is the primary" } else { "The cluster is not a primary" });
+            // Checks that no longer run must not keep their last result.
+            metrics.success.reset();
+            metrics.last_success.reset();
+            is_failing.fill(false);
+        }
+        for (&(check, name), is_failing) in checks.iter().zip(&mut is_failing) {
             let result = prober.run(check).await;
             metrics.record(name, result.as_ref().ok().copied());
             if std::mem::replace(is_failing, result.is_err()) != result.is_err() {
@@ -214,10 +251,11 @@ fn describe(name: &str, result: &Result<Duration, String>) -> String {
 
 pub(crate) async fn probe(session: &Session, args: ProbeArgs) -> Result<(), Failure> {
     let (client, key) = (session.client.clone(), format!("{}{:016x}", args.prefix, rand::random::<u64>()));
-    let mut prober = Prober { client, key, time_limit: session.options.request_timeout, lease: None, written: None };
+    let time_limit = session.options.request_timeout;
+    let mut prober = Prober { client, key, time_limit, lease: None, written: None, is_secondary: false };
     let mut outcome = Ok(());
     if args.once {
-        for (check, name) in Check::ALL {
+        for &(check, name) in prober.checks().await {
             let result = prober.run(check).await;
             output::line(&describe(name, &result))?;
             outcome = outcome.and(result.map(drop).map_err(|_| Failure::unavailable()));

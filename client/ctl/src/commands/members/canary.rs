@@ -1,5 +1,7 @@
 //! What `upgrade run` and `gameday` share: a client that keeps writing and reading, the health of the cluster, and the
 //! key that keeps a second such command from running.
+//!
+//! A secondary accepts no writes. There the client only reads, also with a quorum, and there is no such key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -55,13 +57,25 @@ pub(crate) fn standby_risk(topology: &TopologyResponse, flag: &str, time: Durati
 /// The right to disturb the cluster. It ends with this process.
 pub(crate) struct Maintenance {
     client: Client,
-    session: holdfast_client::Session,
+    /// `None` on a secondary.
+    session: Option<holdfast_client::Session>,
     /// Of its events.
     kind: &'static str,
 }
 
 impl Maintenance {
-    pub(crate) async fn begin(client: &Client, kind: &'static str) -> Result<Self, Failure> {
+    pub(crate) async fn begin(
+        client: &Client,
+        topology: &TopologyResponse,
+        kind: &'static str,
+    ) -> Result<Self, Failure> {
+        if !topology.is_from_primary() {
+            warn(
+                "Note: this cluster is not a primary, so only reads are measured, and nothing keeps a second \
+                 `upgrade run` or `gameday` from starting",
+            );
+            return Ok(Self { client: client.clone(), session: None, kind });
+        }
         let session = client.session(LEASE_TTL_S).await?;
         let user =
             std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "unknown".to_owned());
@@ -72,7 +86,7 @@ impl Maintenance {
             warn(&format!("Not started: {}", Self::rival(client).await?.unwrap_or_else(|| "try again".to_owned())));
             return Err(Failure::unavailable());
         }
-        Ok(Self { client: client.clone(), session, kind })
+        Ok(Self { client: client.clone(), session: Some(session), kind })
     }
 
     /// Describes the command that has the right, if one has.
@@ -84,7 +98,8 @@ impl Maintenance {
 
     pub(crate) fn canary(&self, client: Client) -> Canary {
         let log = Arc::new(Mutex::new(Log::new()));
-        Canary { task: tokio::spawn(write_and_read(client, self.session.lease(), Arc::clone(&log))), log }
+        let lease = self.session.as_ref().map(holdfast_client::Session::lease);
+        Canary { task: tokio::spawn(write_and_read(client, lease, Arc::clone(&log))), log }
     }
 
     /// Adds an event to the journal. A version without one, or a cluster in trouble, does not stop the command.
@@ -96,8 +111,10 @@ impl Maintenance {
     }
 
     pub(crate) async fn end(self) {
-        // The lease expires otherwise.
-        let _revoked = self.session.close().await;
+        if let Some(session) = self.session {
+            // The lease expires otherwise.
+            let _revoked = session.close().await;
+        }
     }
 }
 
@@ -134,13 +151,17 @@ impl Log {
     }
 }
 
-async fn write_and_read(client: Client, lease: i64, log: Arc<Mutex<Log>>) {
+/// Without a lease, a linearizable status takes the place of the write: it needs the leader and a quorum too.
+async fn write_and_read(client: Client, lease: Option<i64>, log: Arc<Mutex<Log>>) {
     loop {
         let sent = Instant::now();
-        let written = Put::new(CANARY_KEY, "").lease(lease).with(&client).await;
-        log.lock().add(sent, written.map(drop));
-        let sent = Instant::now();
-        let read = Get::new(CANARY_KEY).with(&client).await;
+        let confirmed = match lease {
+            Some(lease) => Put::new(CANARY_KEY, "").lease(lease).with(&client).await.map(drop),
+            None => client.replication_status().await.map(drop),
+        };
+        log.lock().add(sent, confirmed);
+        let (sent, get) = (Instant::now(), Get::new(CANARY_KEY).with(&client));
+        let read = if lease.is_some() { get } else { get.serializable() }.await;
         log.lock().add(sent, read.map(drop));
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }

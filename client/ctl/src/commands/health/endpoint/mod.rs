@@ -81,10 +81,15 @@ async fn health(session: &Session, endpoints: &Endpoints) -> Result<(), Failure>
         let mut alarms = None;
         let proven = async {
             alarms = active_alarms(&client.status(endpoint).await?);
-            client.get("health").await
+            // A gateway may allow only etcd's methods.
+            if client.is_secondary(endpoint).await.unwrap_or(false) {
+                warn(&format!("Note: the cluster of {endpoint} is not a primary, and accepts no writes"));
+                return client.member_list().await.map(drop);
+            }
+            client.get("health").await.map(drop)
         };
         let error = match proven.await {
-            Ok(_) => None,
+            Ok(()) => None,
             Err(Error::Rejected { code: Code::PermissionDenied, .. }) => None,
             Err(Error::Rejected { message, .. }) if message == USER_EMPTY => no_leader_error(&client, endpoint).await,
             Err(error) => Some(error.to_string()),

@@ -18,7 +18,7 @@ use crate::session::Session;
 
 /// Members that log the same within this time have seen the same thing.
 const SAME_EVENT_MS: u64 = 5000;
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 18] = [
     "alarm",
     "archive",
     "scrub",
@@ -33,6 +33,7 @@ const KINDS: [&str; 17] = [
     "network",
     "overload",
     "repair",
+    "replication",
     "restore",
     "switch",
     "upgrade",

@@ -1,7 +1,7 @@
 //! `status`: whether the cluster works, how many more failures it survives, and what to do about each problem.
 //!
 //! Exit codes: 0 no problem; 10 writes work, but there is a problem, or the loss of one zone would stop them; 11 no
-//! writes; 2 no member answered.
+//! writes; 2 no member answered. For a secondary, the writes are those that it copies from its primary.
 
 mod output;
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use holdfast_client::Diagnosis;
-use holdfast_client::proto::v1::Availability;
+use holdfast_client::proto::v1::{Availability, ReplicationStatus};
 
 use crate::failure::Failure;
 use crate::output::{Format, line};
@@ -49,8 +49,10 @@ pub(crate) async fn status(session: &Session, args: StatusArgs) -> Result<(), Fa
 
 fn outcome(diagnosis: &Diagnosis) -> Result<(), Failure> {
     let topology = diagnosis.topology.as_ref().ok_or_else(Failure::no_answer)?;
+    let is_following = topology.replication.as_ref().is_some_and(ReplicationStatus::is_following);
     match topology.availability() {
         Availability::ReadOnly | Availability::NoLeader | Availability::NoQuorum => Err(Failure::unavailable()),
+        _ if !topology.is_from_primary() && !is_following => Err(Failure::unavailable()),
         _ if topology.tolerates_any_zone_loss && diagnosis.problems.is_empty() => Ok(()),
         _ => Err(Failure::at_risk()),
     }

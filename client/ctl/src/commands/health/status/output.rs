@@ -8,17 +8,27 @@ use holdfast_client::proto::utc_text;
 use holdfast_client::proto::v1::topology_member::Role;
 use holdfast_client::proto::v1::{Availability, MemberRole, Problem, TopologyResponse};
 
+use crate::output::replication::{comparison, lag};
 use crate::output::{ByteStyle, Json, Object, Simple, Tabular, ToJson, counted, go, is_reachable, lines, name_or_id};
 
 const NEARLY_FULL_PERCENT: u64 = 80;
 
-fn can_write(topology: &TopologyResponse) -> bool {
+/// A secondary commits the writes of its primary.
+fn can_commit(topology: &TopologyResponse) -> bool {
     topology.availability() == Availability::Available
+}
+
+fn can_write(topology: &TopologyResponse) -> bool {
+    can_commit(topology) && topology.is_from_primary()
+}
+
+fn has_read_quorum(topology: &TopologyResponse) -> bool {
+    matches!(topology.availability(), Availability::Available | Availability::ReadOnly) || topology.has_read_quorum()
 }
 
 /// Linearizable reads.
 fn can_read(topology: &TopologyResponse) -> bool {
-    matches!(topology.availability(), Availability::Available | Availability::ReadOnly) || topology.has_read_quorum()
+    has_read_quorum(topology) && topology.is_from_primary()
 }
 
 /// The zones whose loss would stop writes.
@@ -33,7 +43,9 @@ fn reads(topology: &TopologyResponse) -> String {
     let (replaying, serving): (Vec<_>, Vec<_>) =
         answering.filter(|member| member.member_role() != MemberRole::Witness).partition(|member| member.is_replaying);
     let are_disks_stalled = !serving.is_empty() && serving.iter().all(|member| member.health == READ_STALLED);
-    if can_read(topology) && are_disks_stalled {
+    if topology.replication.as_ref().is_some_and(|replication| replication.is_seeding) {
+        "NO, until it has loaded a new base".to_owned()
+    } else if can_read(topology) && are_disks_stalled {
         "of cached keys; others wait for stalled disks".to_owned()
     } else if can_read(topology) {
         "yes".to_owned()
@@ -48,7 +60,7 @@ fn reads(topology: &TopologyResponse) -> String {
 }
 
 fn overview(topology: &TopologyResponse) -> Vec<String> {
-    let may_lead = can_read(topology) || topology.has_read_quorum.is_some();
+    let may_lead = has_read_quorum(topology) || topology.has_read_quorum.is_some();
     let leader = topology.members.iter().find(|member| member.role() == Role::Leader).filter(|_| may_lead);
     let leader = leader.map_or_else(|| "no leader".to_owned(), |leader| format!("leader {}", leader.name));
     let lost = topology.zones.iter().filter(|zone| zone.voters_up == 0).map(|zone| zone.zone.as_str());
@@ -56,7 +68,7 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
     let lost = lost.map(|zones| format!("; none in zone {zones}")).unwrap_or_default();
     let spare = counted(topology.spare_voters, "more voter");
     let survives = match critical_zones(topology) {
-        _ if !can_write(topology) => "nothing: writes have stopped".to_owned(),
+        _ if !can_commit(topology) => "nothing: writes have stopped".to_owned(),
         _ if topology.spare_voters == 0 => "nothing: one more failure stops writes".to_owned(),
         _ if topology.tolerates_any_zone_loss => format!("the loss of {spare}, or of any one zone"),
         zones if zones.is_empty() => format!("the loss of {spare}; zones are unknown"),
@@ -71,7 +83,18 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         ),
         format!("Survives:  {survives}"),
     ];
-    overview.into_iter().chain(roles(topology)).chain(memory(topology)).collect()
+    overview.into_iter().chain(replication(topology)).chain(roles(topology)).chain(memory(topology)).collect()
+}
+
+/// Empty for a cluster that has never had another role than primary.
+fn replication(topology: &TopologyResponse) -> Vec<String> {
+    let Some(status) = &topology.replication else { return Vec::new() };
+    let mut lines = vec![format!("Cluster:   {}", status.role_text())];
+    if let Some(primary) = status.primary.as_ref().filter(|_| status.is_following()) {
+        lines.push(format!("Source:    {}; lag {}", primary.archive_url, lag(status)));
+        lines.push(format!("Compared:  {}", comparison(status)));
+    }
+    lines
 }
 
 /// A line for each member with shares that are nearly full.
@@ -165,7 +188,9 @@ impl ToJson for Diagnosis {
 #[cfg(test)]
 mod tests {
     use holdfast_client::proto::v1::memory::Share;
-    use holdfast_client::proto::v1::{Memory, TopologyMember};
+    use holdfast_client::proto::v1::{
+        Memory, ReplicatedCluster, ReplicationStatus, TopologyMember, replication_status,
+    };
 
     use super::*;
 
@@ -188,6 +213,19 @@ mod tests {
         assert!(reads_with([false, false]).ends_with("may be outdated"));
         assert!(reads_with([true, false]).ends_with("may be outdated, from n2"));
         assert!(reads_with([true, true]).starts_with("NO"));
+    }
+
+    #[test]
+    fn healthy_secondary_claims_neither_writes_nor_an_outage() {
+        let primary = ReplicatedCluster { id: 10, archive_url: "s3://east".into(), ..Default::default() };
+        let mut status = ReplicationStatus { primary: Some(primary), lag_ms: 1200, ..Default::default() };
+        status.set_role(replication_status::Role::Secondary);
+        let (replication, availability) = (Some(status), Availability::Available.into());
+        let topology = TopologyResponse { replication, availability, spare_voters: 1, ..Default::default() };
+        let text = overview(&topology).join("\n");
+        for line in ["Writes:    NO", "Reads:     only with", "loss of 1 more", "secondary of a", "east; lag 1.2 s"] {
+            assert!(text.contains(line), "{line}: {text}");
+        }
     }
 
     #[test]

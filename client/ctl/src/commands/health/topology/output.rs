@@ -112,6 +112,7 @@ to_json!(
         .always("voters_up", topology.voters_up)
         .always("quorum", topology.quorum)
         .always("feature_level", topology.feature_level)
+        .message("replication", topology.replication.as_ref())
         .always("members", list(&topology.members))
         .always("zones", list(&topology.zones))
         .always("tolerates_any_zone_loss", topology.tolerates_any_zone_loss)

@@ -238,7 +238,7 @@ pub(crate) async fn gameday(session: &Session, args: GamedayArgs) -> Result<(), 
     if let Some(reason) = experiment.risk(&topology) {
         return Err(not_started(&[reason]));
     }
-    let maintenance = Maintenance::begin(&client, "gameday").await?;
+    let maintenance = Maintenance::begin(&client, &topology, "gameday").await?;
     // Shows whether all targets allow it, before one has a fault.
     let report = match experiment.set(Fault::None).await {
         Ok(()) => experiment.run(&maintenance).await,

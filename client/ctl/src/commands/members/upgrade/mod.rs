@@ -75,6 +75,20 @@ fn in_order(topology: &TopologyResponse) -> Vec<TopologyMember> {
     members
 }
 
+/// A secondary has the feature level of its primary.
+fn where_to_finish(topology: &TopologyResponse) -> &'static str {
+    if topology.is_from_primary() { "" } else { " on the primary" }
+}
+
+async fn finish(session: &Session, client: &Client) -> Result<(), Failure> {
+    let finished = client.finish_upgrade().await?;
+    let is_unchanged = finished.feature_level == finished.feature_level_before;
+    if is_unchanged && client.topology().await.is_ok_and(|topology| !topology.is_from_primary()) {
+        warn("Note: a secondary has the feature level of its primary; run this there, once all clusters are upgraded");
+    }
+    session.printer.show(&finished)
+}
+
 /// Prints the order, and fails if the cluster cannot take a restart. Also returns a client of all members.
 async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyResponse, Client), Failure> {
     if session.globals.write_out != Format::Simple {
@@ -94,8 +108,11 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyRe
     if reasons.is_empty() && topology.spare_voters == 0 {
         reasons.push("the restart of a voter stops writes; add voters, or restart the members by hand".to_owned());
     }
-    // `run` reports why this fails, if it does.
-    reasons.extend(Maintenance::rival(&session.client).await.unwrap_or_default());
+    // On a secondary, the key is a copy of the primary's.
+    if topology.is_from_primary() {
+        // `run` reports why this fails, if it does.
+        reasons.extend(Maintenance::rival(&session.client).await.unwrap_or_default());
+    }
     reasons.extend(standby_risk(&topology, "--member-timeout", member_timeout));
     reasons.extend(topology.members.iter().find_map(|member| shell::check_member(member).err()));
     if !reasons.is_empty() {
@@ -103,7 +120,8 @@ async fn plan(session: &Session, member_timeout: Duration) -> Result<(TopologyRe
         return Err(Failure::unavailable());
     }
     let client = session.client_of_members(&topology).await?;
-    line(&format!("READY. The cluster stays at feature level {} until `upgrade finish`.", topology.feature_level))?;
+    let (level, place) = (topology.feature_level, where_to_finish(&topology));
+    line(&format!("READY. The cluster stays at feature level {level} until `upgrade finish`{place}."))?;
     Ok((topology, client))
 }
 
@@ -261,20 +279,21 @@ impl Rollout<'_> {
         }
         self.report("all members upgraded", &format!("{} restarted", changed.len())).await;
         if self.args.finish {
-            return self.session.printer.show(&self.client.finish_upgrade().await?);
+            return finish(self.session, &self.client).await;
         }
-        line("Members can return to the old version until `holdfastctl upgrade finish`.")
+        let place = where_to_finish(topology);
+        line(&format!("Members can return to the old version until `holdfastctl upgrade finish`{place}."))
     }
 }
 
 pub(crate) async fn upgrade(session: &Session, command: UpgradeCommand) -> Result<(), Failure> {
     let args = match command {
         UpgradeCommand::Plan => return plan(session, Duration::ZERO).await.map(drop),
-        UpgradeCommand::Finish => return session.printer.show(&session.client.finish_upgrade().await?),
+        UpgradeCommand::Finish => return finish(session, &session.client).await,
         UpgradeCommand::Run(args) => args,
     };
     let (topology, client) = plan(session, args.member_timeout).await?;
-    let maintenance = Maintenance::begin(&client, "upgrade").await?;
+    let maintenance = Maintenance::begin(&client, &topology, "upgrade").await?;
     let canary = maintenance.canary(client.clone());
     let has_abandoned_command = Cell::new(false);
     let rollout = Rollout { session, args: &args, client, maintenance: &maintenance, canary, has_abandoned_command };

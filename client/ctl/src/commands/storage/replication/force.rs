@@ -10,11 +10,11 @@ use holdfast_client::proto::v1::{ReplicationStatus, RestoreTarget};
 use holdfast_client::proto::{cluster_text, utc_text};
 use tokio::time::{sleep, timeout};
 
-use super::output::{Outcome, name, seconds};
-use super::require_one_cluster;
+use super::output::{Outcome, name};
 use crate::failure::{Failure, warn};
 use crate::input;
 use crate::output::go;
+use crate::output::replication::seconds;
 use crate::session::Session;
 
 /// An idle primary writes to its archive every 5 s.
@@ -59,7 +59,6 @@ impl ForceArgs {
 pub(super) async fn promote(session: &Session, args: &ForceArgs) -> Result<(), Failure> {
     let force = Force { at_unix_ms: args.at_unix_ms()?, revision: args.revision.unwrap_or(0), dry_run: false };
     let client = &session.client;
-    require_one_cluster(client).await?;
     let status = client.replication_status().await?;
     if status.role() == Role::Primary {
         return session.printer.show(&Outcome::primary(status, "was the primary already"));
@@ -149,4 +148,21 @@ fn outcome(status: ReplicationStatus) -> Outcome {
         "Next: `holdfastctl replication lost-writes`, and docs/runbooks/region-lost.md".to_owned(),
     ]);
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_client::proto::v1::Fork;
+
+    use super::*;
+
+    #[test]
+    fn switchover_is_advised_only_while_the_archive_advances_and_no_write_is_to_be_dropped() {
+        let status = ReplicationStatus { role: Role::Secondary.into(), ..ReplicationStatus::default() };
+        for (age_ms, at_unix_ms, is_advised) in [(8000, 0, true), (60_000, 0, false), (8000, 1, false)] {
+            let fork = Some(Fork { unix_ms: 100_000, complete_unix_ms: 100_000 - age_ms, ..Fork::default() });
+            let text = consequences(&status, &ReplicationStatus { fork, ..status.clone() }, at_unix_ms).join("\n");
+            assert_eq!(text.contains("replication switchover"), is_advised, "{text}");
+        }
+    }
 }

@@ -7,11 +7,10 @@ mod force;
 mod lost_writes;
 mod output;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures::future::{join, join_all};
+use futures::future::join_all;
 use holdfast_client::proto::cluster_text;
 use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::replication_status::Role;
@@ -21,7 +20,9 @@ use self::force::ForceArgs;
 use self::output::{Outcome, name};
 use crate::failure::{Failure, warn};
 use crate::output::go;
+use crate::output::replication::problems;
 use crate::session::Session;
+use crate::session::endpoints::require_one_cluster;
 
 const SWITCHOVER_HELP: &str = "\
 --endpoints are those of the present primary. Both clusters get the same TLS files and login. If it is interrupted, run
@@ -76,31 +77,10 @@ pub(crate) async fn replication(session: &Session, command: ReplicationCommand) 
     }
 }
 
-/// Long enough for a member in another region. One that is down must not delay a promotion.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Fails if the endpoints belong to several clusters. Applications have such lists, but a step is for one cluster.
-async fn require_one_cluster(client: &Client) -> Result<(), Failure> {
-    let (client, endpoints) = (client.with_timeout(IDENTIFY_TIMEOUT), client.endpoints());
-    let statuses = join_all(endpoints.iter().map(|endpoint| client.status(endpoint))).await;
-    let mut clusters = BTreeMap::<u64, Vec<&str>>::new();
-    for (endpoint, status) in endpoints.iter().zip(statuses) {
-        if let Some(header) = status.ok().and_then(|status| status.header) {
-            clusters.entry(header.cluster_id).or_default().push(endpoint);
-        }
-    }
-    if clusters.len() <= 1 {
-        return Ok(());
-    }
-    let lists: Vec<_> = clusters.iter().map(|(id, endpoints)| format!("{id:x} at {}", endpoints.join(","))).collect();
-    Err(Failure::args(format!("endpoints of several clusters: {}; give those of one", lists.join(", and "))))
-}
-
 /// A client of the second cluster of a command.
 async fn other_cluster(session: &Session, endpoints: &[String]) -> Result<Client, Failure> {
     let other = Client::connect(endpoints, session.options.clone())?;
-    let (own, others) = join(require_one_cluster(&session.client), require_one_cluster(&other)).await;
-    own.and(others).map(|()| other)
+    require_one_cluster(&other).await.map(|()| other)
 }
 
 async fn status(session: &Session) -> Result<(), Failure> {
@@ -116,7 +96,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
     if status.role() == Role::Superseded || status.successor.is_some() {
         return Err(Failure::unavailable());
     }
-    if output::problems(&status).is_empty() { Ok(()) } else { Err(Failure::at_risk()) }
+    if problems(&status).is_empty() { Ok(()) } else { Err(Failure::at_risk()) }
 }
 
 async fn switchover(session: &Session, args: &SwitchArgs) -> Result<(), Failure> {
@@ -167,7 +147,6 @@ async fn demote(session: &Session, args: &SwitchArgs) -> Result<(), Failure> {
 
 async fn promote(session: &Session) -> Result<(), Failure> {
     const PROMOTION_TIMEOUT: Duration = Duration::from_secs(15);
-    require_one_cluster(&session.client).await?;
     let status = session.client.replication_status().await?;
     let (own, role) = (name(&status), status.role_text());
     if status.role() == Role::Primary {

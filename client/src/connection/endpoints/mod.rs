@@ -14,16 +14,22 @@
 //!
 //! The leader is learned from `Status` answers, which also map endpoints to members. Every answer's term is compared
 //! with the highest seen, so an election is noticed without extra requests.
+//!
+//! With the endpoints of a primary and its secondaries, only `Target::At` reaches those that `clusters` excludes.
+
+mod clusters;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
+use self::clusters::KnownCluster;
+pub(crate) use self::clusters::TermChange;
 use crate::connection::breaker::{BreakerState, CircuitBreaker};
 use crate::connection::connect::{Channel, Connector, not_connected, reason, url_of};
 use crate::{Error, rt};
@@ -53,6 +59,10 @@ pub(crate) struct Endpoint {
     connection: Arc<tokio::sync::Mutex<EndpointConnection>>,
     /// The newest connection that failed. Outside the lock, so that a failed request does not wait for a connect.
     broken_generation: AtomicU64,
+    /// Another endpoint belongs to the primary of its cluster, or to a later one.
+    is_excluded: AtomicBool,
+    /// A query of its cluster's role is running, or has just ended.
+    pub(crate) is_role_query_running: AtomicBool,
     health: Mutex<Health>,
 }
 
@@ -68,6 +78,9 @@ struct EndpointConnection {
 struct Health {
     /// The member at this endpoint, once it has answered.
     member_id: Option<u64>,
+    cluster_id: Option<u64>,
+    /// `Describe` has ended once, perhaps with an error.
+    is_probed: bool,
     zone: Option<String>,
     breaker: CircuitBreaker,
     last_failure: String,
@@ -105,6 +118,8 @@ impl Endpoint {
             address,
             connection: Arc::default(),
             broken_generation: AtomicU64::new(0),
+            is_excluded: AtomicBool::new(false),
+            is_role_query_running: AtomicBool::new(false),
             health: Mutex::default(),
         })
     }
@@ -209,9 +224,9 @@ impl Endpoint {
         health.breaker.blocked_until(now).max(health.slow_until).filter(|until| *until > now)
     }
 
-    /// Whether the endpoint is neither slow nor suspected by its breaker.
+    /// Whether the endpoint is neither excluded, slow, nor suspected by its breaker.
     fn is_healthy(&self, now: rt::Instant) -> bool {
-        self.skipped_until(now).is_none() && self.breaker_state() == BreakerState::Closed
+        !self.is_excluded() && self.skipped_until(now).is_none() && self.breaker_state() == BreakerState::Closed
     }
 }
 
@@ -219,6 +234,8 @@ pub(crate) struct Endpoints {
     state: Mutex<State>,
     /// Notified when a circuit breaker closes.
     pub(crate) recovered: Notify,
+    /// Notified when an endpoint is excluded.
+    excluded: Notify,
 }
 
 /// No endpoint works, and it is too soon for another probe.
@@ -233,8 +250,8 @@ struct State {
     current: usize,
     /// Member ID of the leader, if known.
     leader: Option<u64>,
-    /// Highest term seen in an answer.
-    term: u64,
+    /// By ID.
+    clusters: BTreeMap<u64, KnownCluster>,
     next_early_probe_at: rt::Instant,
 }
 
@@ -245,33 +262,33 @@ impl State {
         (0..count).map(move |step| (current + step) % count)
     }
 
+    /// The same without those that are excluded. Never empty.
+    fn candidates(&self) -> impl Iterator<Item = usize> {
+        self.ring().filter(|&index| !self.endpoints[index].is_excluded())
+    }
+
     fn choose(&mut self, target: &Target, now: rt::Instant) -> Arc<Endpoint> {
-        let mut usable = self.ring().map(|index| &self.endpoints[index]).filter(|it| it.skipped_until(now).is_none());
+        let find_usable = |is_wanted: &dyn Fn(&Endpoint) -> bool| {
+            let mut slots = self.candidates().map(|index| &self.endpoints[index]);
+            slots.find(|slot| slot.skipped_until(now).is_none() && is_wanted(slot))
+        };
         let preferred = match target {
             Target::At(address) => {
                 let known = self.endpoints.iter().find(|slot| url_of(&slot.address) == url_of(address));
                 return known.map_or_else(|| Endpoint::new(address.clone()), Arc::clone);
             }
-            Target::Leader => self.leader.and_then(|leader| usable.find(|slot| slot.member_id() == Some(leader))),
-            Target::Zone(zone) => usable.find(|slot| slot.is_in_zone(zone)),
+            Target::Leader => self.leader.and_then(|leader| find_usable(&|slot| slot.member_id() == Some(leader))),
+            Target::Zone(zone) => find_usable(&|slot| slot.is_in_zone(zone)),
             Target::Any => None,
         };
         if let Some(slot) = preferred {
             return Arc::clone(slot);
         }
         // `None` is the minimum, and the first of equal endpoints wins.
-        let chosen = self.ring().min_by_key(|&index| self.endpoints[index].skipped_until(now));
+        let chosen = self.candidates().min_by_key(|&index| self.endpoints[index].skipped_until(now));
         self.current = chosen.unwrap_or(self.current);
         Arc::clone(&self.endpoints[self.current])
     }
-}
-
-/// What changed with an answer's header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TermChange {
-    Unchanged,
-    /// A new term: there was an election.
-    NewTerm,
 }
 
 impl Endpoints {
@@ -281,11 +298,10 @@ impl Endpoints {
             return Err(Error::InvalidArgument("no endpoint; give at least one, such as 127.0.0.1:2379".into()));
         }
         let slots: Vec<_> = addresses.into_iter().map(Endpoint::new).collect();
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
-        let sticky = (rt::random_fraction() * slots.len() as f64) as usize % slots.len();
+        let current = random_index(slots.len());
         let next_early_probe_at = rt::Instant::now();
-        let state = State { endpoints: slots, current: sticky, leader: None, term: 0, next_early_probe_at };
-        Ok(Self { state: Mutex::new(state), recovered: Notify::new() })
+        let state = State { endpoints: slots, current, leader: None, clusters: BTreeMap::new(), next_early_probe_at };
+        Ok(Self { state: Mutex::new(state), recovered: Notify::new(), excluded: Notify::new() })
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Endpoint>> {
@@ -337,12 +353,14 @@ impl Endpoints {
         others.find(|other| other.is_healthy(now)).cloned()
     }
 
-    /// All addresses: those of healthy endpoints first, and among equals those in `zone`.
+    /// All addresses: those of healthy endpoints first, excluded ones last, and among equals those in `zone`.
     pub(crate) fn addresses_by_preference(&self, zone: Option<&str>) -> Vec<String> {
         let now = rt::Instant::now();
         let state = self.state.lock();
         let mut slots: Vec<_> = state.ring().map(|index| &state.endpoints[index]).collect();
-        slots.sort_by_cached_key(|slot| (!slot.is_healthy(now), !zone.is_some_and(|zone| slot.is_in_zone(zone))));
+        slots.sort_by_cached_key(|slot| {
+            (slot.is_excluded(), !slot.is_healthy(now), !zone.is_some_and(|zone| slot.is_in_zone(zone)))
+        });
         slots.into_iter().map(|slot| slot.address.clone()).collect()
     }
 
@@ -352,19 +370,6 @@ impl Endpoints {
         if was_open {
             self.recovered.notify_waiters();
         }
-    }
-
-    pub(crate) fn update_term(&self, term: u64) -> TermChange {
-        let mut state = self.state.lock();
-        if term <= state.term {
-            return TermChange::Unchanged;
-        }
-        state.term = term;
-        TermChange::NewTerm
-    }
-
-    pub(crate) fn term(&self) -> u64 {
-        self.state.lock().term
     }
 
     pub(crate) fn knows_leader(&self) -> bool {
@@ -378,25 +383,40 @@ impl Endpoints {
     pub(crate) fn leader_address(&self) -> Option<String> {
         let state = self.state.lock();
         let leader = state.leader?;
-        state.endpoints.iter().find(|slot| slot.member_id() == Some(leader)).map(|slot| slot.address.clone())
+        let mut slots = state.endpoints.iter().filter(|slot| !slot.is_excluded());
+        slots.find(|slot| slot.member_id() == Some(leader)).map(|slot| slot.address.clone())
     }
 
-    /// Replaces the endpoints. Connections to those that stay are kept.
-    pub(crate) fn replace(&self, addresses: Vec<String>) {
+    /// Replaces the endpoints by the `addresses` of one cluster. Those that may belong to its primary or its
+    /// secondaries stay, and so do connections.
+    pub(crate) fn replace(&self, addresses: Vec<String>, cluster_id: u64) {
         let addresses = distinct(addresses);
         if addresses.is_empty() {
             return;
         }
         let mut state = self.state.lock();
         let in_use = url_of(&state.endpoints[state.current].address);
+        let is_listed = |slot: &Endpoint| addresses.iter().any(|address| url_of(address) == url_of(&slot.address));
+        let others = state.endpoints.iter().filter(|slot| !is_listed(slot) && state.may_be_partner(slot, cluster_id));
+        let others: Vec<_> = others.cloned().collect();
         let mut old: BTreeMap<String, Arc<Endpoint>> =
             state.endpoints.drain(..).map(|slot| (url_of(&slot.address), slot)).collect();
         state.endpoints = addresses
             .into_iter()
             .map(|address| old.remove(&url_of(&address)).unwrap_or_else(|| Endpoint::new(address)))
+            .inspect(|slot| {
+                slot.health.lock().cluster_id.get_or_insert(cluster_id);
+            })
+            .chain(others)
             .collect();
         state.current = state.endpoints.iter().position(|slot| url_of(&slot.address) == in_use).unwrap_or(0);
+        self.update_exclusions(&mut state);
     }
+}
+
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
+fn random_index(count: usize) -> usize {
+    (rt::random_fraction() * count as f64) as usize % count
 }
 
 /// Trimmed, without empty entries and duplicates, in the order given.
@@ -412,71 +432,4 @@ fn distinct(addresses: Vec<String>) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn endpoints(addresses: &[&str]) -> Endpoints {
-        Endpoints::new(addresses.iter().map(|&address| address.to_owned()).collect()).expect("not empty")
-    }
-
-    #[tokio::test]
-    async fn endpoint_is_kept_until_it_fails() {
-        let endpoints = endpoints(&["a", "b", "c"]);
-        let first = endpoints.pick(&Target::Any);
-        assert_eq!(endpoints.pick(&Target::Any).address, first.address);
-        first.record_failure(&not_connected("refused"));
-        let second = endpoints.pick(&Target::Any);
-        assert_ne!(second.address, first.address);
-        endpoints.close_breaker(&first);
-        assert_eq!(endpoints.pick(&Target::Any).address, second.address, "no running back");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn early_probes_take_turns_when_all_breakers_are_open() {
-        let endpoints = endpoints(&["a", "b"]);
-        let tired = endpoints.pick(&Target::Any);
-        tired.record_failure(&not_connected("refused"));
-        rt::sleep(Duration::from_millis(10)).await;
-        let other = endpoints.pick(&Target::Any);
-        other.record_failure(&not_connected("refused"));
-        let acquired = || endpoints.acquire(&Target::Any).ok().map(|slot| slot.address.clone());
-        assert_eq!(acquired().as_ref(), Some(&tired.address));
-        assert_eq!(acquired(), None);
-        rt::sleep(EARLY_PROBE_INTERVAL).await;
-        assert_eq!(acquired().as_ref(), Some(&other.address));
-    }
-
-    #[tokio::test]
-    async fn writes_prefer_healthy_leader() {
-        let endpoints = endpoints(&["a", "b", "c"]);
-        let sticky = endpoints.pick(&Target::Any).address.clone();
-        let leader = endpoints.all().into_iter().find(|slot| slot.address != sticky).expect("three");
-        leader.record_response(Some(7));
-        assert_eq!(endpoints.pick(&Target::Leader).address, sticky, "no member reported that 7 leads");
-        endpoints.set_leader(Some(7));
-        assert_eq!(endpoints.pick(&Target::Leader).address, leader.address);
-        assert_eq!(endpoints.pick(&Target::Any).address, sticky);
-        leader.record_failure(&not_connected("refused"));
-        assert_eq!(endpoints.pick(&Target::Leader).address, sticky);
-    }
-
-    #[tokio::test]
-    async fn replacing_endpoints_keeps_state_of_unchanged_ones() {
-        let endpoints = endpoints(&["a", "http://b", " a/ ", ""]);
-        assert_eq!(endpoints.addresses(), ["a", "http://b"]);
-        endpoints.all()[1].record_response(Some(2));
-        endpoints.set_leader(Some(2));
-        endpoints.replace(vec!["http://c".into(), "http://b".into()]);
-        assert_eq!(endpoints.leader_address().as_deref(), Some("http://b"));
-        endpoints.replace(vec![]);
-        assert_eq!(endpoints.addresses().len(), 2, "an empty list of members is nonsense, not an instruction");
-    }
-
-    #[test]
-    fn new_term_is_reported_once() {
-        let endpoints = endpoints(&["a"]);
-        assert_eq!(endpoints.update_term(3), TermChange::NewTerm);
-        assert_eq!(endpoints.update_term(3), TermChange::Unchanged);
-        assert_eq!(endpoints.update_term(2), TermChange::Unchanged);
-    }
-}
+mod tests;

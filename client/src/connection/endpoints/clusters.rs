@@ -1,0 +1,183 @@
+//! Which cluster each endpoint belongs to, and which of them gets the requests.
+//!
+//! Clusters with the same origin are *partners*: each may become the primary of the others. An endpoint is excluded if
+//! another one belongs to a partner of a higher rank: in a later epoch, or the primary of the same one. So the client
+//! stays with a primary that is down or demoted until its successor is promoted, and never returns to an earlier epoch.
+//! Unrelated clusters do not exclude each other, because the client cannot know which one is meant.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use holdfast_proto::v1::DescribeResponse;
+
+use super::{Endpoint, Endpoints, State, Target, random_index};
+use crate::rt;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    #[default]
+    Secondary,
+    /// Demoted or superseded.
+    FormerPrimary,
+    Primary,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KnownCluster {
+    /// Highest term seen in an answer.
+    term: u64,
+    /// Empty until a member has described it.
+    origin: String,
+    epoch: u64,
+    /// In that epoch.
+    role: Role,
+}
+
+impl KnownCluster {
+    /// Ignores what a member that lags reports.
+    fn update(&mut self, description: &DescribeResponse) {
+        if description.origin != self.origin || description.epoch > self.epoch {
+            let role = if description.is_secondary { Role::Secondary } else { Role::Primary };
+            *self = Self { term: self.term, origin: description.origin.clone(), epoch: description.epoch, role };
+        } else if description.epoch == self.epoch && description.is_secondary {
+            self.role = self.role.min(Role::FormerPrimary);
+        }
+    }
+
+    fn outranks(&self, other: &Self) -> bool {
+        self.origin == other.origin && (self.epoch, self.role) > (other.epoch, other.role)
+    }
+}
+
+/// What changed with an answer's header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TermChange {
+    Unchanged,
+    /// A new term: there was an election.
+    NewTerm,
+}
+
+impl Endpoint {
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.is_excluded.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        self.health.lock().cluster_id
+    }
+
+    pub(crate) fn record_probe(&self) {
+        self.health.lock().is_probed = true;
+    }
+}
+
+impl State {
+    fn described(&self, cluster_id: Option<u64>) -> Option<&KnownCluster> {
+        self.clusters.get(&cluster_id?).filter(|cluster| !cluster.origin.is_empty())
+    }
+
+    /// Whether `slot` belongs to a partner of the cluster, or may. A cluster that has no origin has no partners.
+    pub(super) fn may_be_partner(&self, slot: &Endpoint, cluster_id: u64) -> bool {
+        let (own, other) = (self.described(Some(cluster_id)), slot.cluster_id());
+        let is_related = |own: &KnownCluster| self.described(other).is_none_or(|other| other.origin == own.origin);
+        other != Some(cluster_id) && own.is_some_and(is_related)
+    }
+}
+
+impl Endpoints {
+    pub(crate) fn update_term(&self, cluster_id: u64, term: u64) -> TermChange {
+        let mut state = self.state.lock();
+        let known = &mut state.clusters.entry(cluster_id).or_default().term;
+        if term <= *known {
+            return TermChange::Unchanged;
+        }
+        *known = term;
+        TermChange::NewTerm
+    }
+
+    pub(crate) fn term(&self, cluster_id: u64) -> u64 {
+        self.state.lock().clusters.get(&cluster_id).map_or(0, |cluster| cluster.term)
+    }
+
+    /// Returns whether that is news. Behind a proxy, the cluster of an endpoint changes with a switch.
+    pub(crate) fn record_cluster(&self, slot: &Endpoint, cluster_id: u64) -> bool {
+        let is_new = slot.health.lock().cluster_id.replace(cluster_id) != Some(cluster_id);
+        if is_new {
+            self.update_exclusions(&mut self.state.lock());
+        }
+        is_new
+    }
+
+    pub(crate) fn record_role(&self, cluster_id: u64, description: &DescribeResponse) {
+        if !description.origin.is_empty() {
+            let mut state = self.state.lock();
+            state.clusters.entry(cluster_id).or_default().update(description);
+            self.update_exclusions(&mut state);
+        }
+    }
+
+    pub(crate) fn has_several_clusters(&self) -> bool {
+        self.state.lock().endpoints.iter().filter_map(|slot| slot.cluster_id()).collect::<BTreeSet<_>>().len() > 1
+    }
+
+    /// Whether another endpoint may belong to the primary of the cluster at `slot`, now or after a promotion.
+    pub(crate) fn may_have_partner(&self, slot: &Endpoint) -> bool {
+        let (state, cluster_id) = (self.state.lock(), slot.cluster_id());
+        let mut others = state.endpoints.iter().filter(|other| other.address != slot.address);
+        match cluster_id.filter(|_| state.described(cluster_id).is_some()) {
+            Some(cluster_id) => others.any(|other| state.may_be_partner(other, cluster_id)),
+            None => others.next().is_some(),
+        }
+    }
+
+    /// Whether the endpoint of the next request has been probed, and has not turned out to be a secondary's.
+    pub(crate) fn is_choice_confirmed(&self) -> bool {
+        let mut state = self.state.lock();
+        let slot = state.choose(&Target::Any, rt::Instant::now());
+        let is_probed = slot.health.lock().is_probed;
+        is_probed && state.described(slot.cluster_id()).is_none_or(|cluster| cluster.role == Role::Primary)
+    }
+
+    /// An endpoint that leaves the probe unanswered must not delay the request a second time.
+    pub(crate) fn skip_choice_unless_probed(&self) {
+        let slot = self.state.lock().choose(&Target::Any, rt::Instant::now());
+        if !slot.health.lock().is_probed {
+            slot.mark_slow();
+        }
+    }
+
+    /// Returns when `slot` is excluded.
+    pub(crate) async fn wait_for_exclusion(&self, slot: &Endpoint) {
+        loop {
+            let excluded = self.excluded.notified();
+            if slot.is_excluded() {
+                return;
+            }
+            excluded.await;
+        }
+    }
+
+    pub(super) fn update_exclusions(&self, state: &mut State) {
+        let clusters: Vec<_> = state.endpoints.iter().map(|slot| state.described(slot.cluster_id())).collect();
+        let mut has_changed = false;
+        for (slot, own) in state.endpoints.iter().zip(&clusters) {
+            let is_excluded = own.is_some_and(|own| clusters.iter().flatten().any(|other| other.outranks(own)));
+            if slot.is_excluded.swap(is_excluded, Ordering::AcqRel) != is_excluded {
+                has_changed = true;
+                // Its breaker may have opened for rejections as a secondary.
+                slot.health.lock().breaker.close();
+            }
+        }
+        if let Some(left) = clusters[state.current].filter(|_| state.endpoints[state.current].is_excluded()) {
+            // At random, like the first choice: otherwise all clients would move to the same member.
+            let is_related = |index: &usize| clusters[*index].is_none_or(|cluster| cluster.origin == left.origin);
+            let choices: Vec<_> = state.candidates().filter(is_related).collect();
+            state.current = choices[random_index(choices.len())];
+        }
+        if has_changed {
+            state.leader = None;
+            self.excluded.notify_waiters();
+            self.recovered.notify_waiters();
+        }
+    }
+}
