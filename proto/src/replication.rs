@@ -87,6 +87,6 @@ impl Following {
 /// Its name and id. Clusters may have the same name.
 impl fmt::Display for ReplicatedCluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({:x})", self.name, self.id)
+        if self.name.is_empty() { write!(f, "{:x}", self.id) } else { write!(f, "{} ({:x})", self.name, self.id) }
     }
 }

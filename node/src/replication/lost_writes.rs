@@ -114,7 +114,7 @@ impl Replicator {
                 Some(format!("the primary was demoted for {successor}, and no archive shows what followed"))
             }
             None => Some(format!(
-                "the archive of {} ends at {end}, and does not show that it has stopped; repeat this when it has returned",
+                "the archive of {} ends at {end}, and does not show that it has stopped; repeat this once it is back",
                 row.primary()?
             )),
         }

@@ -73,6 +73,7 @@ const RULES: [Rule; 16] = [
             "net/",
             "etcd_snapshot/",
             "archive/",
+            "replication/",
             "api/",
             "gateway/",
             "admin/",

@@ -5,8 +5,9 @@ use crate::importers::is_inside;
 use crate::source::Source;
 
 /// In `node/src`. `storage/mod.rs` and `archive/mod.rs` exclude RocksDB and real stores from simulator builds.
-const ALLOWED: [&str; 9] = [
+const ALLOWED: [&str; 10] = [
     "archive/mod.rs",
+    "archive/store/mod.rs",
     "rt/",
     "net/mod.rs",
     "net/sim/",

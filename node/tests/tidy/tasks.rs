@@ -16,7 +16,7 @@ const STARTS: [&str; 2] = ["spawn", "spawn_thread"];
 
 /// Files of `node/src` with unsupervised tasks, their number, and why a failure is harmless.
 const PLAIN: [(&str, usize, &str); 18] = [
-    ("api/holdfast/backup.rs", 1, "one request of an operator: its stream ends without a result"),
+    ("api/holdfast/job.rs", 1, "one request of an operator: its stream ends without a result"),
     ("api/wire/large_response.rs", 1, "frees one response if its client stops reading"),
     ("api/etcd/recipes/mod.rs", 1, "one call of Lock or Election: its caller gets an error"),
     ("api/etcd/snapshot_stream.rs", 1, "ends one download if its client stops reading"),

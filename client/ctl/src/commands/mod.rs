@@ -25,11 +25,11 @@ use self::coordination::{lease, lock};
 use self::health::{alarm, endpoint, events, probe, scrub, status, topology};
 use self::keys::{del, get, put, txn, watch};
 use self::members::{gameday, init, kubernetes, member, move_leader, upgrade, wait};
-use self::storage::{backup, compaction, defrag, restore, snapshot};
+use self::storage::{backup, compaction, defrag, replication, restore, snapshot};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
-use crate::session::endpoints::ClusterArgs;
+use crate::session::endpoints::{ClusterArgs, require_one_cluster};
 
 /// Output of `version` and `--version` after the program's name. The API version is etcd's.
 pub(crate) const VERSION: &str = concat!("version: ", env!("CARGO_PKG_VERSION"), "\nAPI version: 3.5");
@@ -55,7 +55,7 @@ pub(crate) enum Command {
     Lock(lock::LockArgs),
     /// Campaigns in an election and leads until interrupted, or shows the leader
     Elect(lock::ElectArgs),
-    /// Creates a cluster from empty members that were started with --join, or restores one into them
+    /// Creates a cluster from empty members that were started with --join: new, restored, or a secondary
     #[command(after_help = init::HELP)]
     Init(init::InitArgs),
     /// Membership: list, add, decommission, remove, update, promote
@@ -119,6 +119,9 @@ pub(crate) enum Command {
     /// Brings the keys of a prefix back to an earlier time or revision, in the running cluster
     #[command(after_help = restore::HELP)]
     Restore(restore::RestoreArgs),
+    /// Secondary clusters: status, switchover, demote, promote, lost-writes
+    #[command(subcommand)]
+    Replication(replication::ReplicationCommand),
     /// Transfers leadership to another member
     MoveLeader(move_leader::MoveLeaderArgs),
     /// Prints the completion script for a shell
@@ -130,7 +133,28 @@ pub(crate) enum Command {
     Version,
 }
 
+impl Command {
+    /// Whether it concerns the members of a cluster, so that it must not follow the primary to another one.
+    fn needs_one_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::Member(_)
+                | Self::MoveLeader(_)
+                | Self::Upgrade(_)
+                | Self::Gameday(_)
+                | Self::Wait(_)
+                | Self::Alarm(_)
+                | Self::Backup(_)
+                | Self::Scrub(_)
+                | Self::Replication(_)
+        )
+    }
+}
+
 pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), Failure> {
+    if command.needs_one_cluster() {
+        require_one_cluster(&session.client).await?;
+    }
     match command {
         Command::Put(args) => put::put(session, args).await,
         Command::Get(args) => get::get(session, args).await,
@@ -167,6 +191,7 @@ pub(crate) async fn execute(session: &Session, command: Command) -> Result<(), F
         Command::Snapshot(command) => snapshot::snapshot(session, command).await,
         Command::Backup(command) => backup::backup(session, command).await,
         Command::Restore(args) => restore::restore(session, args).await,
+        Command::Replication(command) => replication::replication(session, command).await,
         Command::MoveLeader(args) => move_leader::move_leader(session, args).await,
         Command::Version => output::line(&format!("holdfastctl {VERSION}")),
     }

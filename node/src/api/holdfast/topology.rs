@@ -13,8 +13,8 @@ use holdfast_proto::utc_text;
 use holdfast_proto::v1::topology_member::Role;
 use holdfast_proto::v1::topology_server::Topology as TopologyApi;
 use holdfast_proto::v1::{
-    Availability, DescribeRequest, DescribeResponse, Problem, TopologyMember, TopologyRequest, TopologyResponse,
-    ZoneQuorum,
+    Availability, DescribeRequest, DescribeResponse, Problem, ReplicationStatus, TopologyMember, TopologyRequest,
+    TopologyResponse, ZoneQuorum,
 };
 use holdfast_store::auth::{Caller, RequiredAccess};
 use tonic::{Request, Response, Status};
@@ -55,7 +55,17 @@ impl TopologyService {
         let member = self.context.member();
         let zone = member.members().get(member.member_id()).map(|entry| entry.member.zone.clone()).unwrap_or_default();
         let (header, feature_level) = (Some(member.header()?), member.feature_level()?.0);
-        Ok(DescribeResponse { header, zone, feature_level, is_secondary: member.check_primary().is_err() })
+        let ReplicationStatus { origin, epoch, .. } = self.replicator.status()?;
+        // The first leader draws the id.
+        let origin = if member.history_id() == 0 { String::new() } else { origin };
+        Ok(DescribeResponse {
+            header,
+            zone,
+            feature_level,
+            is_secondary: member.check_primary().is_err(),
+            origin,
+            epoch,
+        })
     }
 
     /// Open connections outlive their certificates, so nothing else shows an expiry before the next restart.
@@ -120,7 +130,7 @@ impl TopologyService {
             problems: Vec::new(),
             spare_voters: to_u32(assessment.spare_voters),
             availability: availability_to_wire(assessment.availability) as i32,
-            summary: assessment.summary(),
+            summary: assessment.summary_for(context.member().check_primary().is_ok()),
             voters: to_u32(assessment.voters),
             voters_up: to_u32(assessment.voters_up),
             quorum: to_u32(assessment.quorum),

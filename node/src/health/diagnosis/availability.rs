@@ -282,16 +282,22 @@ impl Assessment {
     }
 
     pub fn summary(&self) -> String {
+        self.summary_for(true)
+    }
+
+    /// The same for any cluster. A secondary takes no writes of clients.
+    pub fn summary_for(&self, is_primary: bool) -> String {
+        let writes = if is_primary { "writes" } else { "commits" };
         let Self { voters, voters_up, quorum, .. } = self;
         let up = format!("{voters_up} of {voters} voters up");
         let down = (!self.unreachable.is_empty()).then(|| self.unreachable.join(", "));
         let hint = down.map(|names| format!("; it may be faster to bring back {names}")).unwrap_or_default();
         match self.availability {
             Availability::Available if self.tolerates_any_zone_loss() => {
-                format!("OK: {up}; writes work, also without any one zone")
+                format!("OK: {up}; {writes} work, also without any one zone")
             }
             Availability::Available if !self.has_critical_zone() => {
-                format!("AT RISK: {up}; writes work, but voters without --zone may be lost together")
+                format!("AT RISK: {up}; {writes} work, but voters without --zone may be lost together")
             }
             Availability::Available => {
                 let fatal =
@@ -300,7 +306,7 @@ impl Assessment {
                 let full = self.full_disks.iter().map(|member| format!("; not counted, disk full: {member}"));
                 let behind = self.catching_up.iter().map(|member| format!("; not counted, catching up: {member}"));
                 let not_counted: String = full.chain(behind).collect();
-                format!("AT RISK: {up}; writes work, but stop if zone {fatal} is lost{not_counted}")
+                format!("AT RISK: {up}; {writes} work, but stop if zone {fatal} is lost{not_counted}")
             }
             Availability::ReadOnly(alarm) => {
                 let cause = self.quota_excess.as_deref().unwrap_or("holdfastctl alarm list");

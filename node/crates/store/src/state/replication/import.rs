@@ -231,7 +231,7 @@ impl ApplyRun<'_> {
     }
 }
 
-/// The hash of all that is equal on a primary and on a secondary at the same entry. For tests: it reads the whole state.
+/// The hash of all that is equal on a primary and on a secondary at the same entry. Reads the whole state.
 pub fn hash_replicated(view: &dyn View) -> Result<[u8; 32], ReadError> {
     let mut hasher = Sha256::new();
     let mut add = |part: &[u8]| hasher.update([&(part.len() as u64).to_le_bytes(), part].concat());

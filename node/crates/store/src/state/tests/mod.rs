@@ -33,7 +33,7 @@ use holdfast_proto::log::outcome::Result as Answer;
 use crate::storage::{Column, Scan, View};
 
 /// Sorted.
-fn rows(view: &dyn View, column: Column) -> Vec<(Bytes, Bytes)> {
+pub(crate) fn rows(view: &dyn View, column: Column) -> Vec<(Bytes, Bytes)> {
     let mut rows = Vec::new();
     view.scan(column, Scan { from: b"", to: None, backwards: false }, &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));

@@ -305,6 +305,7 @@ impl Model {
             Request::JumpRevision(_)
             | Request::LeaseCheckpoint(_)
             | Request::RaiseFeatureLevel(_)
+            | Request::ReplicationChange(_)
             | Request::PolicyChange(_) => {
                 panic!("these have tests of their own")
             }
