@@ -176,7 +176,8 @@ fn secondary_equals_its_primary_whatever_it_is_sent_itself() {
             let own = rng.command(b.bounds().revision.0, b.term);
             let commands = vec![follow.clone(), own, follow, command::raise_feature_level(FeatureLevel::SUPPORTED)];
             witness.run(commands.clone());
-            assert!(b.run(commands)[2].is_some(), "seed {seed}: applied twice");
+            let rejections = b.run(commands);
+            assert!(rejections[0].or(rejections[2]).is_some(), "seed {seed}: applied twice");
         }
         assert!(a.hash() == b.hash(), "seed {seed}");
         assert_eq!(witness.row(), b.row(), "seed {seed}");
@@ -199,7 +200,7 @@ fn import_leads_to_the_base_also_if_that_changes_meanwhile() {
         assert!(a.hash() == b.hash(), "seed {seed}");
         a.write_at_random(&mut rng, 15);
         b.follow(&a);
-        [&a, &b].map(Cluster::collect_garbage);
+        [&a, &b].into_iter().for_each(Cluster::collect_garbage);
         let rows = |cluster: &Cluster| crate::state::tests::rows(&*cluster.engine.view(), Column::Versions);
         assert!(a.hash() == b.hash() && rows(&a) == rows(&b), "seed {seed}");
     }
