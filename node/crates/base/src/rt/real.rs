@@ -60,15 +60,17 @@ where
     }
 }
 
-/// Runs a mostly blocking loop on its own thread. It may await channels, but not timers.
+/// Runs a mostly blocking loop on its own thread. It may await channels and spawn tasks, but not await timers.
 pub fn spawn_thread<F>(name: &str, work: F) -> io::Result<()>
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || futures::executor::block_on(super::broadcast::with_broadcasts(work)))
-        .map(|_detached| ())
+    let runtime = tokio::runtime::Handle::try_current().ok();
+    let run = move || {
+        let _entered = runtime.as_ref().map(tokio::runtime::Handle::enter);
+        futures::executor::block_on(super::broadcast::with_broadcasts(work));
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).map(|_detached| ())
 }
 
 /// Lets other threads go first, for good. For work inside [`spawn_thread`].
