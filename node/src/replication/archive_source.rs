@@ -51,7 +51,9 @@ impl<'a> ArchiveSource<'a> {
 
     /// The time before which the archive has all writes.
     pub async fn find_end(&mut self, row: &Replication) -> Result<u64, ArchiveError> {
-        self.next(row, 0).await?;
+        if let Next::Gap(reason) = self.next(row, 0).await? {
+            return Err(ArchiveError::Local(format!("gap in the primary's archive: {reason}")));
+        }
         let Some((_, tail)) = &mut self.reader else { return Ok(0) };
         tail.find_end(row.index(), 0).await?;
         Ok(tail.end().unix_ms.max(tail.end().written_unix_ms))
@@ -117,12 +119,14 @@ impl<'a> ArchiveSource<'a> {
             }
             entries.push(to_followed(raw)?);
         }
-        let source_revision = tail.end().revision;
+        let is_whole = position.index + entries.len() as u64 == segment.last().index;
+        let revision = segment.revision.filter(|_| is_whole).map_or(0, |revision| revision.0);
+        let (after_index, source_revision) = (position.index, tail.end().revision);
         Ok(match entries.is_empty() {
             true => {
                 Next::Wait(FollowProgress { complete_unix_ms: until_unix_ms, source_revision, ..Default::default() })
             }
-            false => Next::Change(Change::Follow(Follow { after_index: position.index, entries, source_revision })),
+            false => Next::Change(Change::Follow(Follow { after_index, entries, source_revision, revision })),
         })
     }
 

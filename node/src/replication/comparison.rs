@@ -1,16 +1,18 @@
 //! Compares the keys of a secondary with the hash in each new base of its primary.
 //!
 //! A base is complete only minutes after its revision, so the keys come from the secondary's history. A base is passed
-//! over if that is compacted already.
+//! over if that is compacted already. The revision itself is compared at the end of each segment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_base::rt;
 use holdfast_base::types::Revision;
+use holdfast_proto::log::Follow;
 use holdfast_proto::log::replication_change::Change;
 use holdfast_proto::v1::BaseComparison;
 use holdfast_store::mvcc::RevisionBounds;
+use holdfast_store::state;
 
 use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator};
 use crate::archive::{ArchiveError, Progress, hash_keys};
@@ -55,14 +57,34 @@ impl Replicator {
             }
         });
         if let Some(is_equal) = hashing.await.map_err(ArchiveError::from)?? {
-            if !is_equal {
-                let doc = "docs/runbooks/secondary-differs.md";
-                tracing::error!(event = "replication", revision, doc, "secondary differs from primary");
-            }
-            let compared = Change::Compared(BaseComparison { unix_ms: rt::wall_unix_ms(), revision, is_equal });
-            self.propose(row.epoch_number(), compared, Deadline::after(PROPOSAL_TIMEOUT)).await?;
+            self.record_comparison(row.epoch_number(), revision, is_equal).await?;
         }
         *last_key = key;
         Ok(())
+    }
+
+    /// Call it after the entries are applied.
+    pub(super) async fn compare_revision(&self, epoch: u64, follow: &Follow) -> Result<(), ReplicationError> {
+        let engine = self.member().store().engine();
+        let read = || {
+            let view = engine.view();
+            Ok::<_, ArchiveError>((state::replication(&*view)?, RevisionBounds::load(&*view)?.revision))
+        };
+        let (row, revision) = read()?;
+        let is_at_end = (row.epoch_number(), row.index()) == (epoch, follow.after_index + follow.entries.len() as u64);
+        let is_known = row.following.and_then(|following| following.comparison).is_some_and(|it| !it.is_equal);
+        if !is_at_end || is_known || [0, revision.0].contains(&follow.revision) {
+            return Ok(());
+        }
+        self.record_comparison(epoch, follow.revision, false).await
+    }
+
+    async fn record_comparison(&self, epoch: u64, revision: i64, is_equal: bool) -> Result<(), ReplicationError> {
+        if !is_equal {
+            let doc = "docs/runbooks/secondary-differs.md";
+            tracing::error!(event = "replication", revision, doc, "secondary differs from primary");
+        }
+        let compared = Change::Compared(BaseComparison { unix_ms: rt::wall_unix_ms(), revision, is_equal });
+        self.propose(epoch, compared, Deadline::after(PROPOSAL_TIMEOUT)).await
     }
 }

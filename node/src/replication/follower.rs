@@ -185,6 +185,7 @@ impl Replicator {
                 let primary = next.primary.clone().unwrap_or_default();
                 tracing::info!(event = "replication", %primary, epoch = next.number, "following new primary");
             }
+            Change::Follow(follow) => self.compare_revision(row.epoch_number(), follow).await?,
             Change::Supersede(by) => super::records::log_superseded(by),
             _ => {}
         }
@@ -215,6 +216,7 @@ fn fit_to_apply(member: &Member, mut follow: Follow) -> Result<Follow, ArchiveEr
             Ok(_) if weight <= weight_max => {}
             _ => {
                 follow.entries.truncate(position.max(1));
+                follow.revision = 0;
                 break;
             }
         }

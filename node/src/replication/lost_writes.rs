@@ -69,11 +69,14 @@ impl Replicator {
         progress.begin("replaying the lost writes", 0);
         let (old, restored) = (fork.old_primary.clone().unwrap_or_default(), Arc::clone(engine));
         let mut row = rt::spawn_blocking(move || begin_following(&*restored, old)).await??;
-        let mut source = ArchiveSource::new(self).ignoring_forks();
+        let (mut source, earlier_jump) = (ArchiveSource::new(self).ignoring_forks(), row.last_jump());
         while row.superseded_by().is_none() {
             let changes = match source.next(&row, u64::MAX).await? {
                 Next::Change(change) => one_entry_each(change),
-                Next::Wait(end) => return Ok(self.warning_at_end(&row, end.complete_unix_ms)),
+                Next::Wait(end) => match self.warning_at_end(&row, end.complete_unix_ms) {
+                    None => break,
+                    warning => return Ok(warning),
+                },
                 Next::Gap(reason) => return Ok(Some(format!("gap in the old primary's archive: {reason}"))),
             };
             let (before, mut writes, mut bytes) = ((row.epoch_number(), row.index()), Vec::new(), 0);
@@ -98,9 +101,20 @@ impl Replicator {
                 return Ok(Some(format!("entry {} of the old primary cannot be applied here", row.index() + 1)));
             }
         }
-        let other =
-            row.superseded_by().filter(|by| by.jump() != fork.first_revision).and_then(|by| by.primary.as_ref());
-        Ok(other.map(|other| format!("{other} was promoted by force too, and its writes are not listed")))
+        self.find_other_fork(fork, earlier_jump).await
+    }
+
+    /// Another forced promotion since the fork has a history of its own.
+    async fn find_other_fork(&self, fork: &Fork, earlier_jump: i64) -> Result<Option<String>, ArchiveError> {
+        for cluster in fork.old_primary.iter().chain(&fork.old_successor).filter(|it| !it.archive_url.is_empty()) {
+            let archive = self.archive_of(cluster)?.with_retries();
+            let listed = archive.list_epochs().await?;
+            if let Some(other) = listed.iter().find(|it| it.jump > earlier_jump && it.jump != fork.first_revision) {
+                let other = archive.get_epoch(other).await?.primary.unwrap_or_default();
+                return Ok(Some(format!("{other} was promoted by force too, and its writes are not listed")));
+            }
+        }
+        Ok(None)
     }
 
     fn warning_at_end(&self, row: &Replication, complete_unix_ms: u64) -> Option<String> {
@@ -135,7 +149,7 @@ fn begin_following(engine: &dyn Engine, old: ReplicatedCluster) -> Result<Replic
 /// So that apply needs no more memory than on the primary.
 fn one_entry_each(change: Change) -> Vec<Change> {
     let Change::Follow(follow) = change else { return vec![change] };
-    let single = |(entry, after_index)| Follow { after_index, entries: vec![entry], source_revision: 0 };
+    let single = |(entry, after_index)| Follow { after_index, entries: vec![entry], ..Follow::default() };
     follow.entries.into_iter().zip(follow.after_index..).map(single).map(Change::Follow).collect()
 }
 

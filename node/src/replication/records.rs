@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, try_join_all};
 use holdfast_base::rt;
 use holdfast_base::types::FeatureLevel;
-use holdfast_proto::log::Epoch;
 use holdfast_proto::log::replication_change::Change;
-use holdfast_proto::v1::ReplicatedCluster;
+use holdfast_proto::log::{Epoch, Replication};
+use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
 use super::{PROPOSAL_TIMEOUT, ReplicationError, Replicator, STORE_TIMEOUT, within};
 use crate::archive::{Archive, ArchiveError};
@@ -25,6 +25,8 @@ const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Clusters that one forced promotion marks.
 const MARKED_MAX: usize = 16;
+/// Then the old archive counts as lost for good.
+const MARKING_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {
@@ -53,6 +55,12 @@ pub(super) async fn run(replicator: Arc<Replicator>) {
     join(check, mark).await;
 }
 
+/// The fork whose mark this primary has yet to write.
+pub(super) fn unmarked_fork(row: &Replication, now_unix_ms: u64) -> Option<&Fork> {
+    let is_unmarked = row.is_primary() && row.marked_jump != row.last_jump();
+    row.fork().filter(|fork| is_unmarked && now_unix_ms.saturating_sub(fork.unix_ms) < MARKING_MS_MAX)
+}
+
 pub(super) fn log_superseded(by: &Epoch) {
     let primary = by.primary.clone().unwrap_or_default();
     tracing::error!(event = "replication", %primary, doc = "docs/runbooks/region-lost.md", "cluster superseded");
@@ -79,9 +87,7 @@ impl Replicator {
         let mark = listed.iter().filter(|entry| entry.jump > row.last_jump()).max_by_key(|entry| entry.jump);
         // A secondary finds it in its primary's archive.
         if let Some(mark) = mark.filter(|_| row.is_primary()) {
-            let by = within(timeout, archive.get_epoch(mark)).await?;
-            self.propose(row.epoch_number(), Change::Supersede(by.clone()), Deadline::after(PROPOSAL_TIMEOUT)).await?;
-            log_superseded(&by);
+            self.supersede(row.epoch_number(), within(timeout, archive.get_epoch(mark)).await?).await?;
         } else if let Some(epoch) = row.epoch.as_ref().filter(|epoch| epoch.number > 0)
             && !listed.iter().any(|entry| entry.is_of(epoch))
         {
@@ -94,8 +100,9 @@ impl Replicator {
     /// its records name: a secondary that is behind does not know the present primary.
     pub(super) async fn mark_old_primaries(&self, timeout: Duration) -> Result<(), ReplicationError> {
         let row = self.member().replication();
-        let unmarked = row.epoch.as_ref().zip(row.fork()).filter(|_| row.marked_jump != row.last_jump());
-        let Some((epoch, fork)) = unmarked.filter(|_| row.is_primary()) else { return Ok(()) };
+        let Some((epoch, fork)) = row.epoch.as_ref().zip(unmarked_fork(&row, rt::wall_unix_ms())) else {
+            return Ok(());
+        };
         let mark = match epoch.is_forced {
             true => epoch.clone(),
             // No secondary of the old primary can continue with a later epoch.
@@ -108,8 +115,14 @@ impl Replicator {
             next.retain(|cluster| seen.len() <= MARKED_MAX && seen.insert(cluster.timeline.clone()));
             let marked = join_all(next.iter().map(|cluster| within(timeout, self.mark(cluster, &mark)))).await;
             next.clear();
-            for named in marked {
-                result = named.map(|named| next.extend(named)).and(result);
+            for record in marked.into_iter().flat_map(|it| it.map_err(|error| result = Err(error)).unwrap_or_default())
+            {
+                // Both were promoted while this archive was away, and the other one never learns of this one.
+                if record.jump() > mark.jump() {
+                    return self.supersede(epoch.number, record).await;
+                }
+                let fork = record.fork.unwrap_or_default();
+                next.extend([record.primary, fork.old_primary, fork.old_successor].into_iter().flatten());
             }
         }
         result?;
@@ -118,22 +131,25 @@ impl Replicator {
         Ok(())
     }
 
-    /// Returns the primaries of the newest epoch, and of the last forced one, that the cluster has recorded.
-    async fn mark(&self, cluster: &ReplicatedCluster, mark: &Epoch) -> Result<Vec<ReplicatedCluster>, ArchiveError> {
+    async fn supersede(&self, epoch: u64, by: Epoch) -> Result<(), ReplicationError> {
+        self.propose(epoch, Change::Supersede(by.clone()), Deadline::after(PROPOSAL_TIMEOUT)).await?;
+        log_superseded(&by);
+        Ok(())
+    }
+
+    /// Returns the newest epoch, and the last forced one, of the others that the cluster's archive has.
+    async fn mark(&self, cluster: &ReplicatedCluster, mark: &Epoch) -> Result<Vec<Epoch>, ArchiveError> {
         // A promoted cluster without an archive cannot be reached.
         if cluster.archive_url.is_empty() {
             return Ok(Vec::new());
         }
         let archive = self.archive_of(cluster)?;
-        let mut listed = archive.list_epochs().await?;
-        if listed.iter().all(|entry| entry.jump < mark.jump()) {
+        let (own, others): (Vec<_>, Vec<_>) =
+            archive.list_epochs().await?.into_iter().partition(|entry| entry.jump == mark.jump());
+        if own.is_empty() {
             archive.put_epoch(mark).await?;
         }
-        listed.retain(|entry| entry.jump < mark.jump());
-        let mut named = Vec::new();
-        for entry in listed.last().into_iter().chain(listed.iter().max_by_key(|entry| entry.jump)) {
-            named.extend(archive.get_epoch(entry).await?.primary);
-        }
-        Ok(named)
+        let newest = others.last().into_iter().chain(others.iter().max_by_key(|entry| entry.jump));
+        try_join_all(newest.map(|entry| archive.get_epoch(entry))).await
     }
 }

@@ -10,7 +10,7 @@ use super::Replicator;
 use crate::health::{Problem, Remedy};
 use crate::member::RequestError;
 
-/// Beyond the delay, and without a primary. As in the alerts.
+/// Beyond the delay. As in the alerts.
 const LAG_MS_MAX: u64 = 30_000;
 
 impl Replicator {
@@ -18,6 +18,7 @@ impl Replicator {
     pub fn status(&self) -> Result<ReplicationStatus, RequestError> {
         let (member, row) = (self.member(), self.member().replication());
         let mut status = status_of(&row, self.cluster()?, member.peers().wall_clocks().cluster_unix_ms());
+        status.warnings = self.problems().iter().map(Problem::warning).collect();
         if status.role() == Role::Secondary {
             let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
             // A witness has no revision.
@@ -119,12 +120,12 @@ fn problems_of(row: &Replication, now_unix_ms: u64) -> Vec<Problem> {
     let late_ms = status.lag_ms.saturating_sub(status.delay_ms);
     let progress = match &status.successor {
         _ if status.role() == Role::Superseded => {
-            Some(aged(format!("cluster superseded: {primary} was promoted by force"), Remedy::SUPERSEDED, changed_ms))
+            Some(aged(format!("cluster superseded: {primary} was promoted by force"), Remedy::REGION_LOST, changed_ms))
         }
-        Some(successor) => (changed_ms > LAG_MS_MAX).then(|| {
+        Some(successor) => {
             let text = format!("no primary known: {primary} was demoted, and no promotion of {successor} was found");
-            aged(text, Remedy::NO_PRIMARY, changed_ms)
-        }),
+            Some(aged(text, Remedy::NO_PRIMARY, changed_ms))
+        }
         None if !status.problem.is_empty() => {
             Some(aged(format!("secondary stalled: {}", status.problem), Remedy::SECONDARY_LAG, late_ms))
         }
@@ -140,5 +141,10 @@ fn problems_of(row: &Replication, now_unix_ms: u64) -> Vec<Problem> {
         let text = format!("secondary differs from {primary} at revision {}", comparison.revision);
         aged(text, Remedy::SECONDARY_DIFFERS, now_unix_ms.saturating_sub(comparison.unix_ms))
     });
-    progress.into_iter().chain(differing).collect()
+    let unmarked = super::records::unmarked_fork(row, now_unix_ms).map(|fork| {
+        let old = fork.old_primary.clone().unwrap_or_default();
+        let text = format!("old primary not marked: {old} would accept writes, because its archive cannot be written");
+        aged(text, Remedy::REGION_LOST, now_unix_ms.saturating_sub(fork.unix_ms))
+    });
+    [progress, differing, unmarked].into_iter().flatten().collect()
 }

@@ -136,7 +136,10 @@ impl Replicator {
         let (epoch, first_revision) = (row.epoch_number(), promote.fork.as_ref().map(|fork| fork.first_revision));
         let promote = Promote { cluster: Some(self.cluster()?), after_index: row.index(), ..promote };
         match self.propose(epoch, Change::Promote(promote), deadline).await {
-            Ok(()) => tracing::info!(event = "replication", first_revision, "cluster promoted"),
+            Ok(()) => {
+                let (epoch, old_primary) = (epoch + 1, row.primary().map(ToString::to_string));
+                tracing::info!(event = "replication", epoch, old_primary, first_revision, "cluster promoted");
+            }
             Err(_) if is_promoted(&self.member().replication(), epoch) => {}
             Err(error) => return Err(error),
         }
@@ -164,6 +167,12 @@ impl Replicator {
         let (complete_unix_ms, problem) = self.drain(until, is_preview, deadline).await?;
         loop {
             let (row, mut fork) = self.plan_fork(&before, &force, complete_unix_ms)?;
+            if !problem.is_empty() && fork.complete_unix_ms < force.complete_unix_ms {
+                let (reached, confirmed) = (utc_text(fork.complete_unix_ms), utc_text(force.complete_unix_ms));
+                return reject(format!(
+                    "the archive was read only up to {reached}, not {confirmed}: {problem}; run the command again"
+                ));
+            }
             if force.dry_run {
                 // Only the replay would show it.
                 fork.last_revision = if is_preview && problem.is_empty() { 0 } else { fork.last_revision };
@@ -190,6 +199,12 @@ impl Replicator {
             return Ok((0, error.to_string()));
         }
         if is_preview {
+            if let Some(alarm) = self.member().alarms()?.first() {
+                return Ok((
+                    0,
+                    format!("the alarm {} keeps this cluster from reading it", alarm.alarm().as_str_name()),
+                ));
+            }
             let end = within(DRAIN_TIMEOUT, source.find_end(&row)).await;
             return Ok(end.map_or_else(|error| (0, error.to_string()), |unix_ms| (unix_ms.min(until), String::new())));
         }

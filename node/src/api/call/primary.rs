@@ -11,7 +11,7 @@ use super::{ApiContext, CallContext};
 use crate::api::grpc_status;
 
 /// After a change of roles, while balancers and names may still lead here, clients are to repeat their calls. Later
-/// that would only hide the reason: etcd's Go client repeats a write only if the text is its own.
+/// that would only hide the reason, because the text must be replaced for etcd's Go client (`client_kind.rs`).
 const REPEATABLE_MS_MAX: u64 = 60_000;
 
 /// Names the primary.

@@ -82,10 +82,19 @@ fn begin_cluster(
     progress: &Progress,
 ) -> Result<ArchiveRestoreSummary, RestoreError> {
     progress.begin("writing the state", 0);
-    let (point, Restored { engine, applied, revision, downloaded_bytes, problems, warnings, is_complete, .. }) =
+    let (point, Restored { engine, applied, revision, downloaded_bytes, problems, mut warnings, is_complete, .. }) =
         (restored.point(), restored);
     let source = format!("{timeline}/{}/{revision}{}", applied.index, plan.revisions.token_suffix());
     let cluster = plan.cluster.with_source(&source);
+    let role = state::replication(&*engine.view())?;
+    if let Some(primary) = role.primary().filter(|_| !role.is_primary()) {
+        let warning = format!(
+            "the archive is that of a secondary of {primary}, but the restored cluster is a primary of its own; for a \
+             secondary, use `holdfastctl init --follow`"
+        );
+        // The last one has the reason if the restore is incomplete.
+        warnings.insert(0, warning);
+    }
     state::begin_cluster(&*engine, (BOOTSTRAP_LOG_ID, &cluster.membership()))?;
     plan.revisions.store(&*engine, revision)?;
     state::set_parent_timeline(&*engine, timeline, revision)?;

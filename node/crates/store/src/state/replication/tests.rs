@@ -94,7 +94,7 @@ impl Cluster {
     fn next_entries(&self, primary: &Self, count: usize) -> Change {
         let after_index = self.row().index();
         let entries = primary.log.iter().skip(after_index as usize + 1).take(count).cloned().collect();
-        Change::Follow(Follow { after_index, entries, source_revision: 0 })
+        Change::Follow(Follow { after_index, entries, ..Follow::default() })
     }
 
     fn follow(&mut self, primary: &Self) -> Option<Reason> {
