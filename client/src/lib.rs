@@ -186,6 +186,9 @@
 //! - **Forced**: the newest writes may be lost, also a lease or a lock, and watches end with [`Error::Compacted`]. The
 //!   client leaves an old primary that lives on within 5 s, if it reaches the new one.
 //!
+//! While the primary is down, only [`Get::or_stale`] reads from a secondary, unless the client has never reached the
+//! primary.
+//!
 //! With only a secondary's endpoints, serializable reads, watches and the administration of that cluster work. Other
 //! requests fail with a text that names the primary. The client never connects to the URLs in that text.
 //!

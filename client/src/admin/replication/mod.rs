@@ -106,7 +106,8 @@ impl Client {
     /// Makes the cluster the primary without the consent of the primary of `epoch`, and loses the writes that have not
     /// arrived. With `dry_run`, changes nothing and returns the fork that it would make.
     pub async fn promote_by_force(&self, epoch: u64, force: Force) -> Result<ReplicationStatus, Error> {
-        let route = if force.dry_run { Route::read() } else { Route { timeout: Some(FORCE_TIMEOUT), ..role_change() } };
+        let route = if force.dry_run { Route::read() } else { role_change() };
+        let route = Route { timeout: Some(FORCE_TIMEOUT), ..route };
         self.send_promotion(route, PromoteRequest { epoch, kind: Some(Kind::Force(force)) }).await
     }
 

@@ -244,7 +244,8 @@ impl<'a> Switchover<'a> {
     }
 }
 
-/// Without the advice of the error, which is about a single call.
+/// The last failure, without the error's advice, which is about a single call.
 fn cause(error: &Error) -> String {
-    error.message().trim_start_matches("holdfast: ").to_owned()
+    let message = error.message();
+    message.rsplit("; then: ").next().unwrap_or_default().trim_start_matches("holdfast: ").to_owned()
 }

@@ -120,6 +120,8 @@ pub(crate) struct Initialized {
     pub(crate) is_new: bool,
     /// What was restored; empty if nothing was.
     point: String,
+    /// Whether this call has created a secondary.
+    is_secondary: bool,
 }
 
 pub(crate) async fn init(session: &Session, args: &InitArgs) -> Result<(), Failure> {
@@ -181,7 +183,7 @@ pub(super) async fn try_initialize(session: &Session, args: &InitArgs) -> Result
             return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
         }
         (Found::Cluster(cluster_id), _) => {
-            Attempt::Done(Initialized { cluster_id, is_new: false, point: String::new() })
+            Attempt::Done(Initialized { cluster_id, is_new: false, point: String::new(), is_secondary: false })
         }
         (Found::Nothing(reason), _) => Attempt::Obstacle(reason),
         (Found::Empty(_), Some(wanted)) => Attempt::ClusterMissing(wanted),
@@ -253,7 +255,8 @@ async fn create(
         match answer.map(|answer| answer.result) {
             Ok(Some(InitResult::Created(Created { cluster_id, point, warnings }))) => {
                 warnings.iter().for_each(|warning| warn(&format!("WARNING: {warning}")));
-                return Ok(Attempt::Done(Initialized { cluster_id, is_new: true, point }));
+                let is_secondary = args.follow.is_some();
+                return Ok(Attempt::Done(Initialized { cluster_id, is_new: true, point, is_secondary }));
             }
             Ok(Some(InitResult::FirstMemberUrl(first))) => url = first,
             Ok(Some(InitResult::Obstacle(obstacle))) => return Ok(Attempt::Obstacle(obstacle)),
@@ -285,6 +288,9 @@ impl Simple for Initialized {
         match (self.is_new, self.point.as_str()) {
             (false, _) => format!("Cluster {id:x} exists already; nothing was created or restored\n"),
             (true, "") => format!("Cluster {id:x} created\n"),
+            (true, point) if self.is_secondary => {
+                format!("Cluster {id:x} created as a secondary, from {point}; `replication status` shows its lag\n")
+            }
             (true, point) => format!("Cluster {id:x} created from {point}\n"),
         }
         .into_bytes()

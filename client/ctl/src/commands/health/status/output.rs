@@ -74,8 +74,13 @@ fn overview(topology: &TopologyResponse) -> Vec<String> {
         zones if zones.is_empty() => format!("the loss of {spare}; zones are unknown"),
         zones => format!("the loss of {spare}, but not of zone {}", zones.join(" or ")),
     };
+    let writes = match can_write(topology) {
+        true => "yes",
+        false if topology.is_from_primary() => "NO",
+        false => "NO, this cluster is not the primary",
+    };
     let overview = [
-        format!("Writes:    {}", if can_write(topology) { "yes" } else { "NO" }),
+        format!("Writes:    {writes}"),
         format!("Reads:     {}", reads(topology)),
         format!(
             "Voters:    {} of {} up, {} needed{lost}; {leader}",

@@ -93,7 +93,11 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
     let (old, age_ms) = (cluster_text(fork.old_primary.as_ref()), fork.unix_ms.saturating_sub(fork.complete_unix_ms));
     let mut lines = vec![
         format!("This makes cluster {} the primary by force. It is {}.", name(status), status.role_text()),
-        format!("  Kept:          revisions up to {}", fork.last_revision),
+        // A delayed secondary knows the revision only once it has applied the writes.
+        match fork.last_revision {
+            0 => format!("  Kept:          the writes before {}", utc_text(fork.complete_unix_ms)),
+            revision => format!("  Kept:          revisions up to {revision}"),
+        },
         format!(
             "  Lost at most:  the writes acknowledged since {} ({} ago)",
             utc_text(fork.complete_unix_ms),
@@ -102,12 +106,14 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
         "  Clients:       the revision jumps and older ones are compacted; watches must read again".to_owned(),
     ];
     let stopped = [&fork.old_primary, &fork.old_successor].map(Option::as_ref).into_iter().flatten();
-    lines.extend(stopped.filter(|cluster| !status.is_from(Some(cluster))).map(|cluster| {
-        let cluster = cluster_text(Some(cluster));
-        format!("  Stopped:       cluster {cluster}, FOR GOOD, unless it can follow this one; it must then be emptied")
-    }));
+    let condition = if status.successor.is_some() { "for good if it has further writes" } else { "FOR GOOD" };
+    lines.extend(
+        stopped.filter(|cluster| !status.is_from(Some(cluster))).map(|cluster| {
+            format!("  Stopped:       cluster {cluster}, {condition}; to serve again, it must be emptied")
+        }),
+    );
     if !preview.problem.is_empty() {
-        lines.push(format!("WARNING: the primary's archive may have more writes: {}", preview.problem));
+        lines.push(format!("WARNING: the primary may be alive, and its archive may have more: {}", preview.problem));
     }
     if status.successor.is_some() {
         lines.push(
@@ -142,8 +148,9 @@ fn outcome(status: ReplicationStatus) -> Outcome {
              it is."
         }
         .to_owned(),
-        "An old primary that lives on without its archive still accepts writes. Only guarded writes, with a fencing \
-         token, are safe against it: stop it, or keep clients away from it."
+        "Stop the old primary, or keep clients away from it: if it lives on without its archive, it accepts writes, \
+         which are lost, and its clients keep their locks. Only guarded writes on this cluster, and resources that \
+         check fencing tokens, are safe against those clients."
             .to_owned(),
         "Next: `holdfastctl replication lost-writes`, and docs/runbooks/region-lost.md".to_owned(),
     ]);

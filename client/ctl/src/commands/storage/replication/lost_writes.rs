@@ -74,8 +74,8 @@ fn cells(write: &LostWrite, style: ByteStyle) -> [String; 7] {
 }
 
 fn aligned([revision, time, user, change, key, value, detail]: [String; 7]) -> String {
-    let rest: Vec<_> = [key, value, detail].into_iter().filter(|cell| !cell.is_empty()).collect();
-    format!("{revision:<16}  {time:<20}  {user:<12}  {change:<6}  {}", rest.join("  "))
+    let row = format!("{revision:<14}  {time:<20}  {user:<12}  {change:<6}  {key:<32}  {value:<16}  {detail}");
+    row.trim_end().to_owned()
 }
 
 impl Simple for LostWrite {
@@ -112,6 +112,7 @@ mod tests {
         let (key, value) = ("a\n\"ü\x1b[2J".into(), vec![0xff, b'\n'].into());
         let write = LostWrite { key, value, user: "ann\n".into(), ..LostWrite::default() };
         let text = String::from_utf8(write.simple(ByteStyle::Raw)).unwrap();
-        assert!(text.ends_with("ann\\n         PUT     \"a\\n\\\"ü\\u{1b}[2J\"  \"\\xff\\x0a\"\n"), "{text}");
+        let cells: Vec<_> = text.split_whitespace().skip(2).collect();
+        assert_eq!(cells, [r"ann\n", "PUT", r#""a\n\"ü\u{1b}[2J""#, r#""\xff\x0a""#]);
     }
 }

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use holdfast_client::proto::cluster_text;
 use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{Client, Error, Switchover, SwitchoverError};
+use holdfast_client::{Client, Code, Error, Switchover, SwitchoverError};
 
 use self::force::ForceArgs;
 use self::output::{Outcome, name};
@@ -117,7 +117,7 @@ async fn switchover(session: &Session, args: &SwitchArgs) -> Result<(), Failure>
         lines.push(format!("Cluster {old} follows it."));
     } else {
         warn(&format!(
-            "WARNING: cluster {old} does not follow yet: it is {}. Check `holdfastctl --endpoints {} replication \
+            "WARNING: cluster {old} does not follow it: it is {}. Check `holdfastctl --endpoints {} replication \
              status`",
             switched.old_primary.role_text(),
             session.endpoints.join(",")
@@ -157,14 +157,18 @@ async fn promote(session: &Session) -> Result<(), Failure> {
             "cluster {own} is {role}; run this on that cluster, or go back with --back-from and its endpoints"
         )));
     }
-    match session.client.with_timeout(PROMOTION_TIMEOUT).promote(status.epoch).await {
+    // Without a demotion in sight, a long wait would only delay the advice.
+    let client = if status.is_following() { &session.client } else { &session.client.with_timeout(PROMOTION_TIMEOUT) };
+    match client.promote(status.epoch).await {
         Ok(status) => session.printer.show(&Outcome::primary(status, "is the primary")),
-        Err(error @ Error::OutcomeUnknown { .. }) if status.successor.is_none() => Err(Failure::error(format!(
-            "promotion not confirmed: {}; cluster {own} had not seen a demotion of {}. Run `replication demote` \
-             there first; if that cluster is lost, see docs/runbooks/region-lost.md",
-            error.message(),
-            cluster_text(status.primary.as_ref())
-        ))),
+        Err(error) if status.is_following() && error.code() != Some(Code::PermissionDenied) => {
+            Err(Failure::error(format!(
+                "promotion not confirmed: {}\nHint: cluster {own} has seen no demotion of {}. Run `replication demote` \
+                 there first, then repeat this; if that cluster is lost, see docs/runbooks/region-lost.md",
+                error.message(),
+                cluster_text(status.primary.as_ref())
+            )))
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -38,7 +38,10 @@ impl Simple for ReplicationStatus {
         let primary = self.primary.as_ref().filter(|primary| !self.is_from(Some(primary)));
         text.extend(primary.map(|primary| format!("Primary at:  {}", primary.client_urls.join(","))));
         if let Some(primary) = primary.filter(|_| self.role() == Role::Secondary) {
-            let readiness = if self.obstacle.is_empty() { "possible" } else { &self.obstacle };
+            let readiness = match self.obstacle.as_str() {
+                "" => "possible".to_owned(),
+                obstacle => format!("not possible: {obstacle}"),
+            };
             text.extend([
                 format!("Source:      {}, timeline {}", primary.archive_url, primary.timeline),
                 format!("Lag:         {}", lag(self)),
