@@ -419,6 +419,78 @@ tests:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 90m
         exp_samples: [{ labels: '{alertname="HoldfastDrillOverdue"}', value: 1 }]
+  - name: HoldfastSecondaryLags
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="secondary"}', values: "1x99" }
+      - { series: 'holdfast_replication_lag_seconds{job="holdfast", instance="n1"}', values: "3660x99" }
+      - { series: 'holdfast_replication_delay_seconds{job="holdfast", instance="n1"}', values: "3600x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastSecondaryLags"}', value: 1 }]
+  - name: HoldfastSecondaryStalled
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="secondary"}', values: "1x99" }
+      - { series: 'holdfast_replication_stalled{job="holdfast", instance="n1"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastSecondaryStalled"}', value: 1 }]
+  - name: HoldfastSecondaryDiffers
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="secondary"}', values: "1x99" }
+      - { series: 'holdfast_replication_comparison_failed{job="holdfast", instance="n1"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastSecondaryDiffers"}', value: 1 }]
+  - name: HoldfastNoPrimary
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="demoted"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastNoPrimary"}', value: 1 }]
+  - name: HoldfastClusterSuperseded
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="superseded"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastClusterSuperseded"}', value: 1 }]
+  - name: HoldfastTwoPrimaries
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="primary"}', values: "1x99" }
+      - { series: 'holdfast_replication_epoch{job="holdfast", instance="n1", origin="x"}', values: "0x99" }
+      - { series: 'holdfast_cluster{job="holdfast-west", instance="w1", cluster_id="b"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast-west", instance="w1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast-west", instance="w1", role="primary"}', values: "1x99" }
+      - { series: 'holdfast_replication_epoch{job="holdfast-west", instance="w1", origin="x"}', values: "1x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="HoldfastTwoPrimaries"}', value: 1 }]
+      - expr: 'count by (job) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{ labels: '{job="holdfast"}', value: 1 }]
   - name: HoldfastOverloaded
     interval: 1m
     input_series:

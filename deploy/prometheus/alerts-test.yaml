@@ -171,3 +171,47 @@ tests:
         exp_samples:
           - { labels: '{alertname="HoldfastNoQuorum"}', value: 1 }
           - { labels: '{alertname="HoldfastMemberDown"}', value: 1 }
+
+  - name: a switchover is not reported, also not by its rejections, a member that is cut off, or an unrelated primary
+    interval: 15s
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="primary"}', values: "1x9 0x89" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="demoted"}', values: "0x9 1 0x88" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="secondary"}', values: "0x10 1x88" }
+      - { series: 'holdfast_replication_epoch{job="holdfast", instance="n1", origin="x"}', values: "0x10 1x88" }
+      - { series: 'holdfast_replication_lag_seconds{job="holdfast", instance="n1"}', values: "0x10 8x88" }
+      - { series: 'holdfast_replication_delay_seconds{job="holdfast", instance="n1"}', values: "0x99" }
+      - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_code="OK", grpc_service="etcdserverpb.KV"}', values: "0+100x9 900x89" }
+      - { series: 'grpc_server_handled_total{job="holdfast", instance="n1", grpc_code="Unavailable", grpc_service="etcdserverpb.KV"}', values: "0x9 100x89" }
+      - { series: 'holdfast_cluster{job="holdfast", instance="n2", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n2"}', values: "0x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n2", role="demoted"}', values: "0x9 1x89" }
+      - { series: 'holdfast_cluster{job="holdfast-west", instance="w1", cluster_id="b"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast-west", instance="w1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast-west", instance="w1", role="primary"}', values: "0x8 1x90" }
+      - { series: 'holdfast_replication_epoch{job="holdfast-west", instance="w1", origin="x"}', values: "0x8 1x90" }
+      - { series: 'holdfast_cluster{job="holdfast-other", instance="o1", cluster_id="c"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast-other", instance="o1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast-other", instance="o1", role="primary"}', values: "1x99" }
+      - { series: 'holdfast_replication_epoch{job="holdfast-other", instance="o1", origin="y"}', values: "0x99" }
+    promql_expr_test:
+      - { expr: 'count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1h]))', eval_time: 20m, exp_samples: [] }
+
+  - name: the loss of the primary pages, although the secondary finds no problem
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_cluster{job="holdfast", instance="n1", cluster_id="a"}', values: "1x99" }
+      - { series: 'etcd_server_is_leader{job="holdfast", instance="n1"}', values: "1x99" }
+      - { series: 'holdfast_replication_role{job="holdfast", instance="n1", role="secondary"}', values: "1x99" }
+      - { series: 'holdfast_replication_lag_seconds{job="holdfast", instance="n1"}', values: "5+60x99" }
+      - { series: 'holdfast_replication_delay_seconds{job="holdfast", instance="n1"}', values: "0x99" }
+      - { series: 'holdfast_replication_stalled{job="holdfast", instance="n1"}', values: "0x99" }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples: [{ labels: '{alertname="HoldfastSecondaryLags"}', value: 1 }]
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", severity="page"})'
+        eval_time: 11m
+        exp_samples: [{ labels: '{alertname="HoldfastSecondaryStalled"}', value: 1 }]

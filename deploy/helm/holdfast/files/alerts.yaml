@@ -23,6 +23,15 @@ groups:
       # Targets that have never answered can be recognized only by the name of their job.
       - record: holdfast:up
         expr: up * on (job, instance) group_left (cluster_id) holdfast:member or on (job, instance) up{job=~"holdfast.*"} == 0
+      # The leader's view of the cluster's role counts, because a member that is cut off keeps an old one.
+      - record: holdfast:leader
+        expr: holdfast:member and on (job, instance) etcd_server_is_leader == 1
+      - record: holdfast:role
+        expr: group by (job, cluster_id, role) (holdfast_replication_role * on (job, instance) group_left (cluster_id) holdfast:leader == 1)
+      - record: holdfast:secondary_lag_beyond_delay:seconds
+        expr: >-
+          min by (job, cluster_id) ((holdfast_replication_lag_seconds - holdfast_replication_delay_seconds) * on (job, instance) group_left (cluster_id) holdfast:leader)
+          and on (job, cluster_id) holdfast:role{role="secondary"}
       # Service levels: docs/operate/monitoring.md#service-levels.
       - record: holdfast:errors:ratio_rate5m
         expr: >-
@@ -99,11 +108,13 @@ groups:
           summary: "{{ $labels.instance }} has no leader: writes fail"
           command: "holdfastctl status"
           runbook: docs/runbooks/peer-unreachable.md
+      # Not on a former primary: its last calls were rejections, and no successful ones follow to outweigh them.
       - alert: HoldfastErrorBudgetBurnsFast
         expr: >-
-          (holdfast:errors:ratio_rate1h > 14.4 * 0.001 and holdfast:errors:ratio_rate5m > 14.4 * 0.001)
+          ((holdfast:errors:ratio_rate1h > 14.4 * 0.001 and holdfast:errors:ratio_rate5m > 14.4 * 0.001)
           or
-          (holdfast:errors:ratio_rate6h > 6 * 0.001 and holdfast:errors:ratio_rate30m > 6 * 0.001)
+          (holdfast:errors:ratio_rate6h > 6 * 0.001 and holdfast:errors:ratio_rate30m > 6 * 0.001))
+          unless on (job, cluster_id) holdfast:role{role!="primary"}
         for: 2m
         labels: { severity: page }
         annotations:
@@ -113,6 +124,7 @@ groups:
       - alert: HoldfastErrorBudgetBurns
         expr: >-
           (holdfast:errors:ratio_rate3d > 1 * 0.001 and holdfast:errors:ratio_rate6h > 1 * 0.001)
+          unless on (job, cluster_id) holdfast:role{role!="primary"}
         for: 1h
         labels: { severity: ticket }
         annotations:
@@ -393,6 +405,62 @@ groups:
           summary: "no restore drill has passed in 8 days: set --drill-schedule"
           command: "holdfastctl backup drill"
           runbook: docs/runbooks/drill-failed.md
+      - alert: HoldfastSecondaryLags
+        expr: holdfast:secondary_lag_beyond_delay:seconds > 30
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the secondary is {{ $value | humanizeDuration }} further behind its primary than it should be"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/secondary-lag.md
+      # Also by the lag: a secondary finds no problem in the archive of a primary that is gone.
+      - alert: HoldfastSecondaryStalled
+        expr: >-
+          max by (job, cluster_id) (holdfast_replication_stalled * on (job, instance) group_left (cluster_id) holdfast:leader) == 1
+          or holdfast:secondary_lag_beyond_delay:seconds > 300
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "the secondary does not keep up with its primary, or the primary is gone"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/secondary-lag.md
+      - alert: HoldfastSecondaryDiffers
+        expr: max by (job, cluster_id) (holdfast_replication_comparison_failed * on (job, instance) group_left (cluster_id) holdfast:leader) == 1
+        labels: { severity: page }
+        annotations:
+          summary: "the secondary has other keys than its primary: do not switch over to it"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/secondary-differs.md
+      - alert: HoldfastNoPrimary
+        expr: holdfast:role{role="demoted"}
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "a switchover has not finished: writes fail"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/no-primary.md
+      - alert: HoldfastClusterSuperseded
+        expr: holdfast:role{role="superseded"}
+        labels: { severity: page }
+        annotations:
+          summary: "another cluster was promoted by force: this one accepts no writes, and may have lost ones"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/region-lost.md#lost-writes
+      # Needs the metrics of both clusters. Fires for the one of the earlier epoch, or for both if the epochs are equal.
+      - record: holdfast:primary_epoch
+        expr: >-
+          max by (job, cluster_id, origin) (holdfast_replication_epoch * on (job, instance) group_left (cluster_id) holdfast:leader)
+          and on (job, cluster_id) holdfast:role{role="primary"}
+      - alert: HoldfastTwoPrimaries
+        expr: >-
+          holdfast:primary_epoch == on (origin) group_left min by (origin) (holdfast:primary_epoch)
+          and on (origin) count by (origin) (group by (origin, cluster_id) (holdfast:primary_epoch)) > 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "this cluster accepts writes, although another one was promoted by force"
+          command: "holdfastctl replication status"
+          runbook: docs/runbooks/region-lost.md#two-primaries
       - alert: HoldfastOverloaded
         expr: sum by (job, cluster_id, priority) (rate(holdfast_requests_rejected_total{reason="overload"}[2m]) * on (job, instance) group_left (cluster_id) holdfast:member) > 0
         for: 5m
