@@ -66,6 +66,9 @@ archive:
   url: ""
   # Its keys become environment variables, like AWS_ACCESS_KEY_ID.
   existingSecret: ""
+  # A Secret whose key `options` is the --archive-options-file. It can have other credentials for the bucket of another
+  # region, and a change of its content needs no restart.
+  optionsSecret: ""
   retention: 7d
   # Time between two restore drills; empty for none.
   drillSchedule: daily
@@ -80,6 +83,14 @@ init:
     timeline: ""
     # Or the path of a snapshot file in the first pod.
     snapshot: ""
+  # Creates a secondary. Its role may change later, while these values stay.
+  follow:
+    # The primary's archive.url.
+    from: ""
+    # If that archive has several clusters: the ID of the primary.
+    timeline: ""
+    # How far to stay behind, like 1h.
+    delay: ""
   # The ID of this release's earlier cluster. Confirms that its volumes are lost, and that another may take its place.
   replaces: ""
   # The code from the Job's log. Confirms an empty cluster, although archive.url has an earlier one.

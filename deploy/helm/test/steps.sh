@@ -55,6 +55,10 @@ step_render() {
     prints 'peer port' helm template db "$chart" --set auth.enabled=true,tls.peer.enabled=false
     prints replicaCount helm template db "$chart" --set replicaCount=3
     prints 'set tls.client.enabled' helm template db "$chart" --set tls.client.requireCertificate=true
+    prints 'init.follow.from' helm template db "$chart" --set init.follow.delay=1h
+    prints 'excludes init.restore' helm template db "$chart" --set init.follow.from=/a,init.restore.from=/a
+    prints 'archive of its own' helm template db "$chart" --set init.follow.from=/a,archive.url=/a/
+    prints 'set auth.existingSecret' helm template db "$chart" --set init.follow.from=/a,auth.enabled=true
 
     manager=$(module_dir github.com/cert-manager/cert-manager@v1.19.1)
     prometheus=$(module_dir github.com/prometheus-operator/prometheus-operator@v0.86.1)/example/prometheus-operator-crd
@@ -291,4 +295,61 @@ step_template() {
     prints 'set tls.peer.enabled back' kubectl logs "$(job plain)"
     kubectl delete --filename "$file" >/dev/null
     kubectl delete secret,configmap --selector holdfast/cluster=plain
+}
+
+# Two releases of their own, with client TLS and authentication. Their values name no role after the installation.
+step_region() {
+    local secure=(--values "$here/values.yaml" --set 'replicas=1,tls.client.enabled=true,auth.enabled=true')
+    local follow=(--set 'auth.existingSecret=east-holdfast-root,archive.existingSecret=,archive.optionsSecret=options')
+    local release id
+    on() { kubectl exec "$1-holdfast-0" -- holdfastctl "${@:2}"; }
+    change() { helm upgrade "$1" "$chart" --reset-then-reuse-values "${wait[@]}" "${@:2}" >/dev/null; }
+    switch() { on "$1" replication switchover --to "https://$2-holdfast:2379"; }
+    # write PRIMARY SECONDARY VALUE
+    write() {
+        on "$1" put key "$3"
+        eventually 60 prints "^$3\$" on "$2" get key --consistency s
+        prints 'not the primary' on "$2" put key wrong
+    }
+
+    helm install east "$chart" "${secure[@]}" --set archive.url=s3://archive/east "${wait[@]}" >/dev/null
+    on east user add web:secret
+    eventually 60 on east backup now
+    kubectl get secret east-holdfast-client-ca --output yaml | sed s/east-holdfast/west-holdfast/ |
+        kubectl create --filename -
+    kubectl create secret generic options --from-literal "options=$(printf '%s\n' AWS_ALLOW_HTTP=true \
+        AWS_ENDPOINT=http://10.200.0.1:8333 AWS_ACCESS_KEY_ID=test '[s3://archive]' AWS_SECRET_ACCESS_KEY=secret)"
+    helm install west "$chart" "${secure[@]}" "${follow[@]}" "${wait[@]}" \
+        --set archive.url=s3://archive/west,init.follow.from=s3://archive/east
+    write east west first
+    change west --set replicas=3
+    change west --set-string podAnnotations.restarted=1
+    helm test west
+
+    eventually 60 on west backup now
+    switch east west
+    write west east second
+    for release in east west; do
+        change "$release"
+        helm test "$release"
+    done
+    change east --set-string podAnnotations.restarted=1
+    prints '^web$' on west user list
+    switch west east
+    change west --set replicas=1
+    write east west third
+
+    # The old primary of a forced promotion can still be upgraded, and is then created again.
+    on west replication promote --force --yes
+    eventually 60 prints 'not the primary' on east put key lost
+    change east
+    eventually 60 on west backup now
+    id=$(kubectl get configmap east-holdfast-cluster --output 'jsonpath={.data.cluster-id}')
+    helm get values east --output yaml >"$KUBE_DIR/east.yaml"
+    helm uninstall east --wait --cascade foreground
+    kubectl delete pvc --selector app.kubernetes.io/instance=east
+    helm install east "$chart" --values "$KUBE_DIR/east.yaml" "${wait[@]}" >/dev/null \
+        --set-string "init.follow.from=s3://archive/west,init.replaces=$id,auth.existingSecret=east-holdfast-root"
+    write west east fourth
+    helm uninstall east west --wait
 }

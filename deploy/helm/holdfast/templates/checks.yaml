@@ -22,6 +22,22 @@
 {{- if and .Values.init.restore.from .Values.init.restore.snapshot }}
   {{- fail "init.restore has both from and snapshot: remove one" }}
 {{- end }}
+{{- with .Values.init.follow }}
+  {{- if not .from }}
+    {{- if or .timeline .delay }}
+      {{- fail "init.follow has no source: set init.follow.from to the primary's archive.url" }}
+    {{- end }}
+  {{- else if or $.Values.init.restore.from $.Values.init.restore.snapshot $.Values.init.confirmNewCluster }}
+    {{- fail "init.follow excludes init.restore and init.confirmNewCluster: remove one" }}
+  {{- else if eq (trimSuffix "/" .from) (trimSuffix "/" $.Values.archive.url) }}
+    {{- fail "a secondary needs an archive of its own: set another archive.url than init.follow.from" }}
+  {{- else if and $.Values.auth.enabled (not $.Values.auth.existingSecret) }}
+    {{- fail "a secondary has the users of its primary: set auth.existingSecret with the primary's password of root" }}
+  {{- end }}
+{{- end }}
+{{- if and .Values.archive.optionsSecret (hasKey .Values.config "archive-options-file") }}
+  {{- fail "archive.optionsSecret sets config.archive-options-file: remove one" }}
+{{- end }}
 {{- range $flag, $_ := .Values.config }}
   {{- if regexMatch "^(name|zone|role|join|data-dir|config-file|archive-url|(initial|listen|advertise)-.*)$" $flag }}
     {{- fail (printf "config.%s is set by the chart: remove it" $flag) }}

@@ -47,6 +47,15 @@ spec:
             - {{ print "--restore-snapshot=" . | quote }}
             {{- end }}
             {{- end }}
+            {{- with .Values.init.follow }}{{ if .from }}
+            - {{ print "--follow=" .from | quote }}
+            {{- with .timeline }}
+            - {{ print "--timeline=" . | quote }}
+            {{- end }}
+            {{- with .delay }}
+            - --follow-delay={{ . }}
+            {{- end }}
+            {{- end }}{{ end }}
           env:
             {{- $endpoints := include "holdfast.memberUrls" (list . "holdfast.clientUrl") }}
             {{- include "holdfast.ctlEnv" (list . $endpoints) | nindent 12 }}

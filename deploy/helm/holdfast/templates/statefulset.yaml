@@ -8,6 +8,9 @@
   {{- $flags = merge $flags (dict "archive-url" .url "archive-retention" .retention) -}}
   {{- if .drillSchedule }}{{ $flags = set $flags "drill-schedule" .drillSchedule }}{{ end -}}
 {{- end }}{{ end -}}
+{{- if .Values.archive.optionsSecret -}}
+  {{- $flags = set $flags "archive-options-file" "/etc/holdfast/archive/options" -}}
+{{- end -}}
 {{- range $flag, $value := .Values.config -}}
   {{- /* Helm reads numbers as floats, and would print large ones with an exponent. */ -}}
   {{- $flags = set $flags $flag (kindIs "float64" $value | ternary (int64 $value) $value) -}}
@@ -153,6 +156,9 @@ spec:
             - { name: zone, mountPath: /run/holdfast, readOnly: true }
             {{- end }}
             {{- include "holdfast.tlsMounts" . | trim | nindent 12 }}
+            {{- if .Values.archive.optionsSecret }}
+            - { name: archive-options, mountPath: /etc/holdfast/archive, readOnly: true }
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         {{- if $readsNode }}
@@ -166,6 +172,9 @@ spec:
               - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
         {{- end }}
         {{- include "holdfast.tlsVolumes" . | trim | nindent 8 }}
+        {{- with .Values.archive.optionsSecret }}
+        - { name: archive-options, secret: { secretName: {{ . }}, items: [{ key: options, path: options }] } }
+        {{- end }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - apiVersion: v1

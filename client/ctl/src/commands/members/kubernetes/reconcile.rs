@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::Args;
 use holdfast_client::JoinAs;
 use holdfast_client::proto::v1::TopologyMember;
+use holdfast_client::proto::v1::replication_status::Role;
 use serde_json::{Value, json};
 
 use super::api::{Api, text};
@@ -43,7 +44,7 @@ pub(crate) struct ReconcileArgs {
     /// Peer URL of the members, with {pod} for the name of each
     #[arg(long, value_name = "URL")]
     peer_url: String,
-    /// Create the user root with the password of --user, and enable authentication
+    /// Create the user root with the password of --user, and enable authentication. A secondary waits for that
     #[arg(long)]
     enable_auth: bool,
     /// Confirms that the recorded cluster, which has this ID, is lost, and that a new one may be created
@@ -70,7 +71,7 @@ struct Reconciler<'a> {
     desired: Desired<'a>,
     was_current_job: bool,
     is_initialized: bool,
-    /// This Job has created an empty cluster, so no client had a reason to add a user or a member.
+    /// This Job has created an empty cluster or a secondary, so no client had a reason to add a user or a member.
     must_be_untouched: bool,
 }
 
@@ -250,7 +251,13 @@ impl Reconciler<'_> {
     /// While authentication is off, any client can create root or another user, or add a member that gets all writes.
     async fn enable_auth(&self) -> Result<(), Failure> {
         let client = &self.session.client;
+        let is_primary = client.topology().await?.replication.is_none_or(|status| status.role() == Role::Primary);
         if !client.auth_status().await?.enabled {
+            if !is_primary {
+                return Err(Failure::error(
+                    "authentication is off, and only the primary can turn it on; set auth.enabled in its release",
+                ));
+            }
             if client.user_list().await?.users.iter().any(|user| user == ROOT) {
                 client.user_delete(ROOT).await?;
             }
@@ -262,9 +269,12 @@ impl Reconciler<'_> {
         if !self.must_be_untouched {
             return Ok(());
         }
-        for user in client.user_list().await?.users.iter().filter(|user| *user != ROOT) {
-            client.user_delete(user).await?;
-            warn(&format!("WARNING: user {user:?} deleted: a client has added it before authentication was on"));
+        // A secondary's users are those of its primary. Its members are its own.
+        if self.args.init.follow.is_none() {
+            for user in client.user_list().await?.users.iter().filter(|user| *user != ROOT) {
+                client.user_delete(user).await?;
+                warn(&format!("WARNING: user {user:?} deleted: a client has added it before authentication was on"));
+            }
         }
         let is_own = |member: &&TopologyMember| {
             self.desired.ordinal_of(member).is_some_and(|ordinal| member.peer_urls == [self.desired.peer_url(ordinal)])
