@@ -1,6 +1,6 @@
 {{- $env := include "holdfast.ctlEnv" (list . (include "holdfast.clientUrl" (list . (include "holdfast.name" .)))) -}}
 # For `helm test`: all members are ready, and the Service serves writes, reads, watches and locks. A secondary
-# must keep up with its primary instead.
+# must serve reads and keep up with its primary.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -16,17 +16,7 @@ spec:
   containers:
     - name: test
       {{- include "holdfast.container" . | nindent 6 }}
-      command:
-        - sh
-        - -ec
-        - |
-          holdfastctl wait --ready --timeout 1m
-          if holdfastctl replication status -w json | grep -q '"role":"secondary"'; then
-              holdfastctl replication status
-              holdfastctl get /holdfast/probe/ --consistency s
-          else
-              holdfastctl probe --once
-          fi
+      command: [sh, -c, holdfastctl wait --ready --timeout 1m && holdfastctl probe --once]
       resources: {{- toYaml .Values.job.resources | nindent 8 }}
       env: {{- $env | nindent 8 }}
       volumeMounts: {{- include "holdfast.tlsMounts" . | indent 8 }}
