@@ -67,15 +67,22 @@ fn ca_params(name: &str, now: Duration) -> Result<CertificateParams, rcgen::Erro
     Ok(params)
 }
 
+fn common_name_of(certificate: &str) -> Option<String> {
+    let (_, pem) = parse_x509_pem(certificate.as_bytes()).ok()?;
+    let certificate = pem.parse_x509().ok()?;
+    certificate.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)
+}
+
 impl CertificateSpec {
     pub(super) fn new_ca(&self, now: Duration) -> Result<PemPair, rcgen::Error> {
         let key = KeyPair::generate()?;
         Ok(PemPair { certificate: ca_params(&self.ca_secret, now)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
-    /// `ca` must be from [`Self::new_ca`].
+    /// `ca` must be from [`Self::new_ca`]. It may be a copy from another release, whose Secret has another name.
     pub(super) fn issue(&self, ca: &PemPair, now: Duration) -> Result<PemPair, rcgen::Error> {
-        let issuer = Issuer::new(ca_params(&self.ca_secret, now)?, KeyPair::from_pem(&ca.key)?);
+        let ca_name = common_name_of(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+        let issuer = Issuer::new(ca_params(&ca_name, now)?, KeyPair::from_pem(&ca.key)?);
         let mut params = params(&self.common_name, &self.hosts, now, VALIDITY)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -109,15 +116,25 @@ impl CertificateSpec {
 mod tests {
     use super::*;
 
-    #[test]
-    fn certificate_is_renewed_after_a_year_or_for_a_new_host() {
-        let spec = |hosts: &[&str]| CertificateSpec {
+    fn spec(hosts: &[&str]) -> CertificateSpec {
+        CertificateSpec {
             secret: "tls".into(),
             ca_secret: "ca".into(),
             common_name: "member".into(),
             hosts: hosts.iter().map(|&host| host.into()).collect(),
             usages: vec![Usage::Server],
-        };
+        }
+    }
+
+    #[test]
+    fn copied_ca_issues_under_its_own_name() {
+        let (ca, copy) = (spec(&[]).new_ca(YEAR).unwrap(), CertificateSpec { ca_secret: "copy".into(), ..spec(&[]) });
+        let (_, issued) = parse_x509_pem(copy.issue(&ca, YEAR).unwrap().certificate.as_bytes()).unwrap();
+        assert_eq!(issued.parse_x509().unwrap().issuer().to_string(), "CN=ca");
+    }
+
+    #[test]
+    fn certificate_is_renewed_after_a_year_or_for_a_new_host() {
         let (first, now) = (spec(&["a.svc", "10.0.0.1"]), YEAR * 57);
         let issued = first.issue(&first.new_ca(now).unwrap(), now).unwrap().certificate;
         assert!(first.is_met_by(&issued, now + YEAR / 2));
