@@ -44,7 +44,8 @@ pub(crate) struct ReconcileArgs {
     /// Peer URL of the members, with {pod} for the name of each
     #[arg(long, value_name = "URL")]
     peer_url: String,
-    /// Create the user root with the password of --user, and enable authentication. A secondary waits for that
+    /// Create the user root with the password of --user, and enable authentication. On a secondary, wait for the
+    /// primary to do it
     #[arg(long)]
     enable_auth: bool,
     /// Confirms that the recorded cluster, which has this ID, is lost, and that a new one may be created
