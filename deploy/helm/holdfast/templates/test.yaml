@@ -1,5 +1,6 @@
 {{- $env := include "holdfast.ctlEnv" (list . (include "holdfast.clientUrl" (list . (include "holdfast.name" .)))) -}}
-# For `helm test`: all members are ready, and the Service serves writes, reads, watches and locks.
+# For `helm test`: all members are ready, and the Service serves writes, reads, watches and locks. A secondary
+# must serve reads and keep up with its primary.
 apiVersion: v1
 kind: Pod
 metadata:
