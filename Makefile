@@ -27,7 +27,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps demo test test-long check fix sim sim-build mutants jepsen failover differential bench
 .PHONY: fuzz pgo dist install-test image helm-test console console-test docs site
-.PHONY: peers clientv3 kubernetes corruption model demo-restore archive examples semver reference
+.PHONY: peers clientv3 kubernetes corruption model demo-restore demo-region archive regions examples semver reference
 
 PROFILE ?= dev
 BENCH ?=
@@ -65,6 +65,10 @@ demo: deps ## start three nodes in three zones, kill the leader, check that no w
 demo-restore: deps ## delete a prefix by mistake and bring it back; then lose the cluster and restore it
 	cargo build --profile $(PROFILE) $(programs)
 	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-restore.sh
+
+demo-region: deps ## switch to a second region and back; then lose a region, and list the writes that were lost
+	cargo build --profile $(PROFILE) $(programs)
+	@BIN=$(bins) KEEP=$(KEEP) deploy/demo-region.sh
 
 test: test-deps ## the tests to run before a commit; TEST=name runs only matching ones, also long ones
 	@.ci/test short $(TEST)
@@ -140,6 +144,10 @@ corruption: deps ## damage files of real members for MINUTES=5, check that they 
 archive: deps ## test and measure the archive, on a directory and on SeaweedFS (S3) if `weed` is installed
 	cargo build --release --workspace --bins
 	deploy/compat/archive.sh
+
+regions: deps ## switch between two clusters under load, ROUNDS=50 times; needs Go, HAProxy and SeaweedFS
+	cargo build --profile $(PROFILE) $(programs)
+	BIN=$(bins) ROUNDS=$(ROUNDS) TEST=$(TEST) deploy/compat/regions.sh
 
 peers: ## build the newest etcd into target/peers, for comparisons; skipped without Go
 	@deploy/compat/peers.sh

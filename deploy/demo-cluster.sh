@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Three nodes on this machine, for the demos. They end with the script that sources this file.
+# Nodes on this machine, for the demos: three, unless `names` is set. They end with the script that sources this file.
 #
 #   BIN=target/debug   directory with `holdfast` and `holdfastctl` (default: target/debug)
 #   KEEP=1             keep the data directory and the logs
@@ -9,7 +9,8 @@ unset "${!ETCD@}" "${!HOLDFAST@}"
 
 bin=${BIN:-target/debug}
 readonly serve="$bin/holdfast" ctl="$bin/holdfastctl"
-readonly names=(n1 n2 n3) zones=(a b c)
+[ -v names ] || names=(n1 n2 n3)
+readonly names zones=(a b c)
 # Timeout for each step, in seconds.
 readonly wait_max_s=60
 
@@ -69,7 +70,7 @@ find_ports() { # <how many>
 }
 
 client_url() { echo "http://127.0.0.1:${ports[$1]}"; }
-peer_url() { echo "http://127.0.0.1:${ports[$1 + 3]}"; }
+peer_url() { echo "http://127.0.0.1:${ports[$1 + ${#names[@]}]}"; }
 
 # The client URLs of all nodes except one.
 urls_without() { # <number, or "none">
@@ -82,12 +83,15 @@ urls_without() { # <number, or "none">
 }
 
 start_node() { # <number>
+    spawn_node "$1" --initial-cluster "n1=$(peer_url 0),n2=$(peer_url 1),n3=$(peer_url 2)" \
+        --initial-cluster-token demo --initial-cluster-state new "${serve_flags[@]}"
+}
+
+spawn_node() { # <number> <flags>...
     local i=$1
-    "$serve" serve --name "${names[i]}" --zone "${zones[i]}" --data-dir "$folder/${names[i]}" \
+    "$serve" serve --name "${names[i]}" --zone "${zones[i % 3]}" --data-dir "$folder/${names[i]}" \
         --listen-client-urls "$(client_url "$i")" --advertise-client-urls "$(client_url "$i")" \
-        --listen-peer-urls "$(peer_url "$i")" --initial-advertise-peer-urls "$(peer_url "$i")" \
-        --initial-cluster "n1=$(peer_url 0),n2=$(peer_url 1),n3=$(peer_url 2)" \
-        --initial-cluster-token demo --initial-cluster-state new "${serve_flags[@]}" \
+        --listen-peer-urls "$(peer_url "$i")" --initial-advertise-peer-urls "$(peer_url "$i")" "${@:2}" \
         >>"$folder/${names[i]}.log" 2>&1 &
     pids[i]=$!
     # Removes the process from the shell's job list, so that its end is not reported in the output.
@@ -95,11 +99,13 @@ start_node() { # <number>
 }
 
 # The status code of /readyz: 200 if the node can serve linearizable reads.
-readiness() { # <number>
+readiness() { http_status "$1" /readyz; }
+
+http_status() { # <number> <path>
     local status=""
     {
         exec 3<>"/dev/tcp/127.0.0.1/${ports[$1]}" || return 0
-        printf 'GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' >&3
+        printf 'GET %s HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n' "$2" >&3
         read -r -t 5 _ status _ <&3 || true
         exec 3>&-
     } 2>/dev/null

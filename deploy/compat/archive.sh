@@ -18,28 +18,10 @@ if ! command -v "$weed" >/dev/null; then
     echo "skipped: SeaweedFS is not installed (conda-forge has the package seaweedfs)"
     exit 0
 fi
-folder=$(mktemp -d)
-port=$((21000 + RANDOM % 1000 * 4))
-cat >"$folder/users.json" <<'END'
-{"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": "secret"}], "actions": ["Admin"]}]}
-END
-cat >"$folder/options" <<END
-AWS_ENDPOINT=http://127.0.0.1:$((port + 3))
-AWS_ALLOW_HTTP=true
-AWS_ACCESS_KEY_ID=test
-AWS_SECRET_ACCESS_KEY=secret
-END
-"$weed" server -dir="$folder" -ip=127.0.0.1 -master.port="$port" -volume.port=$((port + 1)) -filer.port=$((port + 2)) \
-    -master.volumeSizeLimitMB=256 -volume.max=100 -s3 -s3.port=$((port + 3)) -s3.config="$folder/users.json" \
-    >"$folder/log" 2>&1 &
-server=$!
-trap 'kill -9 "$server"; rm -rf "$folder"' EXIT
-curl --silent --show-error --fail --retry 60 --retry-delay 1 --retry-all-errors --aws-sigv4 aws:amz:us-east-1:s3 \
-    --user test:secret --request PUT "http://127.0.0.1:$((port + 3))/archive" 2>"$folder/curl.log" ||
-    { tail -n 5 "$folder/curl.log" "$folder/log" >&2; exit 1; }
+# shellcheck source=deploy/compat/seaweedfs.sh
+. deploy/compat/seaweedfs.sh
 
 echo "== S3"
-export HOLDFAST_TEST_ARCHIVE_URL=s3://archive HOLDFAST_TEST_ARCHIVE_OPTIONS=$folder/options
 tests conditional_put
 tests deleted_prefix lost_cluster
 HOLDFAST_KILL_ROUNDS=${ROUNDS:-30} HOLDFAST_TEST_KILL_INTERVAL_S=20 HOLDFAST_TEST_TARGETS=${TARGETS:-1000} \

@@ -16,5 +16,6 @@ mod locks;
 mod membership;
 mod operator;
 mod overload;
+mod regions;
 mod scans;
 mod tls;

@@ -71,8 +71,7 @@ pub async fn answer(
         Ok(response) => response,
         Err(CallError::Unary(error)) => error.into_http_response(),
         Err(CallError::Stream(rejection)) => {
-            let status = rejection.http_status();
-            (status, [(header::CONTENT_TYPE, "application/json")], rejection.into_line()).into_response()
+            (rejection.http_status(), rejection.http_headers(), rejection.into_line()).into_response()
         }
     }
 }

@@ -4,8 +4,8 @@
 //! format, also etcd's. `detail` is Holdfast's.
 
 use axum::response::{IntoResponse, Response};
-use holdfast_proto::metadata::{DETAIL, RETRY_AFTER_MS};
-use http::{StatusCode, header};
+use holdfast_proto::metadata::{DETAIL, PRIMARY, RETRY_AFTER_MS};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -17,15 +17,31 @@ pub struct HttpError {
     pub message: String,
     detail: Option<String>,
     retry_after_s: Option<u64>,
+    /// The URLs of the primary, if this cluster is not it.
+    primary: Option<HeaderValue>,
 }
 
 impl HttpError {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), detail: None, retry_after_s: None }
+        Self { code, message: message.into(), detail: None, retry_after_s: None, primary: None }
     }
 
     pub fn http_status(&self) -> StatusCode {
         http_status(self.code)
+    }
+
+    pub fn http_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        if let Some(seconds) = self.retry_after_s {
+            headers.insert(header::RETRY_AFTER, seconds.into());
+        }
+        if let Some(urls) = &self.primary {
+            headers.insert(PRIMARY, urls.clone());
+            // So that a load balancer chooses again. For HTTP/2, the server drains the connection instead.
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        headers
     }
 
     /// For unary requests.
@@ -34,8 +50,7 @@ impl HttpError {
         let message = json!(self.message);
         let detail = self.detail.as_ref().map(|detail| format!(r#","detail":{}"#, json!(detail))).unwrap_or_default();
         let body = format!(r#"{{"error":{message},"code":{},"message":{message}{detail}}}"#, self.code as i32);
-        let retry_after = self.retry_after_s.map(|seconds| [(header::RETRY_AFTER, seconds)]);
-        (self.http_status(), retry_after, [(header::CONTENT_TYPE, "application/json")], body).into_response()
+        (self.http_status(), self.http_headers(), body).into_response()
     }
 
     /// For the end of a stream.
@@ -57,6 +72,7 @@ impl From<Status> for HttpError {
         Self {
             detail: status.metadata().get(DETAIL).and_then(|detail| detail.to_str().ok()).map(str::to_owned),
             retry_after_s: retry_after_ms.map(|ms: u64| ms.div_ceil(1000)),
+            primary: status.metadata().as_ref().get(PRIMARY).cloned(),
             ..Self::new(status.code(), status.message())
         }
     }

@@ -62,14 +62,20 @@ impl Load {
         writers: usize,
         value_bytes: usize,
     ) -> Self {
+        let clients = (0..writers).map(|number| match reach {
+            WriterEndpoints::All => cluster.client(),
+            WriterEndpoints::One => cluster.client_of(number % cluster.len(), REQUEST_TIMEOUT),
+        });
+        Self::start_with_clients(clients.collect(), cluster.client(), prefix, value_bytes)
+    }
+
+    /// One writer for each of `clients`. `prober` is for [`Self::outage`].
+    pub fn start_with_clients(clients: Vec<Client>, prober: Client, prefix: &str, value_bytes: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let outages = Arc::new(Outages::default());
-        let writers = (0..writers).map(|number| {
+        let writers = clients.into_iter().enumerate().map(|(number, client)| {
             let writer = Writer {
-                client: match reach {
-                    WriterEndpoints::All => cluster.client(),
-                    WriterEndpoints::One => cluster.client_of(number % cluster.len(), REQUEST_TIMEOUT),
-                },
+                client,
                 prefix: format!("{prefix}{number}/"),
                 value_bytes,
                 stop: Arc::clone(&stop),
@@ -77,7 +83,7 @@ impl Load {
             };
             tokio::spawn(writer.run())
         });
-        Self { writers: writers.collect(), prober: cluster.client(), stop, outages }
+        Self { writers: writers.collect(), prober, stop, outages }
     }
 
     /// Returns the time from the start of `act` until a write sent after it is acknowledged.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use holdfast_base::memory::Reservation;
 use holdfast_base::rt;
+use holdfast_proto::metadata::PRIMARY;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use pin_project_lite::pin_project;
@@ -23,6 +24,7 @@ use crate::net::{Handler, PROXIED_CALL, deadline_exceeded, handler, is_grpc, tim
 
 /// Approximate memory of a header besides its name and value.
 const HEADER_BYTES: usize = 128;
+const PRIMARY_HEADER: http::HeaderName = http::HeaderName::from_static(PRIMARY);
 
 /// A request is active until its response was sent completely or dropped.
 pub struct ConnectionService {
@@ -131,7 +133,15 @@ impl Future for ResponseFuture {
             }
         };
         this.call.set_under_way();
+        drain_if_not_primary(this.call, response.headers());
         Poll::Ready(Ok(response.map(|body| ResponseBody { body, call: Arc::clone(this.call), has_begun: false })))
+    }
+}
+
+/// `headers` are those of a response, or its trailers.
+fn drain_if_not_primary(call: &Call, headers: &http::HeaderMap) {
+    if headers.contains_key(PRIMARY_HEADER) {
+        call.drain_connection();
     }
 }
 
@@ -223,7 +233,10 @@ impl http_body::Body for ResponseBody {
         }
         let count = |frame: Frame<Bytes>| match frame.into_data() {
             Ok(data) => self.call.count_until_sent(data).map(Frame::data),
-            Err(trailers) => Ok(trailers),
+            Err(frame) => {
+                frame.trailers_ref().inspect(|trailers| drain_if_not_primary(&self.call, trailers));
+                Ok(frame)
+            }
         };
         frame.map(|frame| frame.map(|frame| frame.and_then(count)))
     }

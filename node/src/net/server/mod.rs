@@ -7,6 +7,9 @@
 //! ```
 //!
 //! With hyper directly: tonic's server clones and boxes a stack of services for every request.
+//!
+//! A client's connection is drained (GOAWAY) after a response that names another primary. A load balancer or DNS
+//! chooses a cluster only for new connections.
 
 #[cfg(test)]
 pub mod tests;
@@ -45,6 +48,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::sync::mpsc;
 
+use super::limits::connections::Connection;
 use super::limits::run_queue::RunQueue;
 use super::{BoundListener, Handler, ServerOptions};
 
@@ -57,6 +61,8 @@ const GIVEN_UP_UNSEEN_MAX: usize = 16 * 1024;
 const METADATA_BYTES_MAX: u32 = 256 * 1024;
 /// With the default of 16 KiB, a large append takes many reads and writes.
 const PEER_FRAME_BYTES_MAX: u32 = 256 * 1024;
+/// A connection is drained no sooner, so that a client that reaches only secondaries does not reconnect in a loop.
+const DRAIN_AGE_MIN: Duration = Duration::from_millis(500);
 
 /// Serves until `stop` resolves, then lets active requests finish.
 pub async fn serve(
@@ -80,20 +86,28 @@ pub async fn serve(
             is_peer_port: options.is_peer_port,
         };
         let head_timer = HeadTimer(Arc::clone(&service.info.connection));
+        let drained = drain_due(Arc::clone(&service.info.connection), rt::now());
         let stream = super::injected_faults::WithInjectedFaults::new(stream, options.is_peer_port);
         let (task, executor) = ConnectionTask::new(queue.clone());
         let connection =
             builder(&options, executor, head_timer).serve_connection(TokioIo::new(stream), service).into_owned();
         let (mut stopped, open) = (stopped.clone(), open.clone());
+        // The connections of members carry the calls of many clients.
+        let may_drain = !options.is_peer_port;
         let running = task.run(Box::pin(async move {
             let mut connection = pin!(connection);
-            let result = tokio::select! {
+            let ended = tokio::select! {
                 biased;
-                _ = stopped.changed() => {
+                _ = stopped.changed() => None,
+                () = drained, if may_drain => None,
+                result = &mut connection => Some(result),
+            };
+            let result = match ended {
+                Some(result) => result,
+                None => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
-                result = &mut connection => result,
             };
             if let Err(error) = result {
                 tracing::debug!(%error, "connection failed");
@@ -106,6 +120,11 @@ pub async fn serve(
     drop((incoming, accepting, open));
     closed.recv().await;
     Ok(())
+}
+
+async fn drain_due(connection: Arc<Connection>, accepted: rt::Instant) {
+    connection.drain_requested().await;
+    rt::sleep(DRAIN_AGE_MIN.saturating_sub(rt::elapsed_since(accepted))).await;
 }
 
 fn builder(options: &ServerOptions, executor: CallExecutor, head_timer: HeadTimer) -> Builder<CallExecutor> {

@@ -120,6 +120,7 @@ pub struct Connection {
     must_close: AtomicBool,
     /// Woken for each order.
     task: AtomicWaker,
+    drain: Notify,
 }
 
 impl Connections {
@@ -192,6 +193,7 @@ impl Connections {
             must_check: AtomicBool::new(false),
             must_close: AtomicBool::new(false),
             task: AtomicWaker::new(),
+            drain: Notify::new(),
         });
         open.by_id.insert(id, Arc::clone(&connection));
         self.table.metrics.open.inc();
@@ -363,6 +365,11 @@ impl Connection {
         }
     }
 
+    /// Resolves after [`Call::drain_connection`].
+    pub async fn drain_requested(&self) {
+        self.drain.notified().await;
+    }
+
     pub fn close_unreachable(&self) {
         self.must_close.store(true, Ordering::Release);
         self.table.metrics.closed_unreachable.inc();
@@ -415,6 +422,11 @@ impl Call {
     /// For its messages that have not arrived completely. `None` if they are not limited.
     pub fn partial_memory(&self) -> Option<&Arc<MemoryShare>> {
         self.connection.table.memory.as_ref().map(|memory| memory.budget.share(memory.partial))
+    }
+
+    /// Makes the client send further calls over a new connection. Those that have begun go on.
+    pub fn drain_connection(&self) {
+        self.connection.drain.notify_one();
     }
 
     pub fn is_under_way(&self) -> bool {

@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# Runs a primary and a secondary, and switches there and back. Then loses the primary's region, promotes the secondary
+# by force, and lists the writes that this has lost. demo-cluster.sh has the variables.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+names=(east-1 east-2 east-3 west-1 west-2 west-3)
+# shellcheck source=deploy/demo-cluster.sh
+. deploy/demo-cluster.sh
+
+find_ports 12
+declare -rA first=([east]=0 [west]=3)
+urls() { echo "$("$1" "${first[$2]}"),$("$1" $((first[$2] + 1))),$("$1" $((first[$2] + 2)))"; } # <kind> <region>
+control() { "$ctl" --endpoints "$(urls client_url "$1")" "${@:2}"; }                            # <region> <words>...
+show() { info "$1\$ holdfastctl ${*:2}"; control "$@" 2>&1 | indent; }
+
+start_region() {
+    local i
+    mkdir -p "$folder/archive-$1"
+    for i in 0 1 2; do
+        spawn_node $((first[$1] + i)) --join "$(urls peer_url "$1")" --initial-cluster-token "$1" \
+            --archive-url "$folder/archive-$1"
+    done
+}
+
+wait_until() { # <what> <command>...
+    local until=$((SECONDS + wait_max_s))
+    until "${@:2}" >/dev/null 2>&1; do
+        [ "$SECONDS" -lt "$until" ] || fail "no $1 after $wait_max_s s"
+        sleep 0.2
+    done
+}
+
+prints() { [[ $(control "${@:2}") = *"$1"* ]]; } # <text> <region> <words>...
+has_value() { prints "$3" "$1" get "$2" --consistency s; } # <region> <key> <value>
+
+show_probes() {
+    info "GET /primary, for a load balancer: east $(http_status 0 /primary), west $(http_status 3 /primary)"
+}
+
+step "Three nodes in the east archive to a directory"
+start_region east
+show east init --timeout "${wait_max_s}s"
+show east put app/plan first
+wait_until "base in the archive" prints '"restorable":true' east backup status -w json
+
+step "Three nodes in the west follow that archive"
+start_region west
+show west init --follow "$folder/archive-east" --timeout "${wait_max_s}s"
+show east put app/plan second
+wait_until "write in the west" has_value west app/plan second
+show west get app/plan --consistency s
+show west replication status
+show_probes
+
+step "A secondary rejects writes"
+if show west put app/plan wrong; then fail "the secondary has accepted a write"; fi
+
+step "Switch to the west: nothing is lost, and the east follows without a copy"
+show east replication switchover --to "$(urls client_url west)"
+show west put app/plan third
+wait_until "write in the east" has_value east app/plan third
+show_probes
+
+step "Switch back"
+show west replication switchover --to "$(urls client_url east)"
+
+step "The east cannot reach its archive, acknowledges one more write, and is lost"
+mv "$folder/archive-east" "$folder/away"
+show east put app/order unlucky
+kill -9 "${pids[@]:0:3}"
+for pid in "${pids[@]:0:3}"; do
+    while kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
+done
+mv "$folder/away" "$folder/archive-east"
+
+step "Promote the west by force"
+show west replication promote --force --yes
+has_value west app/plan third || fail "the west lacks app/plan"
+show west put app/plan fourth
+
+step "The east comes back, finds that it was superseded, and rejects writes"
+start_region east
+wait_until "superseded cluster" prints '"superseded"' east replication status -w json
+if show east put app/plan wrong; then fail "the old primary has accepted a write"; fi
+show_probes
+
+step "Which writes were lost?"
+wait_until "lost write" prints app/order west replication lost-writes
+show west replication lost-writes

@@ -1,0 +1,114 @@
+//! Forced promotions, and the writes that they lose.
+
+use holdfast_client::proto::v1::replication_status::Role;
+
+use super::fixture::{NOT_PRIMARY, Region, pair};
+use crate::archive::fixture::{Store, archived, expect, next_second};
+
+const FORCE: &str = "replication promote --force --yes";
+
+/// Ends `east` after a write that its archive does not get.
+fn lose_with_write(east: &mut Region, words: &str) {
+    let away = east.store.folder.path().join("away");
+    std::fs::rename(east.store.dir(), &away).unwrap();
+    expect(&east.ctl(words), 0, &[]);
+    east.kill();
+    std::fs::rename(&away, east.store.dir()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
+    let mut east = Region::primary(Store::directory(), 1).await;
+    let west = Region::secondary("west", 1, &east).await;
+    let revision = east.put("kept", "value").await;
+    archived(&east.cluster).await;
+    lose_with_write(&mut east, "put unlucky precious");
+
+    assert_ne!(west.ctl("replication promote --force").code, Some(0), "it needs a confirmation");
+    west.wait_probes(503).await;
+    expect(&west.ctl(FORCE), 0, &[]);
+    assert!(west.put("new", "value").await > revision + 2, "the revision of the lost write is not used again");
+    assert_eq!(west.keys("").await.into_iter().map(|kv| kv.key).collect::<Vec<_>>(), ["kept", "new"]);
+    west.wait_for("mark", |status| status.is_fork_marked).await;
+
+    east.spawn();
+    east.wait_role(Role::Superseded).await;
+    east.wait_probes(503).await;
+    expect(&east.ctl("put key wrong"), 1, &[NOT_PRIMARY, &west.urls()]);
+    let lost = west.lost_writes("").await;
+    assert!(lost.len() == 1 && lost[0]["revision"] == revision + 1 && lost[0]["key"] == "unlucky", "{lost:?}");
+    expect(&west.ctl("replication lost-writes"), 0, &["unlucky", "precious"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn primary_that_lives_on_stops_at_the_mark_and_fails_back() {
+    let (mut east, west) = pair(1).await;
+    let north = Region::secondary("north", 1, &east).await;
+    east.put("key", "first").await;
+    archived(&east.cluster).await;
+    expect(&west.ctl(FORCE), 0, &[]);
+    east.wait_role(Role::Superseded).await;
+    east.wait_ctl("status", 11, "docs/runbooks/region-lost.md").await;
+    west.put("key", "second").await;
+
+    east.wipe();
+    east.follow(&west).await;
+    expect(&west.switch_to(&east), 0, &[]);
+    east.put("key", "third").await;
+    west.wait_equal(&east).await;
+    // It follows unless it had read entries beyond the fork, such as the primary's confirmations of the time.
+    north.wait_for("end of the first epoch", |it| it.epoch == 2 || it.role() == Role::Superseded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delayed_secondary_is_promoted_at_a_time_before_a_mistake() {
+    let east = Region::primary(Store::new(), 1).await;
+    let west = Region::empty("west", Store::new(), 1);
+    expect(&west.ctl(&format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url)), 0, &[]);
+    east.put("precious", "value").await;
+    let good_time = next_second().await;
+    expect(&east.ctl("del precious"), 0, &[]);
+    archived(&east.cluster).await;
+    west.wait_metric("holdfast_replication_delay_seconds", 3600.0).await;
+    west.wait_for("revisions to wait for", |status| status.lag_revisions == 2).await;
+
+    expect(&east.switch_to(&west), 1, &["delay"]);
+    expect(&west.ctl(FORCE), 1, &["--at"]);
+    expect(&west.ctl(&format!("{FORCE} --at {good_time}")), 0, &[]);
+    assert_eq!(west.keys("precious").await.len(), 1);
+    assert_eq!(west.lost_writes("").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_and_permissions_last_through_both_kinds_of_switch() {
+    const ROOT: &str = "--user=root:secret";
+    const ALICE: &str = "--user=alice:secret";
+    let mut east = Region::primary(Store::directory(), 1).await;
+    let west = Region::secondary("west", 1, &east).await;
+    for words in [
+        "user add root:secret",
+        "user grant-role root root",
+        "user add alice:secret",
+        "role add app",
+        "role grant-permission app readwrite app/ --prefix",
+        "user grant-role alice app",
+        "put app/key first",
+        "auth enable",
+    ] {
+        expect(&east.ctl(words), 0, &[]);
+    }
+    west.wait_ctl("get app/key --consistency s", 1, "user name is empty").await;
+    expect(&west.ctl(&format!("{ALICE} get app/key --consistency s")), 0, &["first"]);
+    expect(&west.ctl(&format!("{ALICE} {FORCE}")), 1, &["permission denied"]);
+
+    for (from, to) in [(&east, &west), (&west, &east)] {
+        expect(&from.ctl(&format!("{ROOT} replication switchover --to {}", to.urls())), 0, &[]);
+        expect(&to.ctl(&format!("{ALICE} put app/key second")), 0, &[]);
+        expect(&to.ctl(&format!("{ALICE} put other value")), 1, &["permission denied"]);
+    }
+    lose_with_write(&mut east, &format!("{ALICE} put app/unlucky value"));
+    expect(&west.ctl(&format!("{ROOT} {FORCE}")), 0, &[]);
+    expect(&west.ctl(&format!("{ALICE} put app/key third")), 0, &[]);
+    east.spawn();
+    assert_eq!(west.lost_writes(ROOT).await.last().unwrap()["user"], "alice");
+}

@@ -1,0 +1,9 @@
+//! Secondary clusters and switches of the primary, through `holdfastctl`. `make regions` runs those of `rounds.rs`.
+
+mod clients;
+mod fixture;
+mod following;
+mod forced;
+mod go_client;
+mod rounds;
+mod switchover;
