@@ -66,7 +66,7 @@ impl RpcMethod {
 
     pub(super) async fn check_stream_policy(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let (client, health) = (ClientKind::of(metadata.as_ref()), self.context.health());
-        shutdown::delay_if_removed(health).await;
+        shutdown::delay_if_detached(health).await;
         match self.check_member_policy(self.learner_policy, client).await {
             // After etcd's error for learners, the Go client repeats other calls, but ends all watches of a stream.
             Err(status) if client == ClientKind::Go && status.code() != tonic::Code::Unavailable => {

@@ -306,7 +306,7 @@ impl Lease for LeaseService {
         let client = ClientKind::of(request.metadata().as_ref());
         let mut renewals = KeepAliveRequests::new(request);
         let (context, leases, rpc) = (self.context.clone(), Arc::clone(&self.leases), self.keep_alive.clone());
-        let mut stopping = self.stopping.clone();
+        let mut stopping = self.stopping.with_demotion();
         let answers = async_stream::stream! {
             let mut failed = None;
             while failed.is_none() {

@@ -120,7 +120,7 @@ impl Election for ElectionService {
             name: request.name,
             state: ObserverState::Unknown,
         };
-        Ok(streamed(response_stream(observer, self.stopping.clone(), call_record)))
+        Ok(streamed(response_stream(observer, self.stopping.with_demotion(), call_record)))
     }
 }
 

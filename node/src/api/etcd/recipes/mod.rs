@@ -151,6 +151,7 @@ impl LockRecipe {
         _waits: WaiterPermit,
         mut answer: oneshot::Sender<Result<AcquiredKey, Status>>,
     ) {
+        let mut stopping = self.stopping.with_demotion();
         let enqueued = match self.enqueue(&candidate, &answer, call.clone()).await {
             Ok(entered) => entered,
             Err(status) => {
@@ -158,7 +159,6 @@ impl LockRecipe {
                 return;
             }
         };
-        let mut stopping = self.stopping.clone();
         let result = tokio::select! {
             biased;
             () = answer.closed() => Err(Status::cancelled("context canceled")),

@@ -90,7 +90,7 @@ impl Watch for WatchService {
             relay_memory: net::call_memory(&extensions),
             should_move: upstream_after(self.context.health(), std::future::ready(())),
         };
-        let (mut stopping, waiting_memory) = (self.stopping.clone(), net::call_memory(&extensions));
+        let (mut stopping, waiting_memory) = (self.stopping.with_demotion(), net::call_memory(&extensions));
         let context = self.context.clone();
         Ok(streamed(async_stream::stream! {
             // Outside the loop, because they would subscribe again for every event.
