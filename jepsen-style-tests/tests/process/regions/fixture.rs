@@ -15,8 +15,6 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::archive::fixture::{Store, archived, ctl, expect};
 
-pub const NOT_PRIMARY: &str = "not the primary";
-
 pub struct Region {
     pub cluster: ProcessCluster,
     /// Dropped after the members have ended.
@@ -82,6 +80,13 @@ impl Region {
 
     pub fn ctl(&self, words: &str) -> CommandOutput {
         ctl(&self.cluster, words)
+    }
+
+    /// The exit code depends on the time since the last change of roles.
+    #[track_caller]
+    pub fn expect_rejection(&self, words: &str, primary: &Self) {
+        let ran = self.ctl(words);
+        expect(&ran, if ran.code == Some(2) { 2 } else { 1 }, &["not the primary", &primary.urls()]);
     }
 
     /// Repeats a command until it has this exit code and prints `text`. Returns its standard output.

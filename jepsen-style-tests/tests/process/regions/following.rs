@@ -3,7 +3,7 @@
 use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_jepsen::testbed::process::{Load, expect_status};
 
-use super::fixture::{NOT_PRIMARY, Region, pair};
+use super::fixture::{Region, pair};
 use crate::archive::fixture::{Store, archived, expect, objects};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -11,12 +11,12 @@ async fn secondary_follows_and_names_its_primary() {
     let east = Region::primary(Store::new(), 1).await;
     east.put("before", "init").await;
     let west = Region::empty("west", Store::new(), 1);
-    expect(&west.ctl(&format!("init --timeout=60s --follow {}", east.store.location.url)), 0, &["secondary"]);
+    expect(&west.ctl(&format!("init --timeout=60s --follow {}", east.store.location.url)), 0, &["created"]);
     east.put("after", "init").await;
     west.wait_equal(&east).await;
 
     for words in ["put key value", "get before", "lease grant 60", "user add alice:secret", "compaction 2"] {
-        expect(&west.ctl(words), 1, &[NOT_PRIMARY, "east", &east.urls()]);
+        west.expect_rejection(words, &east);
     }
     expect(&west.ctl("replication status"), 0, &["secondary", "east", &east.store.location.url]);
     expect_status(&[format!("--endpoints={}", west.urls())], 0, &["secondary"]).await;

@@ -2,7 +2,7 @@
 
 use holdfast_client::proto::v1::replication_status::Role;
 
-use super::fixture::{NOT_PRIMARY, Region, pair};
+use super::fixture::{Region, pair};
 use crate::archive::fixture::{Store, archived, expect, next_second};
 
 const FORCE: &str = "replication promote --force --yes";
@@ -34,7 +34,7 @@ async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
     east.spawn();
     east.wait_role(Role::Superseded).await;
     east.wait_probes(503).await;
-    expect(&east.ctl("put key wrong"), 1, &[NOT_PRIMARY, &west.urls()]);
+    east.expect_rejection("put key wrong", &west);
     let lost = west.lost_writes("").await;
     assert!(lost.len() == 1 && lost[0]["revision"] == revision + 1 && lost[0]["key"] == "unlucky", "{lost:?}");
     expect(&west.ctl("replication lost-writes"), 0, &["unlucky", "precious"]);
@@ -73,7 +73,7 @@ async fn delayed_secondary_is_promoted_at_a_time_before_a_mistake() {
     west.wait_for("revisions to wait for", |status| status.lag_revisions == 2).await;
 
     expect(&east.switch_to(&west), 1, &["delay"]);
-    expect(&west.ctl(FORCE), 1, &["--at"]);
+    expect(&west.ctl(FORCE), 128, &["--at"]);
     expect(&west.ctl(&format!("{FORCE} --at {good_time}")), 0, &[]);
     assert_eq!(west.keys("precious").await.len(), 1);
     assert_eq!(west.lost_writes("").await.len(), 1);

@@ -7,7 +7,7 @@ use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::{AttachedKeys, Update};
 use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
-use super::fixture::{NOT_PRIMARY, Region, pair};
+use super::fixture::{Region, pair};
 use crate::archive::fixture::{Store, expect};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,7 +22,7 @@ async fn switchover_there_and_back_keeps_revisions_leases_and_watches() {
         // The second run finds that all is done.
         (0..2).for_each(|_| expect(&from.switch_to(to), 0, &[]));
         assert_eq!(to.put("key", "value").await, first + epoch);
-        expect(&from.ctl("put key wrong"), 1, &[NOT_PRIMARY, &to.urls()]);
+        from.expect_rejection("put key wrong", to);
         assert!(to.cluster.client().lease_time_to_live(lease, AttachedKeys::Skip).await.unwrap().ttl > 0);
         from.wait_equal(to).await;
         assert_eq!(from.wait_role(Role::Secondary).await.epoch, epoch as u64);
@@ -64,7 +64,7 @@ async fn interrupted_switchover_is_completed_by_the_next() {
     east.spawn();
     east.wait_for("demotion", |status| status.successor.is_some()).await;
     assert_ne!(east.switch_to(&west).code, Some(0));
-    expect(&east.ctl("put key wrong"), 1, &[NOT_PRIMARY]);
+    east.expect_rejection("put key wrong", &west);
     east.wait_probes(503).await;
 
     west.spawn();
@@ -110,7 +110,7 @@ async fn of_two_secondaries_only_the_successor_is_promoted() {
         to.put("key", "value").await;
         for secondary in [from, other] {
             secondary.wait_equal(to).await;
-            expect(&secondary.ctl("put key wrong"), 1, &[NOT_PRIMARY, &to.urls()]);
+            secondary.expect_rejection("put key wrong", to);
         }
     }
 }
