@@ -1,7 +1,7 @@
 //! A secondary gets the primary's writes, and accepts none of its own.
 
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_jepsen::testbed::process::{Load, expect_status};
+use holdfast_jepsen::testbed::process::Load;
 
 use super::fixture::{Region, pair};
 use crate::archive::fixture::{Store, archived, expect, objects};
@@ -19,7 +19,8 @@ async fn secondary_follows_and_names_its_primary() {
         west.expect_rejection(words, &east);
     }
     expect(&west.ctl("replication status"), 0, &["secondary", "east", &east.store.location.url]);
-    expect_status(&[format!("--endpoints={}", west.urls())], 0, &["secondary"]).await;
+    // At risk, as each cluster with one voter.
+    west.wait_ctl("status", 10, "secondary of east").await;
     for (region, code, role) in [(&east, 200, "primary"), (&west, 503, "secondary")] {
         region.wait_probes(code).await;
         region.wait_metric(&format!("holdfast_replication_role{{role=\"{role}\"}}"), 1.0).await;
