@@ -4,7 +4,8 @@
 #   WEED=weed   the program of SeaweedFS
 
 folder=$(mktemp -d)
-port=$((21000 + RANDOM % 1000 * 4))
+# It also listens 10000 above each port, which must stay below the ports of outgoing connections.
+port=$((11000 + RANDOM % 1000 * 4))
 cat >"$folder/users.json" <<'END'
 {"identities": [{"name": "test", "credentials": [{"accessKey": "test", "secretKey": "secret"}], "actions": ["Admin"]}]}
 END
@@ -19,7 +20,7 @@ END
     -master.volumeSizeLimitMB=256 -volume.max=100 -s3 -s3.port=$((port + 3)) -s3.config="$folder/users.json" \
     >"$folder/log" 2>&1 &
 server=$!
-trap 'kill -9 "$server"; rm -rf "$folder"' EXIT
+trap 'kill -9 "$server" || true; rm -rf "$folder"' EXIT
 curl --silent --show-error --fail --retry 60 --retry-delay 1 --retry-all-errors --aws-sigv4 aws:amz:us-east-1:s3 \
     --user test:secret --request PUT "http://127.0.0.1:$((port + 3))/archive" 2>"$folder/curl.log" ||
     { tail -n 5 "$folder/curl.log" "$folder/log" >&2; exit 1; }
