@@ -97,7 +97,8 @@ pub(super) struct Role {
     pub(super) epoch: u64,
     /// The code with which it rejects what only a primary serves. `None` on a primary.
     pub(super) rejection: Option<tonic::Code>,
-    pub(super) compacted_revision: i64,
+    /// After a forced promotion. Earlier revisions are compacted.
+    pub(super) fork_revision: i64,
 }
 
 pub(super) struct State {
@@ -300,9 +301,9 @@ impl State {
             }
             "Describe" => {
                 let feature_level = self.members[member].level.ok_or(Status::unimplemented("unknown service"))?;
-                let Role { origin, epoch, rejection, .. } = self.role;
+                let Role { origin, epoch, rejection, fork_revision, .. } = self.role;
                 let (zone, origin, is_secondary) = (NAMES[member].to_owned(), origin.to_owned(), rejection.is_some());
-                grpc(&DescribeResponse { header, zone, feature_level, is_secondary, origin, epoch })
+                grpc(&DescribeResponse { header, zone, feature_level, is_secondary, origin, epoch, fork_revision })
             }
             "Range" => grpc(&pb::RangeResponse { header, ..Default::default() }),
             "LeaseKeepAlive" => grpc(&pb::LeaseKeepAliveResponse { header, id: 7, ttl: 600 }),
@@ -312,7 +313,7 @@ impl State {
 
     /// Creates the watch, and then stays silent.
     fn watch(&self, arrival: &Arrival) -> http::Response<Body> {
-        let (header, compacted) = (self.header(arrival.member, self.revision), self.role.compacted_revision);
+        let (header, compacted) = (self.header(arrival.member, self.revision), self.role.fork_revision);
         let canceled = (1..compacted).contains(&arrival.watch_start());
         let compact_revision = if canceled { compacted } else { 0 };
         let first = pb::WatchResponse { header, created: true, canceled, compact_revision, ..Default::default() };

@@ -134,6 +134,8 @@ fn writes_and_leases_go_on_after_a_forced_promotion_and_watches_report_compactio
         for_seeds(SEEDS, || async {
             let regions = Regions::new();
             let (client, Regions { east, west }) = (regions.client(&[1, 2]), &regions);
+            // The secondary has missed two switches.
+            east.state().role.epoch = 2;
             let session = client.session(600).await.expect("granted");
             let mut watch = client.watch("k").await.expect("created");
             (0..3).for_each(|member| east.set_link(member, link));
@@ -142,7 +144,7 @@ fn writes_and_leases_go_on_after_a_forced_promotion_and_watches_report_compactio
             rt::sleep(secs(250)).await;
             assert!(west.take_arrivals().is_empty(), "{link:?}");
 
-            west.state().role.compacted_revision = 1000;
+            west.state().role.fork_revision = 1000;
             promote(west);
             let update = rt::timeout(secs(6), watch.next()).await;
             assert!(matches!(update, Ok(Some(Err(Error::Compacted { .. })))), "{link:?}: {update:?}");

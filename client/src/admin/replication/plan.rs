@@ -27,6 +27,11 @@ pub(super) fn revision(status: &ReplicationStatus) -> i64 {
     status.header.map_or(0, |header| header.revision)
 }
 
+/// A forced promotion of a secondary that was far behind may begin a lower epoch.
+fn recency(status: &ReplicationStatus) -> (i64, u64) {
+    (status.fork.as_ref().map_or(0, |fork| fork.first_revision), status.epoch)
+}
+
 fn role(status: &ReplicationStatus) -> String {
     format!("cluster {} is {} in epoch {}", name(status), status.role_text(), status.epoch)
 }
@@ -43,7 +48,7 @@ pub(super) fn next_step(from: &ReplicationStatus, to: &ReplicationStatus, revisi
         return Step::Impossible(format!("clusters {old} and {new} are unrelated; check the endpoints"));
     }
     match (from.role(), to.role()) {
-        (_, Role::Primary) if to.epoch > from.epoch || to.is_from(from.primary.as_ref()) => Step::Done,
+        (_, Role::Primary) if recency(to) > recency(from) || to.is_from(from.primary.as_ref()) => Step::Done,
         (Role::Primary, Role::Secondary) if to.epoch <= from.epoch => step_before_demotion(from, to, revision_min),
         (Role::Secondary, Role::Secondary) if from.is_demoted() && to.epoch <= from.epoch => {
             if !to.is_from(from.successor.as_ref()) {
@@ -78,7 +83,7 @@ fn step_before_demotion(from: &ReplicationStatus, to: &ReplicationStatus, revisi
 #[cfg(test)]
 mod tests {
     use holdfast_proto::etcdserverpb::ResponseHeader;
-    use holdfast_proto::v1::ReplicatedCluster;
+    use holdfast_proto::v1::{Fork, ReplicatedCluster};
 
     use super::*;
 
@@ -103,6 +108,7 @@ mod tests {
                 "declined" => status.has_declined = true,
                 "superseded" => status.set_role(Role::Superseded),
                 "unrelated" => status.origin = "other".into(),
+                "forced" => status.fork = Some(Fork { first_revision: 9, ..Fork::default() }),
                 "behind" => status.header = None,
                 "stalled" => status.problem = "store away".into(),
                 "baseless" => status.obstacle = "no base".into(),
@@ -141,6 +147,7 @@ mod tests {
             ("a 0 c", "b 0 c", "Impossible", "secondary of c"),
             ("a 0 c ->b", "b 0 c ->b", "Impossible", "secondary of c"),
             ("a 1 a", "b 1 b", "Impossible", "is primary"),
+            ("a 1 a forced", "b 2 b", "Impossible", "is primary"),
             ("a 1 a", "b 0 b", "Impossible", "is primary"),
             ("a 1 a", "b 0 a superseded", "Impossible", "superseded by a"),
             ("a 0 c superseded", "b 0 a", "Impossible", "superseded by c"),

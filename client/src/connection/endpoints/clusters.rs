@@ -28,7 +28,8 @@ pub(super) struct KnownCluster {
     term: u64,
     /// Empty until a member has described it.
     origin: String,
-    epoch: u64,
+    /// With the revision of the last forced promotion in front, because that may begin a lower epoch.
+    epoch: (i64, u64),
     /// In that epoch.
     role: Role,
 }
@@ -36,10 +37,11 @@ pub(super) struct KnownCluster {
 impl KnownCluster {
     /// Ignores what a member that lags reports.
     fn update(&mut self, description: &DescribeResponse) {
-        if description.origin != self.origin || description.epoch > self.epoch {
+        let epoch = (description.fork_revision, description.epoch);
+        if description.origin != self.origin || epoch > self.epoch {
             let role = if description.is_secondary { Role::Secondary } else { Role::Primary };
-            *self = Self { term: self.term, origin: description.origin.clone(), epoch: description.epoch, role };
-        } else if description.epoch == self.epoch && description.is_secondary {
+            *self = Self { term: self.term, origin: description.origin.clone(), epoch, role };
+        } else if epoch == self.epoch && description.is_secondary {
             self.role = self.role.min(Role::FormerPrimary);
         }
     }

@@ -58,6 +58,8 @@ impl TopologyService {
         let ReplicationStatus { origin, epoch, .. } = self.replicator.status()?;
         // The first leader draws the id.
         let origin = if member.history_id() == 0 { String::new() } else { origin };
+        let row = member.replication();
+        let fork_revision = row.epoch.as_ref().and_then(|it| it.fork.as_ref()).map_or(0, |fork| fork.first_revision);
         Ok(DescribeResponse {
             header,
             zone,
@@ -65,6 +67,7 @@ impl TopologyService {
             is_secondary: member.check_primary().is_err(),
             origin,
             epoch,
+            fork_revision,
         })
     }
 

@@ -57,7 +57,7 @@ impl ForceArgs {
 }
 
 pub(super) async fn promote(session: &Session, args: &ForceArgs) -> Result<(), Failure> {
-    let force = Force { at_unix_ms: args.at_unix_ms()?, revision: args.revision.unwrap_or(0), dry_run: false };
+    let (at_unix_ms, revision) = (args.at_unix_ms()?, args.revision.unwrap_or(0));
     let client = &session.client;
     let status = client.replication_status().await?;
     if status.role() == Role::Primary {
@@ -70,13 +70,16 @@ pub(super) async fn promote(session: &Session, args: &ForceArgs) -> Result<(), F
             go::duration(Duration::from_millis(status.delay_ms))
         )));
     }
-    let dry_run = Force { dry_run: true, ..force };
+    let dry_run = Force { at_unix_ms, revision, dry_run: true, complete_unix_ms: 0 };
     let preview = client.with_timeout(DRY_RUN_TIMEOUT).promote_by_force(status.epoch, dry_run).await?;
-    consequences(&status, &preview, force.at_unix_ms).iter().for_each(|line| warn(line));
+    consequences(&status, &preview, at_unix_ms).iter().for_each(|line| warn(line));
     if !args.yes && !input::confirm("Type yes to promote: ") {
         return Err(Failure::error("not confirmed, nothing changed; type yes, or use --yes"));
     }
-    let mut promoted = client.promote_by_force(status.epoch, force).await?;
+    // No more may be lost than was confirmed.
+    let complete_unix_ms = preview.fork.as_ref().map_or(0, |fork| fork.complete_unix_ms);
+    let force = Force { dry_run: false, complete_unix_ms, ..dry_run };
+    let mut promoted = client.promote_by_force(preview.epoch, force).await?;
     let _marked_or_late = timeout(MARK_TIMEOUT, async {
         while !promoted.is_fork_marked {
             sleep(POLL_INTERVAL).await;
@@ -112,6 +115,9 @@ fn consequences(status: &ReplicationStatus, preview: &ReplicationStatus, at_unix
             format!("  Stopped:       cluster {cluster}, {condition}; to serve again, it must be emptied")
         }),
     );
+    if status.delay_ms > 0 {
+        lines.push("                 also any cluster that has become the primary within the delay".to_owned());
+    }
     if !preview.problem.is_empty() {
         lines.push(format!("WARNING: the primary may be alive, and its archive may have more: {}", preview.problem));
     }
