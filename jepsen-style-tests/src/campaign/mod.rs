@@ -7,11 +7,13 @@
 //!   the end   everything is healed: members become equal, acknowledged writes are there, histories are checked
 //! ```
 //!
-//! Phases and limits are in the clients' time.
+//! Phases and limits are in the clients' time. `regions/` runs these phases on several clusters at once.
 
 mod content;
 mod injector;
 mod liveness;
+#[cfg(madsim)]
+pub mod regions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,14 +55,16 @@ struct Samples {
 /// The cluster must be running, and is left healed.
 pub async fn run(testbed: Arc<dyn Testbed>, plan: &FaultPlan, kind: WorkloadKind) -> Report {
     let timeline = Timeline::begin();
-    let context = WorkloadContext::new(Arc::clone(&testbed), plan, timeline.clone());
+    let context = WorkloadContext::new(testbed, plan, timeline.clone());
     timeline.record("campaign", format!("{}; {plan}", kind.name()));
     let workload = kind.build(&context);
-    let mut run = Run { testbed, context, violations: Vec::new(), notes: Vec::new(), samples: Arc::default() };
+    let mut run = Run::new(context);
     let mut injector = FaultInjector::new(Arc::clone(&run.testbed), timeline.clone());
     if run.wait_first_leader().await {
-        run.check_safety(plan, &mut injector, &*workload).await;
-        run.check_liveness(plan, &mut injector).await;
+        run.check_safety(plan, &mut injector, workload.clients(&run.context)).await;
+        if let Some(core) = run.fail_minority(plan, &mut injector).await {
+            run.check_liveness(&mut injector, core).await;
+        }
         run.run_final_checks(&mut injector, &*workload).await;
     }
     run.check_stopped_nodes(&mut injector);
@@ -83,6 +87,11 @@ pub async fn run(testbed: Arc<dyn Testbed>, plan: &FaultPlan, kind: WorkloadKind
 }
 
 impl Run {
+    fn new(context: WorkloadContext) -> Self {
+        let testbed = Arc::clone(&context.testbed);
+        Self { testbed, context, violations: Vec::new(), notes: Vec::new(), samples: Arc::default() }
+    }
+
     fn log(&self, what: impl Into<String>) {
         let what = what.into();
         self.testbed.log(&what);
@@ -109,9 +118,13 @@ impl Run {
         false
     }
 
-    async fn check_safety(&mut self, plan: &FaultPlan, injector: &mut FaultInjector, workload: &dyn Workload) {
-        let mut tasks: Vec<rt::JoinHandle<()>> =
-            workload.clients(&self.context).into_iter().map(|client| self.testbed.spawn(client)).collect();
+    async fn check_safety(
+        &mut self,
+        plan: &FaultPlan,
+        injector: &mut FaultInjector,
+        clients: Vec<BoxFuture<'static, ()>>,
+    ) {
+        let mut tasks: Vec<rt::JoinHandle<()>> = clients.into_iter().map(|client| self.testbed.spawn(client)).collect();
         tasks.push(self.testbed.spawn(collect_samples(
             Arc::clone(&self.testbed),
             Arc::clone(&self.samples),
@@ -167,15 +180,20 @@ impl Run {
         liveness::wait_equal(&self.testbed, nodes).await
     }
 
-    async fn check_liveness(&mut self, plan: &FaultPlan, injector: &mut FaultInjector) {
+    /// Heals all nodes but a minority, which fails permanently. Returns the others.
+    async fn fail_minority(&mut self, plan: &FaultPlan, injector: &mut FaultInjector) -> Option<Vec<NodeIndex>> {
         injector.heal().await;
         if let Err(what) = liveness::wait_all_voting(&self.testbed).await {
             self.add_violation(Violation::of("liveness", what));
-            return;
+            return None;
         }
         let core = injector.keep_healthy_core(plan.core_seed).await;
         let names: Vec<String> = core.iter().map(|node| format!("n{}", node + 1)).collect();
         self.log(format!("the core is {}", names.join(" ")));
+        Some(core)
+    }
+
+    async fn check_liveness(&mut self, injector: &mut FaultInjector, core: Vec<NodeIndex>) {
         match self.wait_equal(injector, core).await {
             Ok(took) => self.notes.push(format!("core alive after {:.1} s", took.as_secs_f64())),
             Err(what) => self.add_violation(Violation::of("liveness", what)),
@@ -198,6 +216,12 @@ impl Run {
                 format!("final check timed out after {FINAL_READS_TIMEOUT:?}"),
             ));
         }
+        self.check_content(members).await;
+        workload.check().into_iter().for_each(|violation| self.add_violation(violation));
+    }
+
+    /// The members and the archive have the acknowledged writes, and the members' samples were consistent.
+    async fn check_content(&mut self, members: Vec<NodeIndex>) {
         let acknowledged = self.context.acknowledged_writes.lock().clone();
         let not_restored = self.testbed.check_archive(&acknowledged).await;
         let (kept, lost) = content::check(&self.testbed, members, acknowledged).await;
@@ -206,7 +230,6 @@ impl Run {
         found.extend(not_restored.into_iter().map(|what| Violation::of("restore", what)));
         found.truncate(VIOLATIONS_SHOWN);
         found.extend(self.samples.lock().check());
-        found.extend(workload.check());
         found.into_iter().for_each(|violation| self.add_violation(violation));
     }
 }

@@ -16,6 +16,8 @@
 //!   log_matching  all members apply the same entry at an index
 //!   convergence   idle members have the same history
 //!   liveness      a connected majority soon agrees
+//!   replication   a secondary equals its primary; an epoch has one primary; revisions never repeat
+//!   lost_writes   the list of the writes that a forced promotion has lost is exact
 //!   stopped       a node stops by itself only for an injected cause
 //! ```
 //!
@@ -30,9 +32,11 @@ pub mod linearizable;
 pub mod liveness;
 pub mod lock;
 pub mod log_matching;
+pub mod lost_writes;
 pub mod model;
 pub mod monotonic;
 pub mod raft_safety;
+pub mod replication;
 pub mod revisions;
 pub mod serializable;
 pub mod set;

@@ -21,11 +21,18 @@ pub struct Line {
 pub struct Timeline {
     begun: rt::Instant,
     lines: Arc<Mutex<Vec<Line>>>,
+    /// Of the text of each line that is recorded through this clone.
+    prefix: String,
 }
 
 impl Timeline {
     pub fn begin() -> Self {
-        Self { begun: rt::now(), lines: Arc::new(Mutex::new(Vec::new())) }
+        Self { begun: rt::now(), lines: Arc::new(Mutex::new(Vec::new())), prefix: String::new() }
+    }
+
+    /// A clone that marks its lines as those of one cluster.
+    pub fn of_cluster(&self, name: &str) -> Self {
+        Self { prefix: format!("{name}: "), ..self.clone() }
     }
 
     pub fn now(&self) -> Duration {
@@ -36,7 +43,7 @@ impl Timeline {
     pub fn record(&self, who: &str, what: impl Into<String>) -> Duration {
         let mut lines = self.lines.lock();
         let at = self.now();
-        lines.push(Line { at, who: who.to_owned(), what: what.into() });
+        lines.push(Line { at, who: who.to_owned(), what: self.prefix.clone() + &what.into() });
         at
     }
 

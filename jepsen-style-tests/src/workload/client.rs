@@ -1,6 +1,7 @@
 //! A client: its connections to the nodes, and its unique values.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use holdfast_base::rt;
 use holdfast_node::net;
@@ -11,12 +12,15 @@ use crate::testbed::NodeIndex;
 
 /// Between the first values of two clients.
 const VALUES_EACH: u64 = 1_000_000;
+/// One in so many calls goes to any region, and not to the primary.
+const ANY_REGION_SPARSENESS: u64 = 3;
 
 /// Sends one request at a time, each to any node.
 pub struct Client {
     pub process: Process,
     context: WorkloadContext,
-    channels: BTreeMap<NodeIndex, net::Channel>,
+    /// By region and node.
+    channels: BTreeMap<(usize, NodeIndex), net::Channel>,
     values: u64,
 }
 
@@ -26,14 +30,23 @@ impl Client {
         Self { process: Process(number), context: context.clone(), channels: BTreeMap::new(), values: 0 }
     }
 
-    pub fn channel(&mut self, node: NodeIndex) -> net::Channel {
-        self.channels.entry(node).or_insert_with(|| self.context.testbed.channel(node)).clone()
+    pub fn channel(&mut self, region: usize, node: NodeIndex) -> net::Channel {
+        self.channels.entry((region, node)).or_insert_with(|| self.context.regions[region].channel(node)).clone()
     }
 
-    /// To any node, even if that is down or disconnected.
+    /// Region and node, even if that is down or disconnected. Mostly in the primary.
+    pub fn random_node(&self) -> (usize, NodeIndex) {
+        let regions = &self.context.regions;
+        // Calls before the end test that the other regions reject them; the final reads must succeed.
+        let is_stray = regions.len() > 1 && !self.context.is_over() && self.below(ANY_REGION_SPARSENESS) == 0;
+        let region = if is_stray { self.index(regions.len()) } else { self.context.primary.load(Ordering::Relaxed) };
+        (region, self.index(regions[region].nodes()))
+    }
+
+    /// To a [`Self::random_node`].
     pub fn random_channel(&mut self) -> net::Channel {
-        let node = self.index(self.context.testbed.nodes());
-        self.channel(node)
+        let (region, node) = self.random_node();
+        self.channel(region, node)
     }
 
     /// Never returned again, to any client.

@@ -37,7 +37,7 @@ mod watch;
 pub(crate) mod wire;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -57,6 +57,10 @@ pub use rpc::{CALL_TIMEOUT, CallResult, await_response};
 #[derive(Clone)]
 pub struct WorkloadContext {
     pub testbed: Arc<dyn Testbed>,
+    /// The clusters that clients call: `testbed`, and those that may take its place.
+    pub regions: Vec<Arc<dyn Testbed>>,
+    /// The index of the region that clients consider the primary.
+    pub primary: Arc<AtomicUsize>,
     pub timeline: Timeline,
     pub acknowledged_writes: Arc<Mutex<AcknowledgedWrites>>,
     /// In each workload.
@@ -72,6 +76,8 @@ pub struct WorkloadContext {
 impl WorkloadContext {
     pub fn new(testbed: Arc<dyn Testbed>, plan: &FaultPlan, timeline: Timeline) -> Self {
         Self {
+            regions: vec![Arc::clone(&testbed)],
+            primary: Arc::default(),
             testbed,
             timeline,
             acknowledged_writes: Arc::default(),

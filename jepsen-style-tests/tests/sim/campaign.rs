@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use holdfast_jepsen::campaign::regions;
 use holdfast_jepsen::nemesis::{FaultClass, FaultPlan, Scope};
 use holdfast_jepsen::report::Report;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
@@ -93,25 +94,36 @@ fn joining_faults_under_many_seeds() {
     });
 }
 
-/// `test` selects the caller in `make sim`.
+/// A primary and its secondaries change roles, each under its own faults.
+#[test]
+fn switchover_faults_under_many_seeds() {
+    sweep("switchover_faults", |seed| regions::switchovers(seed, ActiveMutant::default()));
+}
+
+#[test]
+fn forced_promotion_faults_under_many_seeds() {
+    sweep("forced_promotion_faults", |seed| regions::forced_promotion(seed, ActiveMutant::default()));
+}
+
 fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {
+    sweep(test, |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()));
+}
+
+/// `test` selects the caller in `make sim`.
+fn sweep(test: &str, campaign: impl Fn(u64) -> sim::CampaignResult + Sync) {
     let first = number("HOLDFAST_SIM_SEED", 1);
     let seeds: Vec<u64> = (first..first + number("HOLDFAST_SIM_SEEDS", 5)).collect();
     let alone = seeds.len() == 1;
-    let summary = sim::sweep_seeds(
-        &seeds,
-        |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
-        |seed, outcome| {
-            match &outcome.report {
-                Some(report) => println!("{report}"),
-                None => println!("seed {seed}, {}: it did not come to its end", kind_of(seed).name()),
-            }
-            if alone || !outcome.violations.is_empty() {
-                show(seed, outcome, alone);
-            }
-            true
-        },
-    );
+    let summary = sim::sweep_seeds(&seeds, campaign, |seed, outcome| {
+        match &outcome.report {
+            Some(report) => println!("{report}"),
+            None => println!("seed {seed}: it did not come to its end"),
+        }
+        if alone || !outcome.violations.is_empty() {
+            show(seed, outcome, alone);
+        }
+        true
+    });
     println!("\n{summary}");
     assert!(summary.operations.ok > 0, "nothing was done, so nothing was tested");
     let replays: Vec<String> =

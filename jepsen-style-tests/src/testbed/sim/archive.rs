@@ -15,7 +15,7 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
 use super::object_store::StoreFaults;
-use super::{ClusterOptions, SimCluster};
+use super::{ClusterOptions, Region, SimCluster};
 use crate::checker::durability::AcknowledgedWrites;
 use crate::testbed::NodeIndex;
 
@@ -24,31 +24,32 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(400);
 const CAMPAIGN_RESTORES: usize = 3;
 
 pub fn settings() -> ArchiveSettings {
-    ArchiveSettings::new(StoreLocation { url: "s3://sim".to_owned(), options_file: None })
+    settings_in(Region::default())
 }
 
-/// Gives a third of the campaigns an archive on a faulty store. Its periods are so short that all of its work happens.
-pub(super) fn for_some_campaigns(options: ClusterOptions) -> ClusterOptions {
-    if !thread_rng().gen_ratio(1, 3) {
-        return options;
-    }
-    let rate = || [0.0, 0.05, 0.3][thread_rng().gen_range(0..3)];
-    let delay_max = Duration::from_millis([5, 200, 2000][thread_rng().gen_range(0..3)]);
-    options.object_store.set_faults(StoreFaults {
-        delay_max,
-        failed: rate(),
-        lost_answers: rate(),
-        old_listings: rate(),
-    });
+pub fn settings_in(region: Region) -> ArchiveSettings {
+    ArchiveSettings::new(StoreLocation { url: region.archive_url(), options_file: None })
+}
+
+/// With periods so short that all work of an archive happens in a campaign.
+pub fn busy_settings_in(region: Region) -> ArchiveSettings {
     let seconds = Duration::from_secs;
-    let archive = ArchiveSettings {
+    ArchiveSettings {
         base_interval: seconds(12),
         maintenance_interval: seconds(9),
         drill_interval: Some(seconds(15)),
         retention: Retention { history: seconds(10), weeks: 0, months: 0, object_age_min: seconds(8) },
-        ..settings()
-    };
-    ClusterOptions { archive: Some(archive), ..options }
+        ..settings_in(region)
+    }
+}
+
+/// Gives a third of the campaigns an archive on a faulty store.
+pub(super) fn for_some_campaigns(options: ClusterOptions) -> ClusterOptions {
+    if !thread_rng().gen_ratio(1, 3) {
+        return options;
+    }
+    options.object_stores.at(&options.region.archive_url()).set_faults(StoreFaults::draw());
+    ClusterOptions { archive: Some(busy_settings_in(options.region)), ..options }
 }
 
 pub async fn status(cluster: &SimCluster, node: NodeIndex) -> Option<BackupStatusResponse> {

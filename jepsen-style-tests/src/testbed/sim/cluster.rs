@@ -10,7 +10,7 @@ use std::time::Duration;
 use holdfast_base::env::{CrashPolicy, FaultyDisk, Halt};
 use holdfast_base::rt;
 use holdfast_base::types::{MemberRole, Revision};
-use holdfast_node::net::{self, Dialer};
+use holdfast_node::net;
 use holdfast_node::node::io::Io;
 use holdfast_node::node::settings::{ClusterState, Settings};
 use holdfast_node::node::{Node, StartError};
@@ -27,9 +27,9 @@ use madsim::task::NodeId;
 use parking_lot::Mutex;
 
 use super::cluster_options::ClusterOptions;
-use super::object_store::FaultyObjectStore;
-use super::settings::{CLIENT_PORT, PEER_PORT, Role, address, name, settings, url};
-use super::{Trace, limits};
+use super::object_store::{FaultyObjectStore, ObjectStores};
+use super::settings::{Role, settings};
+use super::{Region, Trace, limits};
 use crate::checker::stopped::is_join_failure;
 use crate::testbed::{NodeIndex, StateHash};
 
@@ -87,6 +87,7 @@ fn restart_process(machine: NodeId) {
 pub struct SimCluster {
     machines: Mutex<Vec<Machine>>,
     client: NodeHandle,
+    region: Region,
     options: Mutex<ClusterOptions>,
     pub(super) trace: Trace,
 }
@@ -94,7 +95,8 @@ pub struct SimCluster {
 /// Also starts its server.
 fn build_machine(options: &ClusterOptions, index: NodeIndex, role: Role) -> Machine {
     let handle = Handle::current();
-    let disk = FaultyDisk::new(handle.seed().wrapping_mul(31).wrapping_add(index as u64));
+    let region = options.region;
+    let disk = FaultyDisk::new(handle.seed().wrapping_mul(31).wrapping_add((region.0 * 1000 + index) as u64));
     let state = Arc::new(MachineState {
         settings: Mutex::new(settings(options, index, role)),
         disk: Mutex::new(disk),
@@ -104,28 +106,47 @@ fn build_machine(options: &ClusterOptions, index: NodeIndex, role: Role) -> Mach
         is_stopped: AtomicBool::default(),
     });
     let init = {
-        let (state, object_store) = (Arc::clone(&state), options.object_store.clone());
-        move || serve(Arc::clone(&state), object_store.clone())
+        let (state, object_stores) = (Arc::clone(&state), options.object_stores.clone());
+        move || serve(Arc::clone(&state), object_stores.clone())
     };
-    let handle = handle.create_node().name(name(index)).ip(address(index)).init(init).build();
+    let handle = handle.create_node().name(region.node_name(index)).ip(region.address(index)).init(init).build();
+    rt::nemesis::bump_wall(handle.id(), options.wall_offset_ms);
     Machine { handle, state }
+}
+
+pub(super) fn build_client_machine() -> NodeHandle {
+    Handle::current().create_node().name("client").ip(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100))).build()
 }
 
 impl SimCluster {
     pub fn start(options: &ClusterOptions, trace: Trace) -> Self {
-        let machines =
-            (0..options.zones.len()).map(|index| build_machine(options, index, Role::InitialMember)).collect();
-        let client =
-            Handle::current().create_node().name("client").ip(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 100))).build();
-        Self { machines: Mutex::new(machines), client, options: Mutex::new(options.clone()), trace }
+        Self::start_with(options, trace, build_client_machine)
     }
 
+    /// `client` returns the machine on which clients run.
+    pub(super) fn start_with(options: &ClusterOptions, trace: Trace, client: impl FnOnce() -> NodeHandle) -> Self {
+        let machines =
+            (0..options.zones.len()).map(|index| build_machine(options, index, Role::InitialMember)).collect();
+        let (machines, region) = (Mutex::new(machines), options.region);
+        Self { machines, client: client(), region, options: Mutex::new(options.clone()), trace }
+    }
+
+    pub fn region(&self) -> Region {
+        self.region
+    }
+
+    /// The one with its archive.
     pub fn object_store(&self) -> FaultyObjectStore {
-        self.options.lock().object_store.clone()
+        self.object_store_of(self.region)
+    }
+
+    /// Faults that are set on it affect only this cluster.
+    pub fn object_store_of(&self, region: Region) -> FaultyObjectStore {
+        self.options.lock().object_stores.at(&region.archive_url())
     }
 
     pub fn next_peer_url(&self) -> String {
-        Self::peer_url(self.len())
+        self.region.peer_url(self.len())
     }
 
     /// Whether the nodes have `--join`.
@@ -136,7 +157,7 @@ impl SimCluster {
     /// The server joins the cluster. Without `--join`, it must have been added before.
     pub fn join(&self, zone: &str) -> NodeIndex {
         let index = self.len();
-        self.trace.log(format!("{} starts, to join", name(index)));
+        self.trace.log(format!("{} starts, to join", self.region.node_name(index)));
         let mut options = self.options.lock();
         options.zones.push(zone.to_owned());
         let machine = build_machine(&options, index, Role::Joiner);
@@ -144,7 +165,7 @@ impl SimCluster {
         index
     }
 
-    /// For use on the client's machine.
+    /// In the default region, for use on the client's machine.
     pub fn admin(index: NodeIndex) -> ClusterClient<net::Channel> {
         ClusterClient::new(Self::channel(index))
     }
@@ -163,7 +184,7 @@ impl SimCluster {
 
     /// At its next start the node joins the existing cluster.
     pub fn wipe(&self, index: NodeIndex) {
-        self.trace.log(format!("{} is emptied", name(index)));
+        self.trace.log(format!("{} is emptied", self.region.node_name(index)));
         let state = self.machine_state(index);
         *state.disk.lock() = FaultyDisk::new(rt::random_u64());
         state.settings.lock().initial_cluster_state = ClusterState::Existing;
@@ -174,8 +195,9 @@ impl SimCluster {
         change(&mut self.machine_state(index).settings.lock());
     }
 
+    /// In the default region.
     pub fn peer_url(index: NodeIndex) -> String {
-        url(index, PEER_PORT)
+        Region::default().peer_url(index)
     }
 
     pub fn len(&self) -> usize {
@@ -199,12 +221,12 @@ impl SimCluster {
         &self.client
     }
 
-    /// For use on the client's machine.
+    /// In the default region, for use on the client's machine.
     pub fn channel(index: NodeIndex) -> net::Channel {
-        net::connect(&url(index, CLIENT_PORT), &Dialer::default()).expect("a well-formed address")
+        Region::default().channel(index)
     }
 
-    /// For use on the client's machine.
+    /// In the default region, for use on the client's machine.
     pub fn kv(index: NodeIndex) -> KvClient<net::Channel> {
         KvClient::new(Self::channel(index))
     }
@@ -212,7 +234,8 @@ impl SimCluster {
     /// Calls MoveLeader from the client's machine.
     pub async fn move_leader(&self, leader: NodeIndex, target: NodeIndex) -> Result<(), tonic::Status> {
         let request = MoveLeaderRequest { target_id: self.server(target).expect("it runs").member().member_id().0 };
-        let moving = async move { MaintenanceClient::new(Self::channel(leader)).move_leader(request).await };
+        let region = self.region;
+        let moving = async move { MaintenanceClient::new(region.channel(leader)).move_leader(request).await };
         self.client().spawn(moving).await.expect("the client runs").map(drop)
     }
 
@@ -241,13 +264,13 @@ impl SimCluster {
 
     /// Cuts the links to all other nodes. Clients can still reach the node.
     pub fn isolate(&self, index: NodeIndex) {
-        self.trace.log(format!("{} is cut off from its peers", name(index)));
+        self.trace.log(format!("{} is cut off from its peers", self.region.node_name(index)));
         self.each_link(index, |net, a, b| net.clog_link(a, b));
     }
 
     /// Ends [`SimCluster::isolate`].
     pub fn reconnect(&self, index: NodeIndex) {
-        self.trace.log(format!("{} is connected again", name(index)));
+        self.trace.log(format!("{} is connected again", self.region.node_name(index)));
         self.each_link(index, |net, a, b| net.unclog_link(a, b));
     }
 
@@ -262,13 +285,13 @@ impl SimCluster {
 
     /// Power loss: `policy` determines which unsynced data survives.
     pub fn crash(&self, index: NodeIndex, policy: CrashPolicy) {
-        self.trace.log(format!("{} loses power", name(index)));
+        self.trace.log(format!("{} loses power", self.region.node_name(index)));
         self.machine(index).lose_power(policy);
     }
 
     /// The disk keeps all data.
     pub fn kill(&self, index: NodeIndex) {
-        self.trace.log(format!("{} is killed", name(index)));
+        self.trace.log(format!("{} is killed", self.region.node_name(index)));
         let machine = self.machine(index);
         Handle::current().kill(machine.handle.id());
         *machine.state.server.lock() = None;
@@ -295,20 +318,20 @@ impl SimCluster {
     /// With the data on its disk.
     pub fn restart(&self, index: NodeIndex) {
         self.finish_power_loss(index);
-        self.trace.log(format!("{} starts again", name(index)));
+        self.trace.log(format!("{} starts again", self.region.node_name(index)));
         self.machine_state(index).is_stopped.store(false, Ordering::Relaxed);
         restart_process(self.machine_id(index));
     }
 
     /// Connections stay open, and time passes.
     pub fn pause(&self, index: NodeIndex) {
-        self.trace.log(format!("{} is paused", name(index)));
+        self.trace.log(format!("{} is paused", self.region.node_name(index)));
         Handle::current().pause(self.machine_id(index));
     }
 
     /// Ends [`SimCluster::pause`].
     pub fn resume(&self, index: NodeIndex) {
-        self.trace.log(format!("{} goes on", name(index)));
+        self.trace.log(format!("{} goes on", self.region.node_name(index)));
         Handle::current().resume(self.machine_id(index));
     }
 
@@ -324,7 +347,7 @@ impl SimCluster {
     /// Waits for the graceful stop.
     pub async fn stop_gracefully(&self, index: NodeIndex) {
         let Some(server) = self.server(index) else { return };
-        self.trace.log(format!("{} begins to shut down", name(index)));
+        self.trace.log(format!("{} begins to shut down", self.region.node_name(index)));
         let stopping = self.current_run(index).spawn(async move { server.stop().await });
         // A disconnected node, or one with a hung disk, is killed later.
         let _in_time = madsim::time::timeout(STOP_TIMEOUT, stopping).await;
@@ -386,7 +409,7 @@ pub(super) fn state_hash(node: &Node) -> StateHash {
 }
 
 /// The main task of a machine; runs until it is killed.
-async fn serve(state: Arc<MachineState>, object_store: FaultyObjectStore) {
+async fn serve(state: Arc<MachineState>, object_stores: ObjectStores) {
     // Weak, as the server holds this and the state holds the server.
     let (halting, restarting) = (Arc::downgrade(&state), Arc::downgrade(&state));
     let settings = state.settings.lock().clone();
@@ -395,7 +418,7 @@ async fn serve(state: Arc<MachineState>, object_store: FaultyObjectStore) {
     let io = Io {
         disk: Arc::new(disk),
         engines: Arc::new(BufferedEngineFactory::new(Arc::new(engines), limits::MEMTABLE_BYTES_MAX)),
-        object_stores: Arc::new(object_store),
+        object_stores: Arc::new(object_stores),
         journal: None,
         tracer: None,
         halt: Halt::with_restart(

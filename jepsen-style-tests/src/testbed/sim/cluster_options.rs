@@ -8,7 +8,8 @@ use holdfast_node::member::Placement;
 use holdfast_node::raft::LogSizeLimits;
 use holdfast_store::wal::WalOptions;
 
-use super::object_store::FaultyObjectStore;
+use super::Region;
+use super::object_store::ObjectStores;
 use crate::nemesis::ClusterSpec;
 use crate::testbed::NodeIndex;
 
@@ -19,6 +20,7 @@ const CATCH_UP_ENTRIES: u64 = 20;
 /// Limits are small, so that segments roll over and snapshots are made within seconds.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
+    pub region: Region,
     /// Indexed by node.
     pub zones: Vec<String>,
     /// The nodes have `--join` in place of etcd's flags, and wait for `init`.
@@ -34,12 +36,15 @@ pub struct ClusterOptions {
     pub placement: Placement,
     pub archive: Option<ArchiveSettings>,
     /// Shared by all nodes.
-    pub object_store: FaultyObjectStore,
+    pub object_stores: ObjectStores,
+    /// Of every node's wall clock.
+    pub wall_offset_ms: i64,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
+            region: Region::default(),
             zones: ["a", "b", "c"].map(str::to_owned).to_vec(),
             joins: false,
             snapshot_entries: 100,
@@ -50,7 +55,8 @@ impl Default for ClusterOptions {
             roles: BTreeMap::new(),
             placement: Placement::default(),
             archive: None,
-            object_store: FaultyObjectStore::default(),
+            object_stores: ObjectStores::default(),
+            wall_offset_ms: 0,
         }
     }
 }

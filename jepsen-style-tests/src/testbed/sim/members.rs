@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns whether the node is a voter or learner, as requested. A learner from an earlier, abandoned request is
 /// promoted.
 pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: NodeIndex, is_learner: bool) -> bool {
-    let url = SimCluster::peer_url(node_index);
+    let url = cluster.region().peer_url(node_index);
     for attempt in 0..ATTEMPTS {
         let by = through[attempt % through.len()];
         if let Some(members) = list(cluster, by).await {
@@ -52,15 +52,15 @@ pub async fn add(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: Node
 /// Returns whether the node is no member in the end. With `--join`, it is decommissioned.
 pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: NodeIndex) -> bool {
     let others: Vec<NodeIndex> = through.into_iter().filter(|node| *node != node_index).collect();
-    let url = SimCluster::peer_url(node_index);
+    let url = cluster.region().peer_url(node_index);
     for attempt in 0..ATTEMPTS {
         let by = others[attempt % others.len()];
         if let Some(members) = list(cluster, by).await {
             let Some(member) = members.iter().find(|member| member.peer_ur_ls.contains(&url)) else { return true };
             if cluster.joins() {
                 let request = DecommissionRequest { name: format!("{:x}", member.id) };
-                let decommission =
-                    async move { MembersClient::new(SimCluster::channel(by)).decommission(request).await };
+                let region = cluster.region();
+                let decommission = async move { MembersClient::new(region.channel(by)).decommission(request).await };
                 call(cluster, by, move |_| decommission).await;
             } else {
                 let request = MemberRemoveRequest { id: member.id };
@@ -72,9 +72,8 @@ pub async fn remove(cluster: &SimCluster, through: Vec<NodeIndex>, node_index: N
     false
 }
 
-/// One attempt of `holdfastctl init`, which begins at the node `by`. Returns whether it has created the cluster.
-async fn init(by: NodeIndex, request: InitRequest) -> bool {
-    let mut url = SimCluster::peer_url(by);
+/// One attempt of `holdfastctl init`, which begins at this peer URL. Returns whether it has created the cluster.
+async fn init(mut url: String, request: InitRequest) -> bool {
     for _ in 0..2 {
         let mut client = BootstrapClient::new(net::connect(&url, &net::Dialer::default()).expect("a well-formed URL"));
         let Ok(Ok(answer)) = rt::timeout(CALL_TIMEOUT, client.init(request.clone())).await else { break };
@@ -91,11 +90,11 @@ async fn init(by: NodeIndex, request: InitRequest) -> bool {
 pub fn keep_initializing(cluster: &SimCluster, request: &InitRequest) -> Vec<rt::JoinHandle<()>> {
     let created = Arc::new(AtomicBool::new(false));
     let repeat = |node| {
-        let (request, created) = (request.clone(), Arc::clone(&created));
+        let (url, request, created) = (cluster.region().peer_url(node), request.clone(), Arc::clone(&created));
         cluster.client().spawn(async move {
             loop {
                 rt::sleep(RETRY_INTERVAL).await;
-                if init(node, request.clone()).await {
+                if init(url.clone(), request.clone()).await {
                     assert!(!created.swap(true, Ordering::Relaxed), "init has created a second cluster");
                 }
             }
@@ -109,7 +108,8 @@ pub async fn member_indexes(cluster: &SimCluster, through: &[NodeIndex]) -> Opti
     for by in through {
         if let Some(members) = list(cluster, *by).await {
             // An abandoned request may have added the next node.
-            let nodes = (0..=cluster.len()).filter(|node_index| is_among(&members, &SimCluster::peer_url(*node_index)));
+            let nodes =
+                (0..=cluster.len()).filter(|node_index| is_among(&members, &cluster.region().peer_url(*node_index)));
             return Some(nodes.collect());
         }
     }
@@ -136,6 +136,8 @@ where
     T: Send + 'static,
     F: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'static,
 {
-    let query = cluster.client().spawn(async move { rt::timeout(CALL_TIMEOUT, call(SimCluster::admin(by))).await });
+    let region = cluster.region();
+    let query = async move { rt::timeout(CALL_TIMEOUT, call(ClusterClient::new(region.channel(by)))).await };
+    let query = cluster.client().spawn(query);
     Some(query.await.ok()?.ok()?.ok()?.into_inner())
 }

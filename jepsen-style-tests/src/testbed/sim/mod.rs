@@ -20,6 +20,8 @@ mod limits;
 pub mod members;
 mod object_store;
 mod power_loss;
+mod region;
+mod regions;
 mod seed_sweep;
 mod settings;
 mod testbed;
@@ -28,6 +30,8 @@ mod trace;
 pub use cluster::SimCluster;
 pub use cluster_options::{ClusterOptions, LOG_SLOTS};
 pub use object_store::StoreFaults;
+pub use region::Region;
+pub use regions::{Regions, eventually};
 pub use seed_sweep::{SweepSummary, sweep_seeds};
 pub use testbed::SimTestbed;
 pub use trace::Trace;
@@ -52,7 +56,7 @@ use crate::workload::WorkloadKind;
 
 /// Simulated time for healing, final checks and waiting clients. More than the sum of their own limits, which give
 /// better errors.
-const TIME_BESIDES_FAULTS: Duration = Duration::from_secs(1_500);
+pub(crate) const TIME_BESIDES_FAULTS: Duration = Duration::from_secs(1_500);
 
 /// Runs a scenario in its own thread. Panics if the scenario or a node panics, with the seed in the message.
 pub fn run<F, Fut>(seed: u64, limit: Duration, scenario: F) -> Trace

@@ -1,5 +1,6 @@
 //! A simulated object store that delays calls, fails them, loses answers after success, and returns old listings.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,21 @@ pub struct StoreFaults {
     pub old_listings: f64,
 }
 
+impl StoreFaults {
+    /// Every call fails.
+    pub const AWAY: Self =
+        Self { delay_max: Duration::from_secs(2), failed: 1.0, lost_answers: 0.0, old_listings: 0.0 };
+
+    /// From none to many, but most calls succeed.
+    pub fn draw() -> Self {
+        let rate = || [0.0, 0.05, 0.3][thread_rng().gen_range(0..3)];
+        let delay_max = Duration::from_millis([5, 200, 2000][thread_rng().gen_range(0..3)]);
+        Self { delay_max, failed: rate(), lost_answers: rate(), old_listings: rate() }
+    }
+}
+
 /// Clones share objects and faults.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct FaultyObjectStore {
     objects: Arc<MemoryObjectStore>,
     faults: Arc<Mutex<StoreFaults>>,
@@ -86,8 +100,29 @@ impl ObjectStore for FaultyObjectStore {
     }
 }
 
-impl ObjectStoreFactory for FaultyObjectStore {
-    fn open(&self, _location: &StoreLocation) -> Arc<dyn ObjectStore> {
-        Arc::new(self.clone())
+/// The stores by URL, as one cluster reaches them. Each is empty at first. Clones share objects and faults.
+#[derive(Clone, Debug, Default)]
+pub struct ObjectStores {
+    objects: Arc<Mutex<BTreeMap<String, Arc<MemoryObjectStore>>>>,
+    faults: Arc<Mutex<BTreeMap<String, Arc<Mutex<StoreFaults>>>>>,
+}
+
+impl ObjectStores {
+    pub fn at(&self, url: &str) -> FaultyObjectStore {
+        FaultyObjectStore {
+            objects: Arc::clone(self.objects.lock().entry(url.to_owned()).or_default()),
+            faults: Arc::clone(self.faults.lock().entry(url.to_owned()).or_default()),
+        }
+    }
+
+    /// The same stores, for a cluster whose links to them fail on their own.
+    pub(super) fn with_own_faults(&self) -> Self {
+        Self { objects: Arc::clone(&self.objects), faults: Arc::default() }
+    }
+}
+
+impl ObjectStoreFactory for ObjectStores {
+    fn open(&self, location: &StoreLocation) -> Arc<dyn ObjectStore> {
+        Arc::new(self.at(&location.url))
     }
 }

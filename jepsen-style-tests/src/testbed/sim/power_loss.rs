@@ -40,7 +40,7 @@ impl SimCluster {
     /// Power loss in one of the node's next disk operations, within 50 ms. `policy` determines which unsynced data
     /// survives.
     pub fn crash_in_disk_call(&self, index: NodeIndex, policy: CrashPolicy) {
-        self.trace.log(format!("n{} loses power in a disk operation", index + 1));
+        self.trace.log(format!("{} loses power in a disk operation", self.region().node_name(index)));
         let (machine, disk) = (self.machine(index), self.disk(index));
         *machine.state.power_loss.lock() = Some(policy);
         disk.power_off_after(rt::random_u64() % OPERATIONS_MAX);

@@ -1,7 +1,6 @@
-//! The address and the settings of a simulated node.
+//! The settings of a simulated node.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,21 +15,6 @@ use holdfast_store::auth::AuthSettings;
 use super::{ClusterOptions, limits};
 use crate::testbed::NodeIndex;
 
-pub(super) const CLIENT_PORT: u16 = 2379;
-pub(super) const PEER_PORT: u16 = 2380;
-
-pub(super) fn address(index: NodeIndex) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(index + 1).expect("fewer than 255 nodes")))
-}
-
-pub(super) fn name(index: NodeIndex) -> String {
-    format!("n{}", index + 1)
-}
-
-pub(super) fn url(index: NodeIndex, port: u16) -> String {
-    format!("http://{}:{port}", address(index))
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     InitialMember,
@@ -38,11 +22,11 @@ pub(super) enum Role {
 }
 
 pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -> Settings {
-    let data_dir = PathBuf::from("/data");
+    let (data_dir, region) = (PathBuf::from("/data"), options.region);
     let peers: BTreeMap<String, Vec<String>> =
-        (0..options.zones.len()).map(|other| (name(other), vec![url(other, PEER_PORT)])).collect();
+        (0..options.zones.len()).map(|other| (region.node_name(other), vec![region.peer_url(other)])).collect();
     Settings {
-        name: name(index),
+        name: region.node_name(index),
         zone: options.zones[index].clone(),
         role: options.roles.get(&index).copied().unwrap_or_default(),
         placement: options.placement.clone(),
@@ -50,15 +34,15 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         given: BTreeMap::new(),
         wal_dir: data_dir.join("wal"),
         data_dir,
-        listen_client_urls: vec![url(index, CLIENT_PORT)],
-        listen_peer_urls: vec![url(index, PEER_PORT)],
+        listen_client_urls: vec![region.client_url(index)],
+        listen_peer_urls: vec![region.peer_url(index)],
         listen_metrics_urls: Vec::new(),
-        advertise_client_urls: vec![url(index, CLIENT_PORT)],
-        advertise_peer_urls: vec![url(index, PEER_PORT)],
+        advertise_client_urls: vec![region.client_url(index)],
+        advertise_peer_urls: vec![region.peer_url(index)],
         join_urls: if options.joins { peers.values().flatten().cloned().collect() } else { Vec::new() },
         initial_cluster: if options.joins { BTreeMap::new() } else { peers },
-        cluster_name: "sim".to_owned(),
-        initial_cluster_token: "sim".to_owned(),
+        cluster_name: region.to_string(),
+        initial_cluster_token: region.to_string(),
         initial_cluster_state: match role {
             Role::InitialMember if !options.joins => ClusterState::New,
             Role::InitialMember | Role::Joiner => ClusterState::Existing,
@@ -81,7 +65,8 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         keepalive: Keepalive::default(),
         access: HttpAccess::default(),
         tls: TlsSettings::default(),
-        auth: AuthSettings::default(),
+        // The cheapest hash: the simulated time does not depend on it.
+        auth: AuthSettings { hash_cost: 4, ..AuthSettings::default() },
         audit: AuditSettings::Off,
         archive: options.archive.clone(),
         store_access: holdfast_node::archive::StoreAccess::new("/data".as_ref()),

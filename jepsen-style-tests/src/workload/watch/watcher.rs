@@ -19,6 +19,7 @@ use tonic::Streaming;
 
 use super::{NAME, Record, session};
 use crate::checker::watch::{Filter, KeyState, Message, PrevKvOption, SeenEvent, Session};
+use crate::testbed::NodeIndex;
 use crate::workload::wire::{key_of, revision, value_of};
 use crate::workload::{CALL_TIMEOUT, Client};
 
@@ -66,10 +67,10 @@ pub async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
 
 /// For up to a few seconds. `None` if the watch was not created.
 async fn one_session(client: &mut Client, mut session: Session) -> Option<Session> {
-    let node = client.index(client.context().testbed.nodes());
-    let channel = client.channel(node);
+    let (region, node) = client.random_node();
+    let channel = client.channel(region, node);
     let mut open = rt::timeout(CALL_TIMEOUT, open(channel, &mut session)).await.ok()??;
-    session.name = format!("{} at n{}", session.name, node + 1);
+    session.name = format!("{} at {}", session.name, node_name(region, node));
     let until = rt::now() + Duration::from_millis(200 + client.below(4_000));
     while rt::now() < until && !client.context().is_over() {
         if client.below(4) == 0 {
@@ -157,14 +158,19 @@ fn state(kv: &mvccpb::KeyValue) -> Result<KeyState, String> {
 
 /// Reads all events from each member. All members are equal by then.
 pub async fn watch_full_history(mut client: Client, record: Arc<Mutex<Record>>) {
-    for node in client.context().testbed.members() {
-        let channel = client.channel(node);
-        let name = format!("all of n{}", node + 1);
-        match all_of(channel, name).await {
-            Ok(session) => record.lock().last.push(session),
-            Err(what) => record.lock().errors.push(format!("n{}: history incomplete: {what}", node + 1)),
+    for (region, testbed) in client.context().regions.clone().into_iter().enumerate() {
+        for node in testbed.members() {
+            let name = node_name(region, node);
+            match all_of(client.channel(region, node), format!("all of {name}")).await {
+                Ok(session) => record.lock().last.push(session),
+                Err(what) => record.lock().errors.push(format!("{name}: history incomplete: {what}")),
+            }
         }
     }
+}
+
+fn node_name(region: usize, node: NodeIndex) -> String {
+    if region == 0 { format!("n{}", node + 1) } else { format!("n{} of region {region}", node + 1) }
 }
 
 async fn all_of(channel: net::Channel, name: String) -> Result<Session, String> {

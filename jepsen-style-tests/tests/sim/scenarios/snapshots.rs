@@ -281,7 +281,7 @@ pub async fn snapshot_without_quorum(trace: Trace) {
     net::set_link_faults(faults, [cluster.machine_id(leader), cluster.machine_id(follower)].into());
     cluster.restart(follower);
     wait_for(&cluster, "the leader's state", |cluster| applied_index(cluster, follower) > Some(behind)).await;
-    net::set_link_faults(Default::default(), [].into());
+    net::set_link_faults(Default::default(), [cluster.machine_id(leader), cluster.machine_id(follower)].into());
     cluster.restart(third);
     check_everything(&cluster, &trace, &acked).await;
 }

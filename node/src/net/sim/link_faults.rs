@@ -7,7 +7,7 @@
 //! Links to clients are tested with partitions and lost responses instead.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -41,28 +41,22 @@ pub struct LinkFaults {
 }
 
 thread_local! {
-    static LINK_FAULTS: RefCell<(LinkFaults, BTreeSet<NodeId>)> = const { RefCell::new((
-        LinkFaults { loss_per_mille: 0, delay: None, duplicate_per_mille: 0, reorder: None },
-        BTreeSet::new(),
-    )) };
+    static LINK_FAULTS: RefCell<BTreeMap<NodeId, LinkFaults>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Applies to messages between `nodes`.
+/// Applies to the calls of `nodes`, and to their responses. Other nodes keep their faults.
 pub fn set_link_faults(faults: LinkFaults, nodes: BTreeSet<NodeId>) {
-    LINK_FAULTS.with(|slot| *slot.borrow_mut() = (faults, nodes));
+    LINK_FAULTS.with(|all| all.borrow_mut().extend(nodes.into_iter().map(|node| (node, faults))));
 }
 
 /// For calls by the current task's node.
 pub(super) fn for_request() -> Option<LinkFaults> {
-    LINK_FAULTS.with(|slot| {
-        let (faults, nodes) = &*slot.borrow();
-        (*faults != LinkFaults::default() && nodes.contains(&madsim::plugin::node())).then_some(*faults)
-    })
+    for_response(madsim::plugin::node()).filter(|faults| *faults != LinkFaults::default())
 }
 
 /// For responses to such calls.
-pub(super) fn for_response() -> Option<LinkFaults> {
-    LINK_FAULTS.with(|slot| Some(slot.borrow().0))
+pub(super) fn for_response(caller: NodeId) -> Option<LinkFaults> {
+    LINK_FAULTS.with(|all| all.borrow().get(&caller).copied())
 }
 
 fn happens(per_mille: u16) -> bool {

@@ -52,7 +52,7 @@ enum Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkKind {
     Reliable,
-    Faulty,
+    Faulty { caller: madsim::task::NodeId },
 }
 
 /// A frame, and when it arrives in simulation time.
@@ -171,7 +171,8 @@ impl Link {
         };
         let sender = Arc::new(sender);
         let path = parts.uri.path_and_query().cloned().ok_or_else(|| Status::internal("a request without a path"))?;
-        let link_kind = if faults.is_some() { LinkKind::Faulty } else { LinkKind::Reliable };
+        let link_kind =
+            if faults.is_some() { LinkKind::Faulty { caller: madsim::plugin::node() } } else { LinkKind::Reliable };
         let is_window_closed = parts.extensions.get::<ClosedWindow>().is_some();
         let head = Frame::RequestHead { path, headers: parts.headers, link_kind, is_window_closed };
         send(&sender, head, faults).await.map_err(unavailable)?;
@@ -267,7 +268,7 @@ async fn answer(handler: Handler, sender: Sender, mut receiver: Receiver) {
     let Ok(Frame::RequestHead { path, headers, link_kind, is_window_closed }) = receive(&mut receiver).await else {
         return;
     };
-    let faults = if link_kind == LinkKind::Faulty { link_faults::for_response() } else { None };
+    let faults = if let LinkKind::Faulty { caller } = link_kind { link_faults::for_response(caller) } else { None };
     let mut request = http::Request::new(receive_body(receiver, ()));
     *request.method_mut() = http::Method::POST;
     *request.headers_mut() = headers;

@@ -1,6 +1,7 @@
 //! The simulated cluster as a [`Testbed`]. Supports every fault.
 
 mod membership;
+mod safety;
 mod truncation_crash;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +10,6 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::future::{BoxFuture, ready};
-use holdfast_base::env::safety_events::{self, SafetyEvent};
 use holdfast_base::rt;
 use holdfast_base::types::{Condition, MemberId};
 use holdfast_node::member::Deadline;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::cluster::{SimCluster, state_hash};
 use super::trace::Trace;
-use super::{ClusterOptions, archive, members};
+use super::{ClusterOptions, Region, archive, members};
 use crate::checker::durability::AcknowledgedWrites;
 use crate::checker::log_matching::Applied;
 use crate::checker::monotonic::{RaftRole, StatusSample};
@@ -47,6 +47,8 @@ pub struct SimTestbed {
     cluster: SimCluster,
     trace: Trace,
     safety_checker: Arc<Mutex<RaftSafetyChecker>>,
+    /// The members that have truncated their logs.
+    truncations: mpsc::UnboundedSender<MemberId>,
     state: Mutex<State>,
 }
 
@@ -104,29 +106,30 @@ impl DiskFaults {
 }
 
 impl SimTestbed {
-    /// `safety_checker` gets the safety events of all nodes.
+    /// The only cluster of a simulation. `safety_checker` gets the safety events of all nodes.
     pub fn start(plan: &FaultPlan, trace: Trace, safety_checker: Arc<Mutex<RaftSafetyChecker>>) -> Arc<Self> {
-        let (event_trace, observer, spec) = (trace.clone(), Arc::clone(&safety_checker), &plan.cluster);
-        let (truncation_sender, cuts) = mpsc::unbounded();
-        safety_events::set_listener(Some(Box::new(move |member, event| {
-            if matches!(event, SafetyEvent::TruncationSynced { .. }) {
-                // The receiver may be gone.
-                let _receiver_gone = truncation_sender.unbounded_send(member);
-            }
-            if let Err(violation) = observer.lock().observe(member, event) {
-                event_trace.log(format!("VIOLATION {violation}"));
-            }
-        })));
         // Only a node with `--join` recovers from the loss of its disk by itself.
         let joins = plan.classes.contains(&FaultClass::DiskLoss);
-        let options = archive::for_some_campaigns(ClusterOptions { joins, ..ClusterOptions::from(spec) });
-        let cluster = SimCluster::start(&options, trace.clone());
+        let options = archive::for_some_campaigns(ClusterOptions { joins, ..ClusterOptions::from(&plan.cluster) });
+        let cluster = SimCluster::start(&options, trace);
         if joins {
             members::keep_initializing(&cluster, &Default::default());
         }
+        let testbed = Self::new(cluster, plan, safety_checker);
+        Self::observe_safety_events(std::slice::from_ref(&testbed));
+        testbed
+    }
+
+    /// [`Self::observe_safety_events`] must follow before the nodes run.
+    pub(super) fn new(
+        cluster: SimCluster,
+        plan: &FaultPlan,
+        safety_checker: Arc<Mutex<RaftSafetyChecker>>,
+    ) -> Arc<Self> {
+        let (trace, (truncations, cuts)) = (cluster.trace.clone(), mpsc::unbounded());
         let state = State {
             active_faults: ActiveFaults::default(),
-            machines: spec.zones.iter().map(|zone| Machine::new(zone)).collect(),
+            machines: plan.cluster.zones.iter().map(|zone| Machine::new(zone)).collect(),
             members: (0..cluster.len()).collect(),
             learners: BTreeSet::new(),
             joined: Vec::new(),
@@ -135,9 +138,13 @@ impl SimTestbed {
             initial_nodes: cluster.len(),
             truncation_crash: plan.truncation_crash,
         };
-        let testbed = Arc::new(Self { cluster, trace, safety_checker, state: Mutex::new(state) });
+        let testbed = Arc::new(Self { cluster, trace, safety_checker, truncations, state: Mutex::new(state) });
         madsim::task::spawn(truncation_crash::crash_on_truncation(Arc::downgrade(&testbed), cuts));
         testbed
+    }
+
+    pub fn cluster(&self) -> &SimCluster {
+        &self.cluster
     }
 
     pub async fn end(&self) {
@@ -381,7 +388,7 @@ impl Testbed for SimTestbed {
     }
 
     fn channel(&self, node: NodeIndex) -> net::Channel {
-        SimCluster::channel(node)
+        self.cluster.region().channel(node)
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) -> rt::JoinHandle<()> {
@@ -389,7 +396,10 @@ impl Testbed for SimTestbed {
     }
 
     fn log(&self, line: &str) {
-        self.trace.log(line);
+        match self.cluster.region() {
+            Region(0) => self.trace.log(line),
+            region => self.trace.log(format!("{region}: {line}")),
+        }
     }
 
     fn inject_fault<'a>(&'a self, fault: &'a Fault) -> BoxFuture<'a, FaultResult> {

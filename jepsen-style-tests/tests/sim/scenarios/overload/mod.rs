@@ -193,7 +193,7 @@ pub async fn late_write(trace: Trace) {
         futures::join!(send("early", 0, 5000), send("late", 10, timeout_ms), send("neighbour", 10, 5000));
     }
     sleep(Duration::from_secs(1)).await;
-    net::set_link_faults(Default::default(), BTreeSet::new());
+    net::set_link_faults(Default::default(), [cluster.machine_id(follower)].into());
     assert_eq!(range(&cluster, "late", "").await.count, 0, "a write was proposed after its deadline");
     check_everything(&cluster, &trace, &acked).await;
 }

@@ -1,4 +1,6 @@
-//! Scenarios in which the object store of the archive is away.
+//! Scenarios in which the object store of the archive is away, and of the secondaries that follow an archive.
+
+pub mod regions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,9 +19,6 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep};
 
 use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};
-
-const AWAY: StoreFaults =
-    StoreFaults { delay_max: Duration::from_secs(2), failed: 1.0, lost_answers: 0.0, old_listings: 0.0 };
 
 /// Every write of a scenario is acknowledged, so this is its whole history.
 #[derive(Default)]
@@ -84,7 +83,7 @@ async fn caught_up(cluster: &SimCluster) -> ArchiveCopy {
 /// the lag shows, and afterwards every revision and second can be restored.
 pub async fn archive_outage(trace: Trace, outage: Duration) {
     let (cluster, mut history) = started(&trace, settings()).await;
-    cluster.object_store().set_faults(AWAY);
+    cluster.object_store().set_faults(StoreFaults::AWAY);
     let begun = Instant::now();
     while begun.elapsed() < outage {
         history.write(&cluster, 15).await;
@@ -127,7 +126,7 @@ pub async fn archive_gap(trace: Trace) {
     let (cluster, mut history) = started(&trace, ArchiveSettings { log_bytes_max: 24 * 1024, ..settings() }).await;
     caught_up(&cluster).await;
     let before = history.newest();
-    cluster.object_store().set_faults(AWAY);
+    cluster.object_store().set_faults(StoreFaults::AWAY);
     history.write(&cluster, 80).await;
     cluster.object_store().set_faults(StoreFaults::default());
     caught_up(&cluster).await;

@@ -1,0 +1,135 @@
+//! Promotions in situations that the campaigns do not reach.
+
+use std::time::Duration;
+
+use holdfast_base::rt;
+use holdfast_base::types::MemberRole;
+use holdfast_client::{AttachedKeys, LostWritesEvent, Switchover, SwitchoverError};
+use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Trace};
+use holdfast_proto::v1::lost_write::Kind;
+use holdfast_proto::v1::promote_request::Force;
+use holdfast_proto::v1::replication_status::Role;
+use madsim::time::sleep;
+
+use super::{
+    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, switch, two_clusters, wait_equal,
+    wait_status,
+};
+use crate::under_many_seeds;
+
+/// Both clusters have a witness and authentication. A client with the endpoints of both keeps its lock, and writes,
+/// while the primary goes there and back.
+pub async fn lock_across_switches(trace: Trace) {
+    let options = ClusterOptions { roles: [(2, MemberRole::Witness)].into(), ..ClusterOptions::default() };
+    run(trace, [options.clone(), options], async |regions| {
+        enable_auth(&follow(regions).await.0).await;
+        wait_equal(regions, &[EAST, WEST]).await;
+        let [east, west, both] = [&[EAST][..], &[WEST], &[EAST, WEST]].map(|it| regions.client(it, Some(root())));
+        let lock = both.lock("lock", 10).await.expect("a lock");
+        for (round, (from, to)) in [(&east, &west), (&west, &east), (&east, &west)].into_iter().enumerate() {
+            futures::join!(switch(from, to), put_keys(&both, round * 100..round * 100 + 100));
+            sleep(Duration::from_secs(12)).await;
+            lock.guarded().put("guarded", "").await.expect("the lock is held");
+        }
+        wait_equal(regions, &[EAST, WEST]).await;
+        assert_eq!(count_keys(&east).await.expect("a read"), 300);
+    })
+    .await;
+}
+
+/// No cluster is the primary for longer than a lease lasts. It could not be renewed, so it has its full TTL afterwards,
+/// whether the switch goes back or is completed. The successor that has declined is not promoted.
+pub async fn long_demotion(trace: Trace) {
+    const TTL: Duration = Duration::from_secs(12);
+    run(trace, two_clusters(), async |regions| {
+        let (east, west) = follow(regions).await;
+        let switchover = Switchover::new(&east, &west);
+        for goes_back in [true, false] {
+            let lease = east.lease_grant(TTL.as_secs().cast_signed()).await.expect("a lease").id;
+            east.put(key(0), "").lease(lease).await.expect("a put");
+            sleep(TTL / 2).await;
+            let epoch = switchover.demote(|_| {}).await.expect("a demotion").epoch;
+            sleep(TTL * 2).await;
+            let primary = if goes_back {
+                west.decline_promotion(epoch).await.expect("a decline");
+                west.promote(epoch).await.expect_err("a promotion after a decline");
+                switchover.go_back().await.expect("the old primary");
+                &east
+            } else {
+                west.promote(epoch).await.expect("a promotion");
+                west.decline_promotion(epoch).await.expect_err("a decline after a promotion");
+                &west
+            };
+            sleep(TTL * 3 / 4).await;
+            let left = primary.lease_time_to_live(lease, AttachedKeys::Skip).await.expect("an answer").ttl;
+            assert!(left > 0, "the lease has ended early");
+            sleep(TTL / 2).await;
+            assert_eq!(primary.get(key(0)).await.expect("a read").count, 0, "the lease does not end");
+        }
+        wait_equal(regions, &[EAST, WEST]).await;
+    })
+    .await;
+}
+
+/// A client deletes all keys by mistake. The delayed secondary is promoted at a time before that, and lists what is
+/// lost. Then a new secondary follows it, and takes its place, as in a failback.
+pub async fn delayed_secondary(trace: Trace) {
+    const DELAY: Duration = Duration::from_secs(30);
+    const NEW_EAST: Region = Region(2);
+    run(trace, <[ClusterOptions; 3]>::default(), async |regions| {
+        let [east, west, new_east] = [EAST, WEST, NEW_EAST].map(|region| regions.client(&[region], None));
+        regions.init_secondary(WEST, EAST, DELAY).await;
+        put_keys(&east, 0..10).await;
+        sleep(DELAY - Duration::from_secs(2)).await;
+        assert_eq!(count_keys(&west).await.expect("a read"), 0, "writes are applied before their time");
+        put_keys(&east, 10..20).await;
+        sleep(Duration::from_millis(100)).await;
+        let at_unix_ms = rt::wall_unix_ms();
+        sleep(Duration::from_millis(100)).await;
+        east.delete(PREFIX).prefix().await.expect("a mistake");
+        east.user_add("late", None).await.expect("a user");
+        let last = east.put(key(99), "late").await.expect("a put").header.expect("a header").revision;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(count_keys(&west).await.expect("a read"), 10);
+        let planned = Switchover::new(&east, &west).run(|_| {}).await;
+        assert!(matches!(planned, Err(SwitchoverError::Unchanged(_))), "{planned:?}");
+
+        let promoted = west.promote_by_force(0, Force { at_unix_ms, ..Force::default() }).await.expect("a promotion");
+        assert!(promoted.header.expect("a header").revision > last);
+        assert_eq!(west.get(PREFIX).prefix().await.expect("a linearizable read").count, 20);
+        wait_status(&east, "the end of the old primary", |status| status.role() == Role::Superseded).await;
+        east.put(key(98), "").await.expect_err("a write to a superseded cluster");
+        sleep(Duration::from_secs(10)).await;
+        let mut kinds = Vec::new();
+        let summary = west.lost_writes(|event| {
+            if let LostWritesEvent::Write(write) = event {
+                kinds.push(write.kind());
+            }
+        });
+        assert!(summary.await.expect("a list").is_complete);
+        assert_eq!(kinds, [&[Kind::Delete; 20][..], &[Kind::Other, Kind::Put]].concat());
+
+        regions.init_secondary(NEW_EAST, WEST, Duration::ZERO).await;
+        put_keys(&west, 20..30).await;
+        switch(&west, &new_east).await;
+        put_keys(&new_east, 30..40).await;
+        wait_equal(regions, &[WEST, NEW_EAST]).await;
+        assert_eq!(count_keys(&west).await.expect("a read"), 40, "the delay ends with a promotion");
+    })
+    .await;
+}
+
+#[test]
+fn lock_across_switches_under_many_seeds() {
+    under_many_seeds(lock_across_switches);
+}
+
+#[test]
+fn long_demotion_under_many_seeds() {
+    under_many_seeds(long_demotion);
+}
+
+#[test]
+fn delayed_secondary_under_many_seeds() {
+    under_many_seeds(delayed_secondary);
+}
