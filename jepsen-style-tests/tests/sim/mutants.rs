@@ -23,12 +23,14 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use holdfast_base::env::mutants::{MUTANTS, MutantInfo};
+use holdfast_jepsen::campaign::regions;
 use holdfast_jepsen::report::Violation;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::campaign::{FAULTS, kind_of, plan_of};
+use crate::scenarios::archive::regions::{following, promotion};
 use crate::scenarios::overload::{self, floods};
 use crate::scenarios::reads::{counts, follower};
 use crate::scenarios::{archive, corruption, disks, joining, leaders, watches};
@@ -129,8 +131,22 @@ fn run_scenario(mutant: ActiveMutant, seed: u64) -> Option<sim::ScenarioRun> {
         "init-with-member-away" => run!(joining::lost_cluster),
         "first-member-serves-alone" => run!(joining::first_member_alone),
         "decommissioned-name-joins" => run!(joining::grow_and_shrink),
+        "import-keeps-rows" => run!(following::gap),
+        "deadlines-outlive-demotion" => run!(promotion::long_demotion),
         _ => return None,
     })
+}
+
+fn run_campaign(mutant: ActiveMutant, seed: u64) -> sim::CampaignResult {
+    match setting("HOLDFAST_MUTANT").unwrap_or_default().as_str() {
+        "followed-twice"
+        | "expiry-by-own-term"
+        | "demoted-cluster-writes"
+        | "demoted-cluster-reads"
+        | "promoted-after-decline" => regions::switchovers(seed, mutant),
+        "promotion-without-jump" | "lost-deletions-unlisted" => regions::forced_promotion(seed, mutant),
+        _ => sim::campaign(&plan_of(seed), kind_of(seed), mutant),
+    }
 }
 
 /// `None` if the seed hangs.
@@ -142,7 +158,7 @@ fn run_seed(mutant: ActiveMutant, seed: u64) -> Option<SeedResult> {
             let _too_late = sender.send(SeedResult { violations, mutant_reached: run.mutant_reached });
             return;
         }
-        let outcome = sim::campaign(&plan_of(seed), kind_of(seed), mutant);
+        let outcome = run_campaign(mutant, seed);
         if setting("HOLDFAST_MUTANTS_SHOW").is_some() {
             println!("{}", outcome.run.trace.text());
             outcome.report.iter().for_each(|report| println!("{}", report.timeline.text()));

@@ -199,7 +199,7 @@ impl Applier {
     /// Only a primary has deadlines of leases. They restart if it is promoted again.
     fn update_role(&self, row: log::Replication) {
         let mut leases = self.leases.lock();
-        if !row.is_primary() && leases.is_promoted() {
+        if !row.is_primary() && leases.is_promoted() && !mutant_active!(DeadlinesOutliveDemotion) {
             leases.demote();
         }
         self.role.update(row);

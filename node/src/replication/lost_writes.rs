@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::{FeatureLevel, LogId};
 use holdfast_proto::log::auth_change::Change as AuthChange;
@@ -183,6 +184,7 @@ fn writes_of(effects: &Effects) -> Vec<LostWrite> {
             ..LostWrite::default()
         };
         let events = effects.events[executed.events.clone()].iter().flat_map(|revision| &revision.events);
+        let events = events.filter(|event| event.kind == EventKind::Put || !mutant_active!(LostDeletionsUnlisted));
         writes.extend(events.map(|event| LostWrite {
             kind: if event.kind == EventKind::Put { Kind::Put } else { Kind::Delete }.into(),
             revision: event.rev.main.0,

@@ -305,7 +305,9 @@ async fn run_expiries(leases: &Leases) {
     loop {
         rt::sleep(rt::periodic_pause(EXPIRY_TICK)).await;
         if !leases.member.replica().is_leader() || leases.health.has(Condition::Secondary) {
-            leases.demote();
+            if !mutant_active!(DeadlinesOutliveDemotion) {
+                leases.demote();
+            }
             continue;
         }
         let promoted_in = *leases.promoted_in.lock();

@@ -1,5 +1,6 @@
 //! Rejects calls that only a primary answers. For writes, apply decides (`state/replication/`).
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
 use holdfast_proto::log::Replication;
@@ -41,6 +42,9 @@ impl ApiContext {
     /// Waits until a local read of keys or leases is linearizable. On a secondary it never is.
     pub async fn key_barrier(&self, call: &CallContext) -> Result<(), Status> {
         self.read_barrier(call).await?;
+        if mutant_active!(DemotedClusterReads) && self.member().replication().successor().is_some() {
+            return Ok(());
+        }
         self.member().check_primary().map_err(|_| self.reject_as_secondary(call))
     }
 

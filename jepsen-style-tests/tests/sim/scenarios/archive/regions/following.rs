@@ -18,8 +18,8 @@ use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::{Instant, sleep, timeout};
 
 use super::{
-    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, switch, two_clusters, violations_of, wait_equal,
-    wait_status,
+    EAST, PREFIX, WEST, count_keys, enable_auth, follow, key, put_keys, root, run, switch, two_clusters, violations_of,
+    wait_equal, wait_status,
 };
 use crate::scenarios::changes::wait_within;
 use crate::{SCENARIO_TIMEOUT, number, under_many_seeds};

@@ -1,6 +1,7 @@
 //! Applies entries of the primary, with its terms, times, alarms and members in place of the secondary's own.
 
 use holdfast_base::codec::message::decode_batch;
+use holdfast_base::env::mutant_active;
 use holdfast_base::types::{FeatureLevel, LogId};
 use holdfast_proto::log::command::Request;
 use holdfast_proto::log::followed_entry::{Members, Payload};
@@ -10,9 +11,9 @@ use holdfast_proto::peer::Membership;
 use super::{EntryRole, reject};
 use crate::state::alarm::Alarms;
 use crate::state::command::error::CommandError;
-use crate::state::feature_level;
 use crate::state::machine::ApplyRun;
 use crate::state::txn::read_budget::ResponseUse;
+use crate::state::{feature_level, meta};
 use crate::storage;
 
 /// What a secondary needs of its primary's members.
@@ -26,7 +27,9 @@ pub fn members_of(membership: &Membership) -> Members {
 impl ApplyRun<'_> {
     /// Stops after a demotion, and before a feature level that a member of this cluster lacks.
     pub(super) fn follow(&mut self, follow: &Follow) -> Result<(), CommandError> {
-        self.check_position(follow.after_index)?;
+        if !mutant_active!(FollowedTwice) {
+            self.check_position(follow.after_index)?;
+        }
         self.check_not_seeding()?;
         if self.replication.successor().is_some() || self.replication.superseded_by().is_some() {
             return reject("the epoch has ended");
@@ -69,7 +72,8 @@ impl ApplyRun<'_> {
                 Some(Payload::Batch(encoded)) => {
                     // The leader has decoded it, so this member has an earlier version.
                     let batch = decode_batch(encoded.clone()).map_err(|_| CommandError::Unknown)?;
-                    self.follow_batch(log_id, &batch)?;
+                    let own = if mutant_active!(ExpiryByOwnTerm) { meta::applied(&self.overlay)? } else { None };
+                    self.follow_batch(own.unwrap_or(log_id), &batch)?;
                 }
             }
             let position = self.following().position.get_or_insert_default();

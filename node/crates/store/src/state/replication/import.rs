@@ -15,6 +15,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use holdfast_base::env::mutant_active;
 use holdfast_base::types::{KeyRange, Revision};
 use holdfast_proto::log::import::{End, Event, Row};
 use holdfast_proto::log::seeding::Phase;
@@ -207,6 +208,7 @@ impl ApplyRun<'_> {
             match value {
                 _ if self.machine.is_witness && column != Column::Auth => {}
                 Some(value) => self.overlay.put(column, key.clone(), Bytes::copy_from_slice(value)),
+                None if mutant_active!(ImportKeepsRows) => {}
                 None => self.overlay.delete(column, key.clone()),
             }
         }

@@ -22,6 +22,7 @@ mod roles;
 #[cfg(test)]
 mod tests;
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::types::{FeatureLevel, LogId};
 use holdfast_proto::log::auth_change::Change as AuthChange;
 use holdfast_proto::log::command::Request;
@@ -107,7 +108,7 @@ impl ApplyRun<'_> {
                 Some(AuthChange::Enable(_)) => self.auth.is_enabled,
                 _ => false,
             },
-            (EntryRole::Secondary, _) => false,
+            (EntryRole::Secondary, _) => mutant_active!(DemotedClusterWrites),
         };
         if is_executed { Ok(()) } else { Err(CommandError::rejected(Reason::NotPrimary, "")) }
     }

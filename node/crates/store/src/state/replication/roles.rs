@@ -1,5 +1,6 @@
 //! The commands that end an epoch, and those that begin the next one.
 
+use holdfast_base::env::mutant_active;
 use holdfast_base::types::{LogId, Revision};
 use holdfast_proto::log::{Demote, Epoch, Following, Promote};
 use holdfast_proto::v1::ReplicatedCluster;
@@ -78,7 +79,9 @@ impl ApplyRun<'_> {
             Some(_) if promote.is_declined && row.primary().is_some_and(is_own) => Ok(()),
             Some(_) if promote.is_declined => reject("only the demoted primary can go back"),
             Some(successor) if !is_own(successor) => reject(format!("the successor is {successor}")),
-            Some(_) if row.has_declined() => reject("the cluster has declined this switch"),
+            Some(_) if row.has_declined() && !mutant_active!(PromotedAfterDecline) => {
+                reject("the cluster has declined this switch")
+            }
             Some(_) => Ok(()),
         }
     }
@@ -113,7 +116,7 @@ impl ApplyRun<'_> {
         if epoch.is_forced {
             self.auth = revoke_tokens(&mut self.overlay)?;
             self.effects.auth = Some(self.auth.clone());
-            if !self.machine.is_witness {
+            if !self.machine.is_witness && !mutant_active!(PromotionWithoutJump) {
                 self.jump_to(Revision(epoch.jump()))?;
             }
         }
