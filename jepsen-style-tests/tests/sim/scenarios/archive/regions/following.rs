@@ -70,7 +70,7 @@ pub async fn gap(trace: Trace) {
     let archive = ArchiveSettings { log_bytes_max: 24 * 1024, ..archive::settings_in(EAST) };
     let primary = ClusterOptions { archive: Some(archive), snapshot_entries: 20, ..ClusterOptions::default() };
     run(trace, [primary, ClusterOptions::default()], async |regions| {
-        let (east, west) = follow(regions).await;
+        let (east, _) = follow(regions).await;
         put_keys(&east, 0..40).await;
         let revoked = east.lease_grant(600).await.expect("a lease").id;
         east.put(key(0), "leased").lease(revoked).await.expect("a put");
