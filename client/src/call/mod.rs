@@ -210,9 +210,8 @@ impl Client {
     {
         let (core, deadline) = (&self.core, self.request_deadline());
         core.learn_roles(deadline).await;
-        let mut attempts_left = core.endpoints.addresses().len().max(1);
+        let (mut attempts_left, mut may_renew_token) = (core.endpoints.addresses().len().max(1), true);
         loop {
-            attempts_left -= 1;
             let slot = core.endpoints.pick(target);
             let status = match core.quick_connection(&slot, deadline).await {
                 Ok(connection) => {
@@ -228,6 +227,10 @@ impl Client {
                 }
                 Err(status) => status,
             };
+            if core.is_token_error(status.message()) && std::mem::take(&mut may_renew_token) {
+                continue;
+            }
+            attempts_left -= 1;
             let can_retry = retry::can_retry(RequestKind::Read, retry::classify(&status));
             if attempts_left == 0 || !can_retry || rt::Instant::now() >= deadline {
                 return Err(retry::into_error(RequestKind::Read, &status));
