@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
+use holdfast_jepsen::campaign::regions;
 use holdfast_jepsen::testbed::sim::{self, ActiveMutant};
 
 use crate::campaign::{kind_of, plan_of};
@@ -20,7 +21,10 @@ fn print_digests() {
     }
     let summary = sim::sweep_seeds(
         &seeds,
-        |seed| sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
+        |seed| match seed % 4 {
+            0 => regions::switchovers(seed, ActiveMutant::default()),
+            _ => sim::campaign(&plan_of(seed), kind_of(seed), ActiveMutant::default()),
+        },
         |seed, outcome| {
             let reported = outcome.report.as_ref().map(|report| report.timeline.text()).unwrap_or_default();
             let timeline = sim::Trace::default();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join, join_all};
-use holdfast_base::rt;
+use holdfast_base::rt::{self, TestRng};
 use madsim::rand::{Rng as _, thread_rng};
 use parking_lot::Mutex;
 
@@ -35,6 +35,8 @@ use crate::workload::WorkloadContext;
 const FIRST: Region = Region(0);
 /// Between the seeds of the regions' plans.
 const REGION_SEED_STEP: u64 = 1 << 40;
+/// A plan keeps one in so many faults.
+const FAULT_SPARSENESS: [u64; 4] = [1, 2, 4, 8];
 const STORE_FAULT_MS_MAX: u64 = 6_000;
 
 /// One cluster's part of a campaign.
@@ -51,10 +53,16 @@ struct RegionsRun<'a> {
     context: WorkloadContext,
 }
 
-/// Every third seed has two secondaries.
+/// Every third seed has two secondaries. Most plans are thinned out, because a switch needs two clusters that work.
 fn draw_plans(seed: u64, scope: &Scope) -> Vec<FaultPlan> {
-    let regions = if seed.is_multiple_of(3) { 3 } else { 2 };
-    (0..regions).map(|region| FaultPlan::draw(seed.wrapping_add(region * REGION_SEED_STEP), scope)).collect()
+    let (regions, mut rng) = (if seed.is_multiple_of(3) { 3 } else { 2 }, TestRng::new(seed));
+    let draw = |region: u64| {
+        let mut plan = FaultPlan::draw(seed.wrapping_add(region * REGION_SEED_STEP), scope);
+        let sparseness = rng.pick(&FAULT_SPARSENESS);
+        plan.planned_faults.retain(|_| rng.one_in(sparseness));
+        plan
+    };
+    (0..regions).map(draw).collect()
 }
 
 /// Creates the primary and its secondaries, and runs `test`.

@@ -10,6 +10,7 @@ use holdfast_proto::v1::replication_status::Role;
 use madsim::rand::{Rng as _, thread_rng};
 
 use super::{log, random_duration, random_region};
+use crate::nemesis::{Fault, Stop};
 use crate::testbed::sim::{Region, Regions};
 use crate::workload::{CALL_TIMEOUT, WorkloadContext};
 
@@ -49,19 +50,40 @@ impl<'a> Operator<'a> {
             let promotion_timeout = Duration::from_millis(thread_rng().gen_range(200..8_000));
             let switchover =
                 Switchover { promotion_timeout, ..Switchover::new(&self.clients[from.0], &self.clients[to.0]) };
-            let result = switchover.run(|step| self.log(step)).await.map(drop).map_err(|error| error.to_string());
+            let result = switchover
+                .run(|step| self.on_step(step, [from, to]))
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string());
             self.log(format!("switchover from {from} to {to}: {result:?}"));
             result?;
         }
         if to == wanted { Ok(()) } else { Err(format!("{to} is the primary")) }
     }
 
+    /// Sometimes restarts a leader during the step. Faults that are planned by time rarely hit that moment.
+    fn on_step(&self, step: &str, regions: [Region; 2]) {
+        self.log(step);
+        if self.context.is_over() || !thread_rng().gen_ratio(1, 5) {
+            return;
+        }
+        let testbed = self.regions.testbed(regions[thread_rng().gen_range(0..2)]);
+        madsim::task::spawn(async move {
+            rt::sleep(random_duration(500)).await;
+            if let Some(node) = testbed.leader().await {
+                testbed.inject_fault(&Fault::Restart { node, stop: Stop::Killed }).await;
+            }
+        });
+    }
+
     /// Starts switchovers, and interrupts about half of them.
     pub async fn keep_switching(&self) {
         while !self.context.is_over() {
             let limit = if thread_rng().gen_ratio(1, 2) { random_duration(3_000) } else { Duration::from_secs(10) };
-            match rt::timeout(limit, self.switch_to(random_region(self.regions))).await {
-                Ok(_) => rt::sleep(Duration::from_millis(thread_rng().gen_range(0..3_000))).await,
+            let regions = self.regions.all().len();
+            let wanted = Region((self.regions.primary().0 + thread_rng().gen_range(1..regions)) % regions);
+            match rt::timeout(limit, self.switch_to(wanted)).await {
+                Ok(_) => rt::sleep(Duration::from_millis(thread_rng().gen_range(0..2_000))).await,
                 Err(_) => self.log("interrupted"),
             }
         }

@@ -66,6 +66,10 @@ where
 {
     let ScenarioRun { trace, panic, .. } = try_run(seed, limit, ActiveMutant::default(), scenario);
     if let Some(message) = panic {
+        // A replay shows all of it.
+        if std::env::var("HOLDFAST_SIM_SEEDS").is_ok_and(|seeds| seeds == "1") {
+            println!("{}", trace.text());
+        }
         panic!(
             "seed {seed} failed: {message}\nthe end of its trace:\n{}\nreplay: make sim SEED={seed}",
             trace.tail(60)

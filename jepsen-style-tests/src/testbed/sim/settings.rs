@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use holdfast_base::types::{FeatureLevel, Limits, TlsSettings};
+use holdfast_base::types::{FeatureLevel, Limits, MemberRole, TlsSettings};
 use holdfast_node::api::AuditSettings;
 use holdfast_node::gateway::HttpAccess;
 use holdfast_node::member::{AutoCompaction, LearnerPromotion};
@@ -25,10 +25,11 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
     let (data_dir, region) = (PathBuf::from("/data"), options.region);
     let peers: BTreeMap<String, Vec<String>> =
         (0..options.zones.len()).map(|other| (region.node_name(other), vec![region.peer_url(other)])).collect();
+    let member_role = options.roles.get(&index).copied().unwrap_or_default();
     Settings {
         name: region.node_name(index),
         zone: options.zones[index].clone(),
-        role: options.roles.get(&index).copied().unwrap_or_default(),
+        role: member_role,
         placement: options.placement.clone(),
         allows_gameday: false,
         given: BTreeMap::new(),
@@ -68,7 +69,7 @@ pub(super) fn settings(options: &ClusterOptions, index: NodeIndex, role: Role) -
         // The cheapest hash: the simulated time does not depend on it.
         auth: AuthSettings { hash_cost: 4, ..AuthSettings::default() },
         audit: AuditSettings::Off,
-        archive: options.archive.clone(),
+        archive: options.archive.clone().filter(|_| member_role != MemberRole::Witness),
         store_access: holdfast_node::archive::StoreAccess::new("/data".as_ref()),
         feature_level: options.feature_levels.get(&index).copied().unwrap_or(FeatureLevel::SUPPORTED),
     }
