@@ -7,6 +7,8 @@ use std::fmt;
 /// An entry of the log of an epoch's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
+    /// The first revision after the last forced promotion, or 0. Both sides of a fork count their epochs on.
+    pub fork: i64,
     pub epoch: u64,
     pub index: u64,
 }
@@ -60,7 +62,7 @@ pub fn check(samples: &[StateSample]) -> Vec<Violation> {
             violations.push(Violation::Differ { one, other });
         }
         if other.is_primary {
-            let one = *primaries.entry(other.position.epoch).or_insert(other);
+            let one = *primaries.entry((other.position.fork, other.position.epoch)).or_insert(other);
             if one.region != other.region {
                 violations.push(Violation::TwoPrimaries { one, other });
             }
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     fn sample(region: usize, is_primary: bool, epoch: u64, index: u64, hash: u64) -> StateSample {
-        StateSample { region, node: 0, is_primary, position: Position { epoch, index }, hash }
+        StateSample { region, node: 0, is_primary, position: Position { fork: 0, epoch, index }, hash }
     }
 
     #[test]

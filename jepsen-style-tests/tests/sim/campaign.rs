@@ -96,13 +96,13 @@ fn joining_faults_under_many_seeds() {
 
 /// A primary and its secondaries change roles, each under its own faults.
 #[test]
-fn switchover_faults_under_many_seeds() {
-    sweep("switchover_faults", |seed| regions::switchovers(seed, ActiveMutant::default()));
+fn planned_region_faults_under_many_seeds() {
+    sweep("planned_region_faults", |seed| regions::switchovers(seed, ActiveMutant::default()));
 }
 
 #[test]
-fn forced_promotion_faults_under_many_seeds() {
-    sweep("forced_promotion_faults", |seed| regions::forced_promotion(seed, ActiveMutant::default()));
+fn forced_region_faults_under_many_seeds() {
+    sweep("forced_region_faults", |seed| regions::forced_promotion(seed, ActiveMutant::default()));
 }
 
 fn run_campaigns(test: &str, plan_of: fn(u64) -> FaultPlan) {

@@ -1,16 +1,16 @@
 //! A forced promotion under faults.
 //!
 //! ```text
-//!   safety   clients write to both clusters; the primary is lost in some way, and the secondary is promoted by force
-//!   the end  everything is healed: the old primary becomes superseded, no revision repeats, and the list of the lost
-//!            writes is exact; a second secondary follows the new primary, or is superseded too
+//!   safety   clients write to all clusters; the primary is lost in some way, and a secondary is promoted by force
+//!   the end  everything is healed: each other cluster follows the new primary or is superseded, no revision repeats,
+//!            and the list of the lost writes is exact
 //! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, OptionFuture, join, join3};
 use holdfast_base::env::CrashPolicy;
 use holdfast_base::rt;
 use holdfast_client::{Client as ApiClient, Error, Login, LostWritesEvent};
@@ -35,13 +35,13 @@ use crate::workload::wire::{key_of, revision, value_of};
 use crate::workload::{Client, WorkloadContext};
 
 const FAULTS: Duration = Duration::from_secs(20);
-const PROMOTED: Region = Region(1);
+pub(super) const PROMOTED: Region = Region(1);
 const USERS: [&str; 3] = ["root", "alice", "bob"];
 /// The testbed's calls for these have no login.
 const MEMBERSHIP_CLASSES: [FaultClass; 3] = [FaultClass::MemberAdd, FaultClass::LearnerAdd, FaultClass::MemberRemove];
 const VIOLATIONS_SHOWN: usize = 5;
 
-/// Even seeds have authentication.
+/// Even seeds have authentication. In half of all seeds, planned switches go on beside the promotion.
 pub fn forced_promotion(seed: u64, mutant: ActiveMutant) -> CampaignResult {
     let has_auth = seed.is_multiple_of(2);
     let classes = FaultClass::ALL.into_iter().filter(|class| !(has_auth && MEMBERSHIP_CLASSES.contains(class)));
@@ -55,10 +55,10 @@ pub fn forced_promotion(seed: u64, mutant: ActiveMutant) -> CampaignResult {
         };
         ClusterOptions { archive: Some(archive), ..options }
     };
-    run_campaign(plans, mutant, adjust, async move |run| run_phases(run, has_auth).await)
+    run_campaign(plans, mutant, adjust, async move |run| run_phases(run, has_auth, seed % 4 >= 2).await)
 }
 
-async fn run_phases(mut run: RegionsRun<'_>, has_auth: bool) -> Report {
+async fn run_phases(mut run: RegionsRun<'_>, has_auth: bool, has_switches: bool) -> Report {
     let (regions, context) = (run.regions, run.context.clone());
     let login = has_auth.then(|| Login { user: USERS[0].to_owned(), password: PASSWORD.to_owned() });
     if has_auth {
@@ -66,36 +66,44 @@ async fn run_phases(mut run: RegionsRun<'_>, has_auth: bool) -> Report {
         regions.wait_equal(&regions.all()).await.expect("clusters without faults");
     }
     let operator = Operator::new(regions, &context, login.as_ref());
-    let sent: [Arc<Mutex<Sent>>; 2] = Default::default();
-    let writer = |number: usize, region: Region| {
+    let (old, new): (Arc<Mutex<Sent>>, Arc<Mutex<Sent>>) = Default::default();
+    let mut numbers = 0..;
+    let mut writer = |region: Region| {
+        let (number, sent) = (numbers.next().unwrap_or_default(), if region == PROMOTED { &new } else { &old });
         let user = if has_auth { USERS[number % USERS.len()] } else { "" };
-        Writer::new(Client::new(&context, number as u64), region, user, Arc::clone(&sent[region.0]))
+        Writer::new(Client::new(&context, number as u64), region, user, Arc::clone(sent))
     };
-    let writers = [FIRST, FIRST, FIRST, PROMOTED].into_iter().enumerate();
-    let writers = writers.map(|(number, region)| Box::pin(writer(number, region).run()) as BoxFuture<'static, ()>);
-    join(run.inject_faults(writers.collect()), lose_primary(regions, &context, &operator)).await;
+    let writers = [FIRST, FIRST].into_iter().chain(regions.all());
+    let writers = writers.map(|region| Box::pin(writer(region).run()) as BoxFuture<'static, ()>).collect();
+    let switches = OptionFuture::from(has_switches.then(|| operator.keep_switching_without(PROMOTED)));
+    join3(run.inject_faults(writers), lose_primary(regions, &context, &operator), switches).await;
 
     run.heal_stores();
     run.heal_clusters().await;
     let mut counts = Vec::new();
-    if let Some(fork) = run.expect("liveness", recover(regions, &operator)).await {
-        let (mut old, mut new) = (writer(4, FIRST), writer(5, PROMOTED));
-        let before = sent.each_ref().map(|sent| sent.lock().acknowledged.len());
-        for _ in 0..20 {
-            join(old.write(), new.write()).await;
+    if let Some((fork, superseded)) = run.expect("liveness", recover(regions, &operator)).await {
+        let acknowledged = || [&old, &new].map(|sent| sent.lock().acknowledged.clone());
+        let before = acknowledged();
+        for mut writer in regions.all().into_iter().map(&mut writer) {
+            for _ in 0..20 {
+                writer.write().await;
+            }
         }
-        let [old, new] = sent.each_ref().map(|sent| sent.lock().acknowledged.clone());
-        if old.len() > before[0] || new.len() == before[1] {
+        let [of_old, of_new] = acknowledged();
+        if of_old.len() > before[0].len() || of_new.len() == before[1].len() {
             run.add_violation(Violation::of("replication", "writes are not accepted by the promoted cluster alone"));
         }
-        let changes = sent[FIRST.0].lock().changes.clone();
-        if let Some(record) = run.expect("lost_writes", read_fork(&operator, &fork, changes)).await {
+        check_acknowledgements(&mut run, &fork, &of_old, &of_new);
+        let changes = old.lock().changes.clone();
+        if let Some(record) = run.expect("lost_writes", read_fork(&operator, &fork, &superseded, changes)).await {
             counts.push(Count::of("lost changes", record.listed.len()));
-            check_fork(&mut run, &fork, &record, &old, &new);
+            for what in lost_writes::check(&record).into_iter().take(VIOLATIONS_SHOWN) {
+                run.add_violation(Violation::of("lost_writes", what));
+            }
         }
     }
-    let [old, new] = sent.map(|sent| sent.lock().counts);
-    run.into_report("forced", old.and(new), counts)
+    let operation_counts = old.lock().counts.and(new.lock().counts);
+    run.into_report("forced", operation_counts, counts)
 }
 
 async fn enable_auth(client: &ApiClient) -> Result<(), Error> {
@@ -111,12 +119,13 @@ async fn enable_auth(client: &ApiClient) -> Result<(), Error> {
 async fn lose_primary(regions: &Regions, context: &WorkloadContext, operator: &Operator<'_>) {
     rt::sleep(FAULTS.mul_f64(thread_rng().gen_range(0.1..0.6))).await;
     let [is_dead, is_cut_off, is_store_lost] = [0.4, 0.5, 0.4].map(|chance| thread_rng().gen_bool(chance));
-    operator.log(format!("the primary is lost: dead {is_dead}, cut off {is_cut_off}, with its store {is_store_lost}"));
+    let lost = regions.primary();
+    operator.log(format!("{lost} is lost: dead {is_dead}, cut off {is_cut_off}, with its store {is_store_lost}"));
     let cuts = async {
         // Repeated, because the other faults of the stores end these.
         while !context.is_over() {
-            for region in regions.all().into_iter().filter(|it| if *it == FIRST { is_cut_off } else { is_store_lost }) {
-                regions.cluster(region).object_store_of(FIRST).set_faults(StoreFaults::AWAY);
+            for region in regions.all().into_iter().filter(|it| if *it == lost { is_cut_off } else { is_store_lost }) {
+                regions.cluster(region).object_store_of(lost).set_faults(StoreFaults::AWAY);
             }
             rt::sleep(Duration::from_millis(10)).await;
         }
@@ -124,7 +133,7 @@ async fn lose_primary(regions: &Regions, context: &WorkloadContext, operator: &O
     let promotion = async {
         rt::sleep(super::random_duration(2_000)).await;
         if is_dead {
-            let testbed = regions.testbed(FIRST);
+            let testbed = regions.testbed(lost);
             testbed.inject_fault(&Fault::PowerLoss { nodes: testbed.members(), left: CrashPolicy::KeepSubset }).await;
         }
         while !context.is_over()
@@ -135,32 +144,38 @@ async fn lose_primary(regions: &Regions, context: &WorkloadContext, operator: &O
 }
 
 async fn force(operator: &Operator<'_>) -> Result<ReplicationStatus, String> {
-    let result = operator.clients[PROMOTED.0].promote_by_force(0, Force::default()).await;
+    let client = &operator.clients[PROMOTED.0];
+    let result = match client.replication_status().await {
+        Ok(status) if status.role() != Role::Primary => client.promote_by_force(status.epoch, Force::default()).await,
+        other => other,
+    };
     operator.log(format!("forced promotion: {:?}", result.as_ref().map(|status| &status.fork)));
     result.map_err(|error| error.to_string())
 }
 
-/// Waits until every cluster has its final role, and the secondary that is left equals the new primary.
-async fn recover(regions: &Regions, operator: &Operator<'_>) -> Result<Fork, String> {
+/// Waits until every cluster has its final role, and the secondaries equal the new primary. Returns the others.
+async fn recover(regions: &Regions, operator: &Operator<'_>) -> Result<(Fork, Vec<Region>), String> {
     let promoted = eventually(async || force(operator).await).await?;
-    let mut in_service = vec![PROMOTED];
+    let (mut in_service, mut superseded) = (vec![PROMOTED], Vec::new());
     for region in regions.all().into_iter().filter(|region| *region != PROMOTED) {
         let final_role = async || {
             let status = operator.clients[region.0].replication_status().await.map_err(|error| error.to_string())?;
-            let is_final =
-                promoted.is_from(status.primary.as_ref()) && (region != FIRST || status.role() == Role::Superseded);
+            let is_final = promoted.is_from(status.primary.as_ref()) && status.fork == promoted.fork;
             if is_final { Ok(status.role()) } else { Err(format!("{region} is {}: {status:?}", status.role_text())) }
         };
-        if eventually(final_role).await? == Role::Secondary {
-            in_service.push(region);
-        }
+        if eventually(final_role).await? == Role::Secondary { &mut in_service } else { &mut superseded }.push(region);
     }
     regions.wait_equal(&in_service).await?;
-    promoted.fork.ok_or_else(|| "a forced promotion without a fork".to_owned())
+    Ok((promoted.fork.ok_or("a forced promotion without a fork")?, superseded))
 }
 
-async fn read_fork(operator: &Operator<'_>, fork: &Fork, sent: Vec<KeyChange>) -> Result<ForkRecord, String> {
-    let (old, new) = (&operator.clients[FIRST.0], &operator.clients[PROMOTED.0]);
+async fn read_fork(
+    operator: &Operator<'_>,
+    fork: &Fork,
+    superseded: &[Region],
+    sent: Vec<KeyChange>,
+) -> Result<ForkRecord, String> {
+    let new = &operator.clients[PROMOTED.0];
     let complete_list = async || {
         let mut listed = Vec::new();
         let summary = new.lost_writes(|event| {
@@ -178,7 +193,13 @@ async fn read_fork(operator: &Operator<'_>, fork: &Fork, sent: Vec<KeyChange>) -
     };
     let listed = eventually(complete_list).await?;
     let kept = Content { revision: fork.last_revision, ..read_content(new, fork.first_revision).await? };
-    Ok(ForkRecord { sent, kept, listed, abandoned: read_content(old, 0).await? })
+    // The last primary has come furthest.
+    let mut abandoned = kept.clone();
+    for region in superseded {
+        let content = read_content(&operator.clients[region.0], 0).await?;
+        abandoned = std::cmp::max_by_key(abandoned, content, |content| content.revision);
+    }
+    Ok(ForkRecord { sent, kept, listed, abandoned })
 }
 
 fn key_change(write: LostWrite) -> Option<KeyChange> {
@@ -197,16 +218,15 @@ async fn read_content(client: &ApiClient, at: i64) -> Result<Content, String> {
     Ok(Content { revision: revision(all.header.as_ref()), values: values? })
 }
 
-/// `old` and `new` are the acknowledgements of the two clusters.
-fn check_fork(run: &mut RegionsRun<'_>, fork: &Fork, record: &ForkRecord, old: &[(i64, u64)], new: &[(i64, u64)]) {
-    let repeated = replication::check_revisions(record.abandoned.revision, new.iter().map(|(revision, _)| *revision));
+/// `old` and `new` are the revisions and times of the two sides of the fork.
+fn check_acknowledgements(run: &mut RegionsRun<'_>, fork: &Fork, old: &[(i64, u64)], new: &[(i64, u64)]) {
+    let last = old.iter().map(|(revision, _)| *revision).fold(fork.last_revision, i64::max);
+    let repeated = replication::check_revisions(last, new.iter().map(|(revision, _)| *revision));
     repeated.into_iter().for_each(|what| run.add_violation(Violation::of("replication", what)));
-    for what in lost_writes::check(record).into_iter().take(VIOLATIONS_SHOWN) {
-        run.add_violation(Violation::of("lost_writes", what));
-    }
-    // That time is by the old primary's clocks.
+    // That time is by the members' clocks.
     let wrong_clocks = [FaultClass::ClockJump, FaultClass::ClockRate];
-    let has_true_clocks = !run.runs[FIRST.0].plan.classes.iter().any(|class| wrong_clocks.contains(class));
+    let has_true_clocks =
+        !run.runs.iter().flat_map(|it| &it.plan.planned_faults).any(|it| wrong_clocks.contains(&it.class));
     let early =
         old.iter().find(|(revision, unix_ms)| *revision > fork.last_revision && *unix_ms < fork.complete_unix_ms);
     if let Some(early) = early.filter(|_| has_true_clocks) {

@@ -89,6 +89,30 @@ impl<'a> Operator<'a> {
         }
     }
 
+    /// Switches between the other clusters, or demotes one of them for `spared` and goes back. Never promotes that.
+    pub async fn keep_switching_without(&self, spared: Region) {
+        while !self.context.is_over() {
+            rt::sleep(random_duration(1_000)).await;
+            let (from, to) = (random_region(self.regions), random_region(self.regions));
+            if from == to || from == spared {
+                continue;
+            }
+            let switchover = Switchover::new(&self.clients[from.0], &self.clients[to.0]);
+            let on_step = |step: &str| self.on_step(step, [from, to]);
+            let steps = async {
+                if to != spared {
+                    return switchover.run(on_step).await.map(drop);
+                }
+                if switchover.demote(on_step).await.is_ok() {
+                    rt::sleep(random_duration(3_000)).await;
+                }
+                switchover.go_back().await.map(drop)
+            };
+            let result = rt::timeout(Duration::from_secs(5), steps).await;
+            self.log(format!("switch from {from} to {to}: {:?}", result.ok()));
+        }
+    }
+
     /// Sends steps without waiting for the right moment, also those of past epochs. It keeps only the one rule that the
     /// clusters cannot check: going back needs the successor's decline.
     pub async fn keep_sending_steps(&self) {

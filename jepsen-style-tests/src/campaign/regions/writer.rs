@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tonic::Request;
 use tonic::metadata::AsciiMetadataValue;
 
-use super::FIRST;
+use super::forced::PROMOTED;
 use crate::checker::lost_writes::KeyChange;
 use crate::history::{Completion, OperationCounts};
 use crate::testbed::sim::Region;
@@ -26,7 +26,7 @@ use crate::workload::{CallResult, Client, await_response};
 pub(super) const PASSWORD: &str = "secret";
 const LEASE_TTL_S: i64 = 2;
 
-/// What was sent to one cluster.
+/// What was sent to one side of the fork.
 #[derive(Default)]
 pub(super) struct Sent {
     pub changes: Vec<KeyChange>,
@@ -67,7 +67,7 @@ impl Writer {
         }
         match self.client.below(40) {
             // The content of the promoted cluster is read at its first revision.
-            0 if self.region == FIRST => self.compact().await,
+            0 if self.region != PROMOTED => self.compact().await,
             1..=4 => {
                 let grant = self.request(LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 });
                 if let Some(granted) = await_response(LeaseClient::new(self.channel()).lease_grant(grant)).await.ok() {

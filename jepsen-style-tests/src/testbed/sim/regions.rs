@@ -190,7 +190,7 @@ impl Regions {
         self.read_state(region, node, |view| {
             let row = state::replication(view).ok().filter(|row| row.seeding().is_none())?;
             let index = if row.is_primary() { state::applied(view).ok()??.index } else { row.index() };
-            Some(Position { epoch: row.epoch_number(), index })
+            Some(Position { fork: row.fork().map_or(0, |fork| fork.first_revision), epoch: row.epoch_number(), index })
         })
     }
 

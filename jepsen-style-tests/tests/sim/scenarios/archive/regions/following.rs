@@ -197,7 +197,7 @@ pub async fn no_space(trace: Trace) {
     .await;
 }
 
-/// The secondary's leader has a corrupt state, then a corrupt log, and then loses its disk. Each time it repairs itself.
+/// The secondary's leader has a corrupt state, then a corrupt log, and then loses its disk. It repairs itself.
 pub async fn repaired_secondary(trace: Trace) {
     run(trace, two_clusters(), async |regions| {
         let (east, west) = follow(regions).await;

@@ -33,6 +33,8 @@ pub async fn lock_across_switches(trace: Trace) {
         }
         wait_equal(regions, &[EAST, WEST]).await;
         assert_eq!(count_keys(&east).await.expect("a read"), 300);
+        west.auth_rotate().await.expect("new keys for tokens");
+        west.create_base(|_| {}).await.expect("the client logs in again, also for a stream");
     })
     .await;
 }
