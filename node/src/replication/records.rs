@@ -76,7 +76,8 @@ impl Replicator {
         Some(self.deps.archiver.as_ref()?.archive().ok()?.without_retries())
     }
 
-    /// Records the present epoch in this cluster's archive, unless that has a later forced promotion.
+    /// Records the present epoch in this cluster's archive. If that has a later forced promotion, a primary stops, and
+    /// another cluster passes the mark on.
     pub(super) async fn check_records(&self, timeout: Duration) -> Result<(), ReplicationError> {
         let Some(archive) = self.own_archive() else { return Ok(()) };
         if self.member().feature_level()? < FeatureLevel::REPLICATION {
@@ -84,14 +85,22 @@ impl Replicator {
         }
         let listed = within(timeout, archive.list_epochs()).await?;
         let row = self.member().replication();
-        let mark = listed.iter().filter(|entry| entry.jump > row.last_jump()).max_by_key(|entry| entry.jump);
+        // Not `last_jump`, because a superseded cluster may still have to pass the mark on.
+        let applied_jump = row.fork().map_or(0, |fork| fork.first_revision);
+        let mark = listed.iter().filter(|entry| entry.jump > applied_jump).max_by_key(|entry| entry.jump);
         // A secondary finds it in its primary's archive.
         if let Some(mark) = mark.filter(|_| row.is_primary()) {
-            self.supersede(row.epoch_number(), within(timeout, archive.get_epoch(mark)).await?).await?;
-        } else if let Some(epoch) = row.epoch.as_ref().filter(|epoch| epoch.number > 0)
+            return self.supersede(row.epoch_number(), within(timeout, archive.get_epoch(mark)).await?).await;
+        }
+        if let Some(epoch) = row.epoch.as_ref().filter(|epoch| epoch.number > 0)
             && !listed.iter().any(|entry| entry.is_of(epoch))
         {
             within(timeout, archive.put_epoch(epoch)).await?;
+        }
+        // A planned switch may have overtaken the mark, whose author then knows nothing of the next primary.
+        let next_primary = row.successor().or(row.primary()).filter(|it| it.timeline != archive.timeline());
+        if let Some((mark, cluster)) = mark.zip(next_primary) {
+            within(timeout, async { self.mark(cluster, &archive.get_epoch(mark).await?).await }).await?;
         }
         Ok(())
     }

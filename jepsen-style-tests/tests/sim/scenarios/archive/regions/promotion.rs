@@ -5,10 +5,11 @@ use std::time::Duration;
 use holdfast_base::rt;
 use holdfast_base::types::MemberRole;
 use holdfast_client::{AttachedKeys, LostWritesEvent, Switchover, SwitchoverError};
-use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, Trace};
+use holdfast_jepsen::testbed::sim::{ClusterOptions, Region, StoreFaults, Trace};
 use holdfast_proto::v1::lost_write::Kind;
 use holdfast_proto::v1::promote_request::Force;
 use holdfast_proto::v1::replication_status::Role;
+use madsim::rand::{Rng as _, thread_rng};
 use madsim::time::sleep;
 
 use super::{
@@ -119,6 +120,42 @@ pub async fn delayed_secondary(trace: Trace) {
         assert_eq!(count_keys(&west).await.expect("a read"), 40, "the delay ends with a promotion");
     })
     .await;
+}
+
+/// A secondary is promoted by force, and its mark arrives only after the primary has been demoted for a third cluster.
+/// The old primary passes the mark on, whether it finds that or the third one's promotion first.
+pub async fn switch_overtakes_mark(trace: Trace) {
+    const NORTH: Region = Region(2);
+    run(trace, <[ClusterOptions; 3]>::default(), async |regions| {
+        let ((east, west), north) = (follow(regions).await, regions.client(&[NORTH], None));
+        regions.init_secondary(NORTH, EAST, Duration::ZERO).await;
+        let set_link = |from: Region, store, faults| regions.cluster(from).object_store_of(store).set_faults(faults);
+        set_link(WEST, EAST, StoreFaults::AWAY);
+        west.promote_by_force(0, Force::default()).await.expect("a forced promotion");
+        Switchover::new(&east, &north).demote(|_| {}).await.expect("a demotion");
+        let finds_mark_first = thread_rng().gen_bool(0.5);
+        set_link(EAST, EAST, StoreFaults::AWAY);
+        if finds_mark_first {
+            set_link(EAST, NORTH, StoreFaults::AWAY);
+        }
+        north.promote(0).await.expect("a planned promotion");
+        set_link(WEST, EAST, StoreFaults::default());
+        wait_status(&west, "the mark", |status| status.is_fork_marked).await;
+        set_link(EAST, EAST, StoreFaults::default());
+        if finds_mark_first {
+            wait_status(&east, "the end of the old primary", |status| status.role() == Role::Superseded).await;
+            set_link(EAST, NORTH, StoreFaults::default());
+        }
+        for client in [&north, &east] {
+            wait_status(client, "one primary", |status| status.role() == Role::Superseded).await;
+        }
+    })
+    .await;
+}
+
+#[test]
+fn switch_overtakes_mark_under_many_seeds() {
+    under_many_seeds(switch_overtakes_mark);
 }
 
 #[test]
