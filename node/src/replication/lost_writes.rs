@@ -203,8 +203,8 @@ fn writes_of(effects: &Effects) -> Vec<LostWrite> {
 /// What a client has changed besides keys. Never a password.
 fn describe(request: &Request) -> Option<String> {
     Some(match request {
-        Request::LeaseGrant(grant) => format!("lease {:x} granted, TTL {} s", grant.id, grant.ttl),
-        Request::LeaseRevoke(revoke) => format!("lease {:x} revoked", revoke.id),
+        Request::LeaseGrant(grant) => format!("lease {:016x} granted, TTL {} s", grant.id, grant.ttl),
+        Request::LeaseRevoke(revoke) => format!("lease {:016x} revoked", revoke.id),
         Request::PolicyChange(request) => match request.change.as_ref()? {
             policy_change::Change::Limit(change) => {
                 format!("limit of {} changed", policy::describe_tenant(policy::tenant_of(change.status.as_ref()?)))

@@ -2,14 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::proto::v1::{BaseComparison, Fork, ReplicatedCluster, ReplicationStatus};
 
 use crate::output::age::when;
 use crate::output::{Object, counted, go, to_json};
-
-/// Beyond the delay. An idle primary causes up to 8 s.
-const LAG_MS_MAX: u64 = 30_000;
 
 pub(crate) fn seconds(ms: u64) -> String {
     if ms < 120_000 { format!("{:.1} s", ms as f64 / 1000.0) } else { go::duration(Duration::from_secs(ms / 1000)) }
@@ -24,26 +20,6 @@ pub(crate) fn comparison(status: &ReplicationStatus) -> String {
     status.comparison.map_or("none yet".to_owned(), |BaseComparison { unix_ms, revision, is_equal }| {
         format!("{} at revision {revision}, {}", if is_equal { "equal" } else { "DIFFERENT" }, when(unix_ms))
     })
-}
-
-/// Each with its runbook.
-pub(crate) fn problems(status: &ReplicationStatus) -> Vec<String> {
-    let is_secondary = status.role() == Role::Secondary;
-    let is_late = status.lag_ms > status.delay_ms + LAG_MS_MAX && status.successor.is_none();
-    let is_unmarked = status.role() == Role::Primary && status.fork.is_some() && !status.is_fork_marked;
-    [
-        (status.role() == Role::Superseded, "this cluster never accepts writes again", "region-lost"),
-        (status.successor.is_some(), "no cluster accepts writes until the switch ends", "no-primary"),
-        (is_unmarked, "the old primary's archive is not marked yet, so it may accept writes", "region-lost"),
-        (!status.problem.is_empty(), status.problem.as_str(), "secondary-lag"),
-        (status.is_seeding, "it loads a new base, and serves no keys meanwhile", "secondary-lag"),
-        (is_secondary && is_late, "nothing recent has arrived from the primary", "secondary-lag"),
-        (is_secondary && status.comparison.is_some_and(|it| !it.is_equal), "its keys differ", "secondary-differs"),
-    ]
-    .into_iter()
-    .filter(|(is_present, ..)| *is_present)
-    .map(|(_, problem, runbook)| format!("{problem}; see docs/runbooks/{runbook}.md"))
-    .collect()
 }
 
 to_json!(
@@ -65,7 +41,8 @@ to_json!(
         .unless_zero("is_seeding", status.is_seeding)
         .message("comparison", status.comparison.as_ref())
         .message("fork", status.fork.as_ref())
-        .unless_zero("is_fork_marked", status.is_fork_marked),
+        .unless_zero("is_fork_marked", status.is_fork_marked)
+        .always("warnings", &status.warnings),
     ReplicatedCluster: cluster => Object::default()
         .always("id", cluster.id)
         .always("name", &cluster.name)

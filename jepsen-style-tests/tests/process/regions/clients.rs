@@ -90,7 +90,8 @@ async fn streams_and_connections_leave_a_demoted_primary() {
     expect_resumable_end(watch.message()).await;
     expect_resumable_end(renewals.message()).await;
     expect_resumable_end(leaders.message()).await;
-    expect_resumable_end(async { waiter.await.unwrap() }).await;
+    west.cluster.client().lease_revoke(id).await.unwrap();
+    tokio::time::timeout(WAIT_TIMEOUT, waiter).await.unwrap().unwrap().expect("the waiter keeps its place");
     let mut later = open_watch(&east.channel(0)).await;
     for channel in [&writes, &streams] {
         until(WAIT_TIMEOUT, "write over a new connection", || put(channel)).await;

@@ -55,20 +55,23 @@ pub async fn create_secondary(
     let (name, archive_url) = (oldest.cluster_name().to_owned(), plan.url.clone());
     let source = ReplicatedCluster { id, name, client_urls: Vec::new(), archive_url, timeline };
     progress.begin("writing the state", 0);
-    let finishing = rt::spawn_blocking(move || {
-        let (point, engine) = (restored.point(), restored.engine);
-        let mut row = first_row(&*engine.view(), source.clone())?;
-        row.following.get_or_insert_default().delay_ms = plan.delay_ms;
-        let primary = row.primary().filter(|primary| primary.timeline != source.timeline);
-        warnings.extend(primary.map(|primary| format!("{source} is a secondary, so this cluster follows {primary}")));
-        state::begin_secondary(&*engine, (BOOTSTRAP_LOG_ID, &plan.cluster.membership()), &row)?;
-        engine.flush()?;
-        drop(engine);
-        Store::open(io.engines.clone(), io.disk.clone(), &plan.data_dir, FeatureLevel::SUPPORTED)?
-            .install(&workspace.dir)?;
-        plan.cluster.write_marker(&*io.disk, &plan.name, &plan.data_dir)?;
-        dir.complete().map(|()| Created { cluster_id: plan.cluster.id().0, point, warnings })
-    });
+    let finishing =
+        rt::spawn_blocking(move || {
+            let (point, engine) = (restored.point(), restored.engine);
+            let mut row = first_row(&*engine.view(), source.clone())?;
+            row.following.get_or_insert_default().delay_ms = plan.delay_ms;
+            let primary = row.primary().filter(|primary| primary.timeline != source.timeline);
+            warnings.extend(primary.map(|primary| {
+                format!("{source} was a secondary at that time, so this cluster first follows {primary}")
+            }));
+            state::begin_secondary(&*engine, (BOOTSTRAP_LOG_ID, &plan.cluster.membership()), &row)?;
+            engine.flush()?;
+            drop(engine);
+            Store::open(io.engines.clone(), io.disk.clone(), &plan.data_dir, FeatureLevel::SUPPORTED)?
+                .install(&workspace.dir)?;
+            plan.cluster.write_marker(&*io.disk, &plan.name, &plan.data_dir)?;
+            dir.complete().map(|()| Created { cluster_id: plan.cluster.id().0, point, warnings })
+        });
     finishing.await.map_err(ArchiveError::from)?
 }
 

@@ -18,7 +18,6 @@ use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::failure::{Failure, warn};
 use crate::interruption::Interruptions;
-use crate::output::replication::problems;
 use crate::output::{self, go};
 use crate::session::Session;
 
@@ -94,7 +93,7 @@ impl Prober {
     }
 
     async fn follow(&self) -> Result<(), CheckError> {
-        let problems = problems(&self.client.replication_status().await?);
+        let problems = self.client.replication_status().await?.warnings;
         problems.into_iter().next().map_or(Ok(()), |problem| Err(problem.into()))
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_base::rt;
-use holdfast_base::types::{KeyRange, Revision};
+use holdfast_base::types::{Condition, KeyRange, Revision};
 use holdfast_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use holdfast_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use holdfast_proto::etcdserverpb::request_op::Request as Op;
@@ -151,7 +151,6 @@ impl LockRecipe {
         _waits: WaiterPermit,
         mut answer: oneshot::Sender<Result<AcquiredKey, Status>>,
     ) {
-        let mut stopping = self.stopping.with_demotion();
         let enqueued = match self.enqueue(&candidate, &answer, call.clone()).await {
             Ok(entered) => entered,
             Err(status) => {
@@ -159,10 +158,13 @@ impl LockRecipe {
                 return;
             }
         };
+        // Also after a demotion: this cluster could not delete the key, but gets the deletions of those before it.
+        let mut stopping = self.stopping.clone();
         let result = tokio::select! {
             biased;
             () = answer.closed() => Err(Status::cancelled("context canceled")),
             stopped = stopping.shutdown_requested() => Err(stopped),
+            () = self.context.health().wait_for(Condition::Detached) => Err(self.context.reject_as_detached()),
             // The key would reach the front unnoticed, and block all others.
             () = self.context.health().wait_until_stalled() => Err(grpc_status::lagging()),
             waited = self.context.reads().wait_for_lock(&enqueued.waiter) => match waited {

@@ -20,7 +20,6 @@ use self::force::ForceArgs;
 use self::output::{Outcome, name};
 use crate::failure::{Failure, warn};
 use crate::output::go;
-use crate::output::replication::problems;
 use crate::session::Session;
 use crate::session::endpoints::require_one_cluster;
 
@@ -96,7 +95,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
     if status.role() == Role::Superseded || status.successor.is_some() {
         return Err(Failure::unavailable());
     }
-    if problems(&status).is_empty() { Ok(()) } else { Err(Failure::at_risk()) }
+    if status.warnings.is_empty() { Ok(()) } else { Err(Failure::at_risk()) }
 }
 
 async fn switchover(session: &Session, args: &SwitchArgs) -> Result<(), Failure> {

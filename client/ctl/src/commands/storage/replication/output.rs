@@ -6,7 +6,7 @@ use holdfast_client::proto::v1::ReplicationStatus;
 use holdfast_client::proto::v1::replication_status::Role;
 use holdfast_client::proto::{cluster_text, utc_text};
 
-use crate::output::replication::{comparison, lag, problems};
+use crate::output::replication::{comparison, lag};
 use crate::output::{ByteStyle, Object, Simple, Table, Tabular, lines, to_json};
 
 /// The result of a command that changes a role.
@@ -53,7 +53,7 @@ impl Simple for ReplicationStatus {
             let (old, revision) = (cluster_text(fork.old_primary.as_ref()), fork.last_revision);
             format!("Forced:      {}, from {old} after revision {revision}", utc_text(fork.unix_ms))
         }));
-        lines(text.into_iter().chain(problems(self).iter().map(|problem| format!("Problem: {problem}"))))
+        lines(text.into_iter().chain(self.warnings.iter().map(|problem| format!("Problem: {problem}"))))
     }
 }
 
@@ -63,7 +63,7 @@ impl Tabular for ReplicationStatus {
         let source = self.primary.as_ref().map(|primary| primary.archive_url.clone()).unwrap_or_default();
         let mut row = vec![name(self), self.role_text(), self.epoch.to_string()];
         row.extend([source, lag(self), comparison(self)].map(|cell| if is_following { cell } else { String::new() }));
-        row.push(problems(self).join("; "));
+        row.push(self.warnings.join("; "));
         Some(vec![Table::new(&["CLUSTER", "ROLE", "EPOCH", "SOURCE", "LAG", "COMPARISON", "PROBLEMS"], [row])])
     }
 }
