@@ -487,10 +487,7 @@ tests:
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 20m
-        exp_samples: [{ labels: '{alertname="HoldfastTwoPrimaries"}', value: 1 }]
-      - expr: 'count by (job) (ALERTS{alertstate="firing"})'
-        eval_time: 20m
-        exp_samples: [{ labels: '{job="holdfast"}', value: 1 }]
+        exp_samples: [{ labels: '{alertname="HoldfastTwoPrimaries"}', value: 2 }]
   - name: HoldfastOverloaded
     interval: 1m
     input_series:

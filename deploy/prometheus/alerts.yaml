@@ -446,19 +446,17 @@ groups:
           summary: "another cluster was promoted by force: this one accepts no writes, and may have lost ones"
           command: "holdfastctl replication status"
           runbook: docs/runbooks/region-lost.md#lost-writes
-      # Needs the metrics of both clusters. Fires for the one of the earlier epoch, or for both if the epochs are equal.
-      - record: holdfast:primary_epoch
+      - record: holdfast:primary
         expr: >-
-          max by (job, cluster_id, origin) (holdfast_replication_epoch * on (job, instance) group_left (cluster_id) holdfast:leader)
+          group by (job, cluster_id, origin) (holdfast_replication_epoch * on (job, instance) group_left (cluster_id) holdfast:leader)
           and on (job, cluster_id) holdfast:role{role="primary"}
+      # Needs the metrics of both clusters, and fires for both: the one that counts may have the lower epoch.
       - alert: HoldfastTwoPrimaries
-        expr: >-
-          holdfast:primary_epoch == on (origin) group_left min by (origin) (holdfast:primary_epoch)
-          and on (origin) count by (origin) (group by (origin, cluster_id) (holdfast:primary_epoch)) > 1
+        expr: holdfast:primary and on (origin) count by (origin) (group by (origin, cluster_id) (holdfast:primary)) > 1
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: "this cluster accepts writes, although another one was promoted by force"
+          summary: "two clusters accept writes after a forced promotion"
           command: "holdfastctl replication status"
           runbook: docs/runbooks/region-lost.md#two-primaries
       - alert: HoldfastOverloaded
