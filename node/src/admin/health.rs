@@ -80,14 +80,16 @@ async fn unhealthy_reason(components: &Components, query: &Query) -> Option<Stri
 
 /// `/primary`: whether clients that write should use this member.
 pub async fn primary(State(admin): State<Admin>) -> Response {
-    let (components, replicator) = (&admin.components, &admin.replicator);
+    let components = &admin.components;
     let checked = async {
         // First, because the role must be as new as a read.
         Check::LinearizableRead.run(components).await?;
         components.member.check_primary().map_err(|error| Status::from(error).message().to_owned())?;
         match components.health.conditions() {
             conditions if !conditions.can_serve() => Err(format!("member cannot serve: {conditions:?}")),
-            _ if !replicator.has_checked_archive() => Err("checking the archive for a forced promotion".to_owned()),
+            _ if components.member.applier().role.is_in_doubt() => {
+                Err("checking the archive for a forced promotion".to_owned())
+            }
             _ => Ok(()),
         }
     };

@@ -11,11 +11,14 @@ pub struct RoleCache {
     /// Lets requests on a primary skip the lock.
     is_secondary: AtomicBool,
     row: Mutex<Arc<Replication>>,
+    /// From the start of a member with an archive, until it has tried to find the mark of a forced promotion there. A
+    /// region that returns must not take the writes of waiting clients.
+    is_in_doubt: AtomicBool,
 }
 
 impl RoleCache {
     pub fn new(row: Replication) -> Self {
-        Self { is_secondary: (!row.is_primary()).into(), row: Mutex::new(Arc::new(row)) }
+        Self { is_secondary: (!row.is_primary()).into(), row: Mutex::new(Arc::new(row)), ..Self::default() }
     }
 
     pub fn get(&self) -> Arc<Replication> {
@@ -24,6 +27,14 @@ impl RoleCache {
 
     pub fn is_primary(&self) -> bool {
         !self.is_secondary.load(Ordering::Acquire)
+    }
+
+    pub fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt.load(Ordering::Acquire)
+    }
+
+    pub fn set_in_doubt(&self, is_in_doubt: bool) {
+        self.is_in_doubt.store(is_in_doubt, Ordering::Release);
     }
 
     pub fn is_seeding(&self) -> bool {

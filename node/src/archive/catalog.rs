@@ -29,7 +29,7 @@ pub struct Catalog {
     /// The log was archived at least up to this entry.
     pub recorded_end: u64,
     /// No later entry was committed before this time; 0 if that is unknown.
-    pub(super) recorded_unix_ms: u64,
+    pub recorded_unix_ms: u64,
     /// The records of that, oldest first.
     pub(super) ends: Vec<ObjectInfo>,
     /// Manifests and other records that cannot be read, and objects with unknown names.

@@ -10,6 +10,7 @@
 use holdfast_proto::archive::EpochRecord;
 use holdfast_proto::log::Epoch;
 
+use super::error::split_damage;
 use super::objects::{EPOCHS, numbers_in};
 use super::{Archive, ArchiveError, ObjectInfo};
 
@@ -35,6 +36,19 @@ impl Archive {
             Some(EpochEntry { number, jump: jump.try_into().ok()?, key })
         };
         Ok(self.list(EPOCHS).await?.into_iter().filter_map(parse).collect())
+    }
+
+    /// Another timeline in the same store that was restored from this one.
+    pub async fn find_restored(&self) -> Result<Option<String>, ArchiveError> {
+        for other in self.other_timelines().await? {
+            if let Some((_, key)) = other.list_bases().await?.pop()
+                && let Ok(base) = split_damage(other.get_base(&key).await)?
+                && base.manifest.cluster.is_some_and(|cluster| cluster.parent_timeline == self.timeline())
+            {
+                return Ok(Some(other.timeline().to_owned()));
+            }
+        }
+        Ok(None)
     }
 
     pub async fn get_epoch(&self, entry: &EpochEntry) -> Result<Epoch, ArchiveError> {

@@ -129,6 +129,11 @@ impl Archive {
         Ok(names)
     }
 
+    pub(super) async fn other_timelines(&self) -> Result<Vec<Self>, ArchiveError> {
+        let others = Self::timelines(&self.store).await?.into_iter().filter(|name| name != self.timeline());
+        Ok(others.map(|name| Self { timeline: name.into(), ..self.clone() }).collect())
+    }
+
     pub fn is_timeline(name: &str) -> bool {
         let is_id = |id: &str| id.len() == 16 && u64::from_str_radix(id, 16).is_ok();
         name.split_once('-').is_some_and(|(cluster, history)| is_id(cluster) && is_id(history))

@@ -173,6 +173,8 @@ fn writes_of(effects: &Effects) -> Vec<LostWrite> {
             // Its events are those of the commands in it.
             Request::ReplicationChange(_) => continue,
             Request::LeaseExpire(_) => Some("lease expired".to_owned()),
+            // The secret and the keys of tokens.
+            _ if executed.command.caller.as_ref().is_some_and(|caller| caller.is_member) => None,
             other => describe(other),
         };
         let about = LostWrite {

@@ -20,7 +20,6 @@ mod switch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use holdfast_base::rt;
@@ -58,8 +57,6 @@ pub struct Replicator {
     deps: ReplicatorDeps,
     /// By their URLs.
     stores: Mutex<BTreeMap<String, Arc<dyn ObjectStore>>>,
-    /// See [`Replicator::has_checked_archive`].
-    has_checked_archive: AtomicBool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -91,9 +88,10 @@ impl ReplicationError {
 impl Replicator {
     /// Also starts the background tasks.
     pub fn start(deps: ReplicatorDeps) -> Arc<Self> {
-        let replicator = Arc::new(Self { deps, stores: Mutex::default(), has_checked_archive: AtomicBool::new(false) });
+        let replicator = Arc::new(Self { deps, stores: Mutex::default() });
         let halt = replicator.member().halt();
         if !replicator.member().is_witness() {
+            replicator.member().applier().role.set_in_doubt(replicator.own_archive().is_some());
             halt.supervise("follower", follower::run(Arc::clone(&replicator)));
             halt.supervise("base-comparison", comparison::run(Arc::clone(&replicator)));
             halt.supervise("epoch-records", records::run(Arc::clone(&replicator)));

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all, try_join_all};
@@ -18,7 +17,7 @@ use crate::archive::{Archive, ArchiveError};
 use crate::member::Deadline;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Before the first check, for which a load balancer waits.
+/// Until the first check has ended, for which clients wait.
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 /// Longer than an operator waits, so that a slow store gets the records in the end.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,15 +30,18 @@ const MARKING_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 /// Runs as long as the node.
 pub(super) async fn run(replicator: Arc<Replicator>) {
     let check = async {
+        let role = &replicator.member().applier().role;
         loop {
-            let has_checked = replicator.has_checked_archive();
-            rt::sleep(rt::periodic_pause(if has_checked { POLL_INTERVAL } else { FIRST_INTERVAL })).await;
-            if replicator.member().replica().is_leader() || !has_checked {
+            if replicator.member().replica().is_leader() || role.is_in_doubt() {
                 // The archiver reports errors of the store.
-                let checked = replicator.check_records(if has_checked { BACKGROUND_TIMEOUT } else { STORE_TIMEOUT });
-                let is_done = !matches!(checked.await, Err(ReplicationError::Request(_)));
-                replicator.has_checked_archive.fetch_or(is_done, Ordering::Relaxed);
+                let checked =
+                    replicator.check_records(if role.is_in_doubt() { STORE_TIMEOUT } else { BACKGROUND_TIMEOUT });
+                // Otherwise there is a mark, and no quorum yet.
+                if !matches!(checked.await, Err(ReplicationError::Request(_))) {
+                    role.set_in_doubt(false);
+                }
             }
+            rt::sleep(rt::periodic_pause(if role.is_in_doubt() { FIRST_INTERVAL } else { POLL_INTERVAL })).await;
         }
     };
     // Beside it, because the old primary's store may hang for days.
@@ -67,11 +69,6 @@ pub(super) fn log_superseded(by: &Epoch) {
 }
 
 impl Replicator {
-    /// Whether this member has tried to find a mark since its start. A region that returns must not take clients back.
-    pub fn has_checked_archive(&self) -> bool {
-        self.has_checked_archive.load(Ordering::Relaxed)
-    }
-
     pub(super) fn own_archive(&self) -> Option<Archive> {
         Some(self.deps.archiver.as_ref()?.archive().ok()?.without_retries())
     }
@@ -146,19 +143,24 @@ impl Replicator {
         Ok(())
     }
 
-    /// Returns the newest epoch, and the last forced one, of the others that the cluster's archive has.
+    /// Returns the newest epoch, and the last forced ones, of the others that the cluster's archive has.
     async fn mark(&self, cluster: &ReplicatedCluster, mark: &Epoch) -> Result<Vec<Epoch>, ArchiveError> {
         // A promoted cluster without an archive cannot be reached.
         if cluster.archive_url.is_empty() {
             return Ok(Vec::new());
         }
         let archive = self.archive_of(cluster)?;
-        let (own, others): (Vec<_>, Vec<_>) =
-            archive.list_epochs().await?.into_iter().partition(|entry| entry.jump == mark.jump());
-        if own.is_empty() {
+        let mut listed = archive.list_epochs().await?;
+        if listed.iter().all(|entry| entry.jump != mark.jump()) {
             archive.put_epoch(mark).await?;
+            // So that of two clusters that do this at once, at least one sees the other.
+            listed = archive.list_epochs().await?;
         }
-        let newest = others.last().into_iter().chain(others.iter().max_by_key(|entry| entry.jump));
-        try_join_all(newest.map(|entry| archive.get_epoch(entry))).await
+        listed.retain(|entry| entry.jump != mark.jump());
+        let newest = listed.last().cloned();
+        listed.retain(|entry| entry.jump > 0);
+        listed.sort_by_key(|entry| entry.jump);
+        let others = newest.iter().chain(listed.iter().rev().take(MARKED_MAX));
+        try_join_all(others.map(|entry| archive.get_epoch(entry))).await
     }
 }

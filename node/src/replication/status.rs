@@ -12,6 +12,8 @@ use crate::member::RequestError;
 
 /// Beyond the delay. As in the alerts.
 const LAG_MS_MAX: u64 = 30_000;
+/// Of a successor's own archive.
+const ARCHIVE_LAG_MS_MAX: u64 = 5000;
 
 impl Replicator {
     /// Without a header.
@@ -42,7 +44,7 @@ impl Replicator {
             format!("it has the alarm {}", alarm.alarm().as_str_name())
         } else if archive.is_none() {
             "it has no --archive-url, which the old primary would follow".to_owned()
-        } else if archive.is_some_and(|archive| !archive.is_restorable || archive.lag_ms > LAG_MS_MAX) {
+        } else if archive.is_some_and(|archive| !archive.is_restorable || archive.lag_ms > ARCHIVE_LAG_MS_MAX) {
             "its own archive is not ready; see `holdfastctl backup status`".to_owned()
         } else {
             status.problem.clone()

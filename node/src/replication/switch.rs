@@ -213,7 +213,7 @@ impl Replicator {
             match self.advance(&mut source, &row, until, DRAIN_TIMEOUT).await {
                 _ if row.is_primary() || row.superseded_by().is_some() => return Ok((0, String::new())),
                 Ok(Next::Change(_)) => advanced_at = rt::now(),
-                Ok(Next::Wait(progress)) => return Ok((progress.complete_unix_ms, String::new())),
+                Ok(Next::Wait(progress)) => return Ok((progress.complete_unix_ms, progress.problem)),
                 Ok(Next::Gap(reason)) => return Ok((0, format!("gap in the primary's archive: {reason}"))),
                 Err(_) if self.member().replication().index() != row.index() => advanced_at = rt::now(),
                 // The successor's archive has no writes of this epoch.

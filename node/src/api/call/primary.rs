@@ -1,5 +1,7 @@
 //! Rejects calls that only a primary answers. For writes, apply decides (`state/replication/`).
 
+use std::time::Duration;
+
 use holdfast_base::env::mutant_active;
 use holdfast_base::rt;
 use holdfast_base::types::RequestClass;
@@ -14,6 +16,7 @@ use crate::api::grpc_status;
 /// After a change of roles, while balancers and names may still lead here, clients are to repeat their calls. Later
 /// that would only hide the reason, because the text must be replaced for etcd's Go client (`client_kind.rs`).
 const REPEATABLE_MS_MAX: u64 = 60_000;
+const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Names the primary.
 pub fn not_primary(row: &Replication) -> Status {
@@ -42,6 +45,7 @@ impl ApiContext {
     /// Waits until a local read of keys or leases is linearizable. On a secondary it never is.
     pub async fn key_barrier(&self, call: &CallContext) -> Result<(), Status> {
         self.read_barrier(call).await?;
+        self.wait_for_role(call).await?;
         if mutant_active!(DemotedClusterReads) && self.member().replication().successor().is_some() {
             return Ok(());
         }
@@ -50,6 +54,7 @@ impl ApiContext {
 
     /// Keeps a write out of the log of a secondary.
     pub async fn require_primary(&self, call: &CallContext) -> Result<(), Status> {
+        self.wait_for_role(call).await?;
         if self.member().check_primary().is_ok() {
             return Ok(());
         }
@@ -58,6 +63,18 @@ impl ApiContext {
             let _checked_below = Box::pin(self.read_barrier(call)).await;
         }
         self.member().check_primary().map_err(|_| self.reject_as_secondary(call))
+    }
+
+    /// Delays calls after a start, for as long as one request to the archive may take.
+    async fn wait_for_role(&self, call: &CallContext) -> Result<(), Status> {
+        while self.member().applier().role.is_in_doubt() {
+            if call.deadline.is_expired() {
+                return Err(grpc_status::as_not_proposed(grpc_status::timed_out()));
+            }
+            // Boxed, because the future of every call contains this one.
+            Box::pin(rt::sleep(ROLE_POLL_INTERVAL)).await;
+        }
+        Ok(())
     }
 
     /// Fails while the keys are between two states of the primary.

@@ -50,6 +50,7 @@ pub async fn create_secondary(
     let stop = if plan.delay_ms == 0 { Stop::End } else { Stop::UnixMs(until) };
     let restored = archive.restore_towards(&catalog, (bases, stop), &workspace, progress).await?;
     warnings.extend(restored.problems.iter().map(|problem| format!("archive damaged: {problem}")));
+    let idle_until = if restored.applied.index >= catalog.recorded_end { catalog.recorded_unix_ms } else { 0 };
     let (io, timeline) = (io.clone(), archive.timeline().to_owned());
     let id = timeline.split_once('-').and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).unwrap_or(0);
     let (name, archive_url) = (oldest.cluster_name().to_owned(), plan.url.clone());
@@ -59,7 +60,10 @@ pub async fn create_secondary(
         rt::spawn_blocking(move || {
             let (point, engine) = (restored.point(), restored.engine);
             let mut row = first_row(&*engine.view(), source.clone())?;
-            row.following.get_or_insert_default().delay_ms = plan.delay_ms;
+            let following = row.following.get_or_insert_default();
+            following.delay_ms = plan.delay_ms;
+            let progress = following.progress.get_or_insert_default();
+            progress.complete_unix_ms = progress.complete_unix_ms.max(idle_until);
             let primary = row.primary().filter(|primary| primary.timeline != source.timeline);
             warnings.extend(primary.map(|primary| {
                 format!("{source} was a secondary at that time, so this cluster first follows {primary}")

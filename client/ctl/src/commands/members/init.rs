@@ -120,7 +120,7 @@ pub(crate) struct Initialized {
     pub(crate) is_new: bool,
     /// What was restored; empty if nothing was.
     point: String,
-    /// Whether this call has created a secondary.
+    /// Whether a secondary was requested.
     is_secondary: bool,
 }
 
@@ -182,9 +182,12 @@ pub(super) async fn try_initialize(session: &Session, args: &InitArgs) -> Result
         (Found::Cluster(found), Some(wanted)) if found != wanted => {
             return Err(Failure::error(format!("cluster ID mismatch: the members have {found:x}, not {wanted:x}")));
         }
-        (Found::Cluster(cluster_id), _) => {
-            Attempt::Done(Initialized { cluster_id, is_new: false, point: String::new(), is_secondary: false })
-        }
+        (Found::Cluster(cluster_id), _) => Attempt::Done(Initialized {
+            cluster_id,
+            is_new: false,
+            point: String::new(),
+            is_secondary: args.follow.is_some(),
+        }),
         (Found::Nothing(reason), _) => Attempt::Obstacle(reason),
         (Found::Empty(_), Some(wanted)) => Attempt::ClusterMissing(wanted),
         (Found::Empty(member), None) => create(session, args, &request, &member).await?,
@@ -286,6 +289,10 @@ impl Simple for Initialized {
     fn simple(&self, _: ByteStyle) -> Vec<u8> {
         let id = self.cluster_id;
         match (self.is_new, self.point.as_str()) {
+            (false, _) if self.is_secondary => format!(
+                "Cluster {id:x} exists already, and keeps its role, which `replication status` shows; only empty \
+                 members become a secondary\n"
+            ),
             (false, _) => format!("Cluster {id:x} exists already; nothing was created or restored\n"),
             (true, "") => format!("Cluster {id:x} created\n"),
             (true, point) if self.is_secondary => {

@@ -4,7 +4,7 @@
 use holdfast_client::LostWritesEvent;
 use holdfast_client::proto::v1::lost_write::Kind;
 use holdfast_client::proto::v1::{LostWrite, LostWritesSummary};
-use holdfast_client::proto::{ProgressLine, cluster_text, utc_text};
+use holdfast_client::proto::{ProgressLine, utc_text};
 
 use crate::failure::{Failure, warn};
 use crate::output::{ByteStyle, Format, Object, Simple, Table, Tabular, counted, line, to_json};
@@ -42,8 +42,7 @@ pub(super) async fn list(session: &Session) -> Result<(), Failure> {
     }
     session.printer.show_if_json(&summary)?;
     let fork = summary.fork.unwrap_or_default();
-    let (changes, old) = (counted(count, "lost change"), cluster_text(fork.old_primary.as_ref()));
-    warn(&format!("{changes} of cluster {old} after revision {}.", fork.last_revision));
+    warn(&format!("{} after revision {}.", counted(count, "lost change"), fork.last_revision));
     if summary.is_complete {
         warn("The list is complete.");
         return Ok(());

@@ -106,6 +106,12 @@ async fn switchover(session: &Session, args: &SwitchArgs) -> Result<(), Failure>
         Err(error) => return Err(explain(&switchover, &error).await),
     };
     let (new, old) = (name(&switched.primary), name(&switched.old_primary));
+    if switched.old_primary.role() == Role::Primary {
+        return Err(Failure::error(format!(
+            "two primaries: cluster {new} was promoted by force, but cluster {old} still accepts writes, which are \
+             lost; see docs/runbooks/region-lost.md#two-primaries"
+        )));
+    }
     let mut lines = vec![format!("Cluster {new} is the primary, and accepts writes.")];
     lines.extend(
         switched
@@ -160,7 +166,10 @@ async fn promote(session: &Session) -> Result<(), Failure> {
     let client = if status.is_following() { &session.client } else { &session.client.with_timeout(PROMOTION_TIMEOUT) };
     match client.promote(status.epoch).await {
         Ok(status) => session.printer.show(&Outcome::primary(status, "is the primary")),
-        Err(error) if status.is_following() && error.code() != Some(Code::PermissionDenied) => {
+        Err(error)
+            if error.code() != Some(Code::PermissionDenied)
+                && session.client.replication_status().await.unwrap_or_else(|_| status.clone()).is_following() =>
+        {
             Err(Failure::error(format!(
                 "promotion not confirmed: {}\nHint: cluster {own} has seen no demotion of {}. Run `replication demote` \
                  there first, then repeat this; if that cluster is lost, see docs/runbooks/region-lost.md",

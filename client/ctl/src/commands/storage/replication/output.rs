@@ -50,7 +50,11 @@ impl Simple for ReplicationStatus {
             ]);
         }
         text.extend(self.fork.as_ref().map(|fork| {
-            let (old, revision) = (cluster_text(fork.old_primary.as_ref()), fork.last_revision);
+            // A demoted primary that is forced back replaces its successor.
+            let is_back =
+                fork.old_primary.as_ref().map(|it| &it.timeline) == self.primary.as_ref().map(|it| &it.timeline);
+            let old = if is_back && fork.old_successor.is_some() { &fork.old_successor } else { &fork.old_primary };
+            let (old, revision) = (cluster_text(old.as_ref()), fork.last_revision);
             format!("Forced:      {}, from {old} after revision {revision}", utc_text(fork.unix_ms))
         }));
         lines(text.into_iter().chain(self.warnings.iter().map(|problem| format!("Problem: {problem}"))))
