@@ -174,7 +174,16 @@ impl<'a> Switchover<'a> {
     ) -> Result<ReplicationStatus, SwitchoverError> {
         on_progress(&format!("Demoting cluster {}: writes stop", name(from)));
         let (client, successor) = (self.from.with_timeout(self.timeout), to.cluster.clone().unwrap_or_default());
-        match client.demote(from.epoch, successor).await {
+        let mut demoted = client.demote(from.epoch, successor).await;
+        // Of two attempts that overlap, the second is rejected although the first has succeeded.
+        if demoted.is_err()
+            && let Ok(now) = self.from.replication_status().await
+            && now.epoch == from.epoch
+            && to.is_from(now.successor.as_ref())
+        {
+            demoted = Ok(now);
+        }
+        match demoted {
             // The next steps must name this epoch, also if a concurrent run has ended it.
             Ok(demoted) => Ok(ReplicationStatus { epoch: from.epoch, ..demoted }),
             Err(error) if error.execution_status() == ExecutionStatus::NotExecuted => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{AttachedKeys, Update};
+use holdfast_client::{AttachedKeys, Switchover, Update};
 use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::{Region, pair};
@@ -72,6 +72,17 @@ async fn interrupted_switchover_is_completed_by_the_next() {
     expect(&east.switch_to(&west), 0, &[]);
     assert_eq!(west.put("key", "second").await, revision + 1);
     east.wait_equal(&west).await;
+}
+
+/// As when a client repeats a demotion that is slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_demotions_all_succeed() {
+    let (east, west) = pair(1).await;
+    let (from, to) = (east.cluster.client(), west.cluster.client());
+    let switchover = Switchover::new(&from, &to);
+    for demoted in futures::future::join_all((0..8).map(|_| switchover.demote(|_| {}))).await {
+        assert!(demoted.unwrap().is_demoted());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
