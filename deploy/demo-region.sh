@@ -66,11 +66,14 @@ show west replication switchover --to "$(urls client_url east)"
 
 step "The east cannot reach its archive, acknowledges one more write, and is lost"
 mv "$folder/archive-east" "$folder/away"
+# An upload that is under way would create the directory again.
+touch "$folder/archive-east"
 show east put app/order unlucky
 kill -9 "${pids[@]:0:3}"
 for pid in "${pids[@]:0:3}"; do
     while kill -0 "$pid" 2>/dev/null; do sleep 0.02; done
 done
+rm "$folder/archive-east"
 mv "$folder/away" "$folder/archive-east"
 
 step "Promote the west by force"

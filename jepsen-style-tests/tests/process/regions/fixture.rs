@@ -74,6 +74,17 @@ impl Region {
         self.spawn();
     }
 
+    /// A file takes the place of the directory, which an upload that is under way would otherwise create again.
+    pub fn hide_archive(&self) {
+        std::fs::rename(self.store.dir(), self.store.folder.path().join("away")).unwrap();
+        std::fs::write(self.store.dir(), "").unwrap();
+    }
+
+    pub fn return_archive(&self) {
+        std::fs::remove_file(self.store.dir()).unwrap();
+        std::fs::rename(self.store.folder.path().join("away"), self.store.dir()).unwrap();
+    }
+
     pub fn urls(&self) -> String {
         self.cluster.endpoints().join(",")
     }

@@ -60,13 +60,12 @@ async fn secondary_follows_through_kills_and_a_lost_disk() {
 async fn secondary_reports_a_store_that_is_away_and_catches_up() {
     let east = Region::primary(Store::directory(), 1).await;
     let west = Region::secondary("west", 1, &east).await;
-    let away = east.store.folder.path().join("away");
-    std::fs::rename(east.store.dir(), &away).unwrap();
+    east.hide_archive();
     east.put("key", "value").await;
     west.wait_metric("holdfast_replication_stalled", 1.0).await;
     west.wait_ctl("status", 10, "docs/runbooks/secondary-lag.md").await;
 
-    std::fs::rename(&away, east.store.dir()).unwrap();
+    east.return_archive();
     west.wait_equal(&east).await;
     west.wait_metric("holdfast_replication_stalled", 0.0).await;
 }

@@ -9,11 +9,10 @@ const FORCE: &str = "replication promote --force --yes";
 
 /// Ends `east` after a write that its archive does not get.
 fn lose_with_write(east: &mut Region, words: &str) {
-    let away = east.store.folder.path().join("away");
-    std::fs::rename(east.store.dir(), &away).unwrap();
+    east.hide_archive();
     expect(&east.ctl(words), 0, &[]);
     east.kill();
-    std::fs::rename(&away, east.store.dir()).unwrap();
+    east.return_archive();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -92,14 +92,13 @@ async fn switchover_goes_back_if_the_successor_cannot_read_the_demotion() {
     let status = west.wait_role(Role::Secondary).await;
     west.kill();
     east.demote(status).await;
-    let away = east.store.folder.path().join("away");
-    std::fs::rename(east.store.dir(), &away).unwrap();
+    east.hide_archive();
     west.spawn();
     west.wait_for("start", |_| true).await;
     assert_ne!(east.switch_to(&west).code, Some(0));
     east.put("key", "value").await;
 
-    std::fs::rename(&away, east.store.dir()).unwrap();
+    east.return_archive();
     expect(&west.ctl("replication promote"), 1, &[]);
     west.wait_equal(&east).await;
     expect(&east.switch_to(&west), 0, &[]);
