@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use holdfast_client::proto::v1::replication_status::Role;
-use holdfast_client::{AttachedKeys, Update};
+use holdfast_client::{AttachedKeys, Switchover, Update};
 use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::{Region, pair};
@@ -74,6 +74,17 @@ async fn interrupted_switchover_is_completed_by_the_next() {
     east.wait_equal(&west).await;
 }
 
+/// As when a client repeats a demotion that is slow.
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_demotions_all_succeed() {
+    let (east, west) = pair(1).await;
+    let (from, to) = (east.cluster.client(), west.cluster.client());
+    let switchover = Switchover::new(&from, &to);
+    for demoted in futures::future::join_all((0..8).map(|_| switchover.demote(|_| {}))).await {
+        assert!(demoted.unwrap().is_demoted());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn switchover_goes_back_if_the_successor_cannot_read_the_demotion() {
     let east = Region::primary(Store::directory(), 1).await;
@@ -81,14 +92,13 @@ async fn switchover_goes_back_if_the_successor_cannot_read_the_demotion() {
     let status = west.wait_role(Role::Secondary).await;
     west.kill();
     east.demote(status).await;
-    let away = east.store.folder.path().join("away");
-    std::fs::rename(east.store.dir(), &away).unwrap();
+    east.hide_archive();
     west.spawn();
     west.wait_for("start", |_| true).await;
     assert_ne!(east.switch_to(&west).code, Some(0));
     east.put("key", "value").await;
 
-    std::fs::rename(&away, east.store.dir()).unwrap();
+    east.return_archive();
     expect(&west.ctl("replication promote"), 1, &[]);
     west.wait_equal(&east).await;
     expect(&east.switch_to(&west), 0, &[]);
