@@ -111,7 +111,7 @@ async fn archive_of_a_secondary_restores_to_a_primary() {
     expect(
         &restored.ctl(&format!("init --timeout=60s --restore-from {} --to latest", west.store.location.url)),
         0,
-        &[],
+        &["a primary of its own"],
     );
     assert_eq!(restored.keys("").await, east.keys("").await);
     assert!(restored.put("key", "own").await > revision);

@@ -1,6 +1,13 @@
 //! Forced promotions, and the writes that they lose.
 
+use std::time::Instant;
+
+use holdfast_client::proto::etcdserverpb::PutRequest;
+use holdfast_client::proto::etcdserverpb::kv_client::KvClient;
+use holdfast_client::proto::metadata::PRIMARY;
+use holdfast_client::proto::v1::promote_request::Force;
 use holdfast_client::proto::v1::replication_status::Role;
+use holdfast_jepsen::testbed::process::WAIT_TIMEOUT;
 
 use super::fixture::{Region, pair};
 use crate::archive::fixture::{Store, archived, expect, next_second};
@@ -31,6 +38,11 @@ async fn forced_promotion_supersedes_the_old_primary_and_lists_lost_writes() {
     west.wait_for("mark", |status| status.is_fork_marked).await;
 
     east.spawn();
+    let (mut waiting, begun) = (KvClient::new(east.channel(0)), Instant::now());
+    let early = PutRequest { key: "early".into(), ..PutRequest::default() };
+    while !waiting.put(early.clone()).await.expect_err("a write before the check").metadata().contains_key(PRIMARY) {
+        assert!(begun.elapsed() < WAIT_TIMEOUT);
+    }
     east.wait_role(Role::Superseded).await;
     east.wait_probes(503).await;
     east.expect_rejection("put key wrong", &west);
@@ -73,6 +85,12 @@ async fn delayed_secondary_is_promoted_at_a_time_before_a_mistake() {
 
     expect(&east.switch_to(&west), 1, &["delay"]);
     expect(&west.ctl(FORCE), 128, &["--at"]);
+    let (client, dry_run) = (west.cluster.client(), Force { dry_run: true, ..Force::default() });
+    let complete_unix_ms = client.promote_by_force(0, dry_run).await.unwrap().fork.unwrap().complete_unix_ms;
+    east.hide_archive();
+    let error = client.promote_by_force(0, Force { complete_unix_ms, ..Force::default() }).await.unwrap_err();
+    assert!(error.message().contains("read only up to"), "it would lose more than was confirmed: {error}");
+    east.return_archive();
     expect(&west.ctl(&format!("{FORCE} --at {good_time}")), 0, &[]);
     assert_eq!(west.keys("precious").await.len(), 1);
     assert_eq!(west.lost_writes("").await.len(), 1);
@@ -110,4 +128,38 @@ async fn users_and_permissions_last_through_both_kinds_of_switch() {
     expect(&west.ctl(&format!("{ALICE} put app/key third")), 0, &[]);
     east.spawn();
     assert_eq!(west.lost_writes(ROOT).await.last().unwrap()["user"], "alice");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_of_two_forced_promotions_counts() {
+    let mut east = Region::primary(Store::directory(), 1).await;
+    let (west, mut north) = (Region::secondary("west", 1, &east).await, Region::secondary("north", 1, &east).await);
+    east.hide_archive();
+    for region in [&north, &west] {
+        expect(&region.ctl(FORCE), 0, &["NOT MARKED"]);
+    }
+    expect(&east.ctl(&format!("replication switchover --to {} --timeout 1s", west.urls())), 1, &["two primaries"]);
+    north.put("unlucky", "value").await;
+    west.wait_ctl("status", 10, "old primary not marked").await;
+    east.kill();
+    // So that the later mark is there first.
+    north.kill();
+    east.return_archive();
+    west.wait_for("mark", |status| status.is_fork_marked).await;
+
+    for region in [&mut east, &mut north] {
+        region.spawn();
+        region.wait_role(Role::Superseded).await;
+    }
+    west.wait_ctl("replication lost-writes", 10, "was promoted by force too").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secondary_reports_that_its_primary_was_restored() {
+    let (mut east, west) = pair(1).await;
+    east.wipe();
+    expect(&east.ctl(&format!("init --timeout=60s --restore-from {} --to latest", east.store.location.url)), 0, &[]);
+    archived(&east.cluster).await;
+    west.wait_ctl("replication status", 10, "the primary was restored").await;
+    expect(&west.ctl("replication promote --force"), 1, &["neither followed nor stopped"]);
 }
