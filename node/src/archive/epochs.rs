@@ -7,12 +7,26 @@
 //! Each cluster records the epochs that it enters in its own timeline. A forced one is also put into the timelines of
 //! the clusters that may still be primaries, where it is *the mark*. Retention keeps them all.
 
+use bytes::Bytes;
 use holdfast_proto::archive::EpochRecord;
 use holdfast_proto::log::Epoch;
+use prost::Message as _;
 
 use super::error::split_damage;
 use super::objects::{EPOCHS, numbers_in};
 use super::{Archive, ArchiveError, ObjectInfo};
+
+/// For three clusters with all their URLs.
+const RECORD_BYTES_MAX: usize = 64 * 1024;
+/// Leaves revisions for a later promotion, and for its writes.
+const JUMP_MAX: i64 = i64::MAX / 2;
+
+fn is_valid(epoch: &Epoch) -> bool {
+    let old = epoch.fork.iter().flat_map(|fork| fork.old_primary.iter().chain(&fork.old_successor));
+    let clusters = epoch.primary.iter().chain(old);
+    let mut texts = clusters.flat_map(|it| it.client_urls.iter().chain([&it.name, &it.archive_url, &it.timeline]));
+    epoch.primary.is_some() && epoch.start.is_some() && texts.all(|text| !text.contains(char::is_control))
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochEntry {
@@ -33,7 +47,7 @@ impl Archive {
     pub async fn list_epochs(&self) -> Result<Vec<EpochEntry>, ArchiveError> {
         let parse = |ObjectInfo { key, .. }| {
             let [number, jump] = numbers_in(&key, EPOCHS)?;
-            Some(EpochEntry { number, jump: jump.try_into().ok()?, key })
+            Some(EpochEntry { number, jump: jump.try_into().ok().filter(|jump| *jump <= JUMP_MAX)?, key })
         };
         Ok(self.list(EPOCHS).await?.into_iter().filter_map(parse).collect())
     }
@@ -51,14 +65,70 @@ impl Archive {
         Ok(None)
     }
 
-    pub async fn get_epoch(&self, entry: &EpochEntry) -> Result<Epoch, ArchiveError> {
-        let record = self.get_message(&entry.key, |record: &EpochRecord| &record.timeline).await?;
-        let epoch = record.epoch.filter(|epoch| entry.is_of(epoch) && epoch.primary.is_some() && epoch.start.is_some());
-        epoch.ok_or_else(|| ArchiveError::damaged(&entry.key, "content does not match the name"))
+    /// `None` if it is of another history than that of `origin`, or invalid. Clusters keep it in their state and show it,
+    /// and a cluster puts its mark wherever a record points.
+    pub async fn get_epoch(&self, entry: &EpochEntry, origin: &str) -> Result<Option<Epoch>, ArchiveError> {
+        let decode =
+            |content: Bytes| Ok(Some(content).filter(|it| it.len() <= RECORD_BYTES_MAX).map(EpochRecord::decode));
+        let record = self.get(&entry.key, decode).await?.and_then(Result::ok);
+        let epoch = record.filter(|record| record.timeline == self.timeline()).and_then(|record| record.epoch);
+        Ok(epoch.filter(|epoch| entry.is_of(epoch) && epoch.origin == origin && is_valid(epoch)))
+    }
+
+    /// The forced promotion with the highest revision among `listed`, above `jump`.
+    pub async fn last_forced(
+        &self,
+        mut listed: Vec<EpochEntry>,
+        jump: i64,
+        origin: &str,
+    ) -> Result<Option<Epoch>, ArchiveError> {
+        listed.sort_by_key(|entry| entry.jump);
+        for entry in listed.iter().rev().take_while(|entry| entry.jump > jump) {
+            if let Some(epoch) = self.get_epoch(entry, origin).await? {
+                return Ok(Some(epoch));
+            }
+        }
+        Ok(None)
     }
 
     pub async fn put_epoch(&self, epoch: &Epoch) -> Result<(), ArchiveError> {
         let record = EpochRecord { timeline: self.timeline().to_owned(), epoch: Some(epoch.clone()) };
         self.put_message(EPOCHS, &[epoch.number, epoch.jump().unsigned_abs()], record).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use holdfast_proto::log::SourcePosition;
+    use holdfast_proto::v1::{Fork, ReplicatedCluster};
+
+    use super::*;
+    use crate::archive::MemoryObjectStore;
+
+    #[tokio::test]
+    async fn foreign_and_crafted_marks_do_not_count_and_hide_none() {
+        let archive = Archive::new(Arc::new(MemoryObjectStore::default()), "own");
+        let mark = |origin: &str, name: String, first_revision| Epoch {
+            origin: origin.to_owned(),
+            primary: Some(ReplicatedCluster { name, ..ReplicatedCluster::default() }),
+            start: Some(SourcePosition::default()),
+            fork: Some(Fork { first_revision, ..Fork::default() }),
+            is_forced: true,
+            ..Epoch::default()
+        };
+        let marks = [
+            mark("own", "west".into(), 5),
+            mark("other", "west".into(), 6),
+            mark("own", "\x1b[2J".into(), 7),
+            mark("own", "x".repeat(RECORD_BYTES_MAX), 8),
+            mark("own", "west".into(), i64::MAX),
+        ];
+        for mark in &marks {
+            archive.put_epoch(mark).await.unwrap();
+        }
+        let last = async |jump| archive.last_forced(archive.list_epochs().await.unwrap(), jump, "own").await.unwrap();
+        assert_eq!((last(0).await, last(5).await), (Some(marks[0].clone()), None));
     }
 }

@@ -86,14 +86,16 @@ impl<'a> ArchiveSource<'a> {
         let (mut listed, number) = (archive.list_epochs().await?, row.epoch_number().saturating_add(1));
         // A delayed secondary comes to the others later.
         listed.retain(|entry| entry.number <= number);
-        let forced = listed.iter().filter(|entry| self.follows_forks && entry.jump > row.last_jump());
-        if let Some(entry) = forced.max_by_key(|entry| entry.jump) {
-            return archive.get_epoch(entry).await.map(Some);
+        let origin = self.replicator.origin();
+        if self.follows_forks
+            && let Some(forced) = archive.last_forced(listed.clone(), row.last_jump(), &origin).await?
+        {
+            return Ok(Some(forced));
         }
         for entry in listed.iter().filter(|entry| (entry.number, entry.jump) == (number, 0)) {
-            let epoch = archive.get_epoch(entry).await?;
-            if row.successor().is_some() && row.leads_to(&epoch, row.index()) {
-                return Ok(Some(epoch));
+            let epoch = archive.get_epoch(entry, &origin).await?;
+            if row.successor().is_some() && epoch.as_ref().is_some_and(|epoch| row.leads_to(epoch, row.index())) {
+                return Ok(epoch);
             }
         }
         Ok(None)

@@ -200,11 +200,7 @@ fn fit_to_apply(member: &Member, mut follow: Follow) -> Result<Follow, ArchiveEr
     let is_small = member.key_counts().total_weight().is_some_and(|total| total <= weight_max);
     for (position, entry) in follow.entries.iter().enumerate() {
         let Some(Payload::Batch(encoded)) = &entry.payload else { continue };
-        let batch = decode_batch(encoded.clone()).map_err(|error| error.to_string());
-        let batch = batch.and_then(|batch| match batch.commands.iter().all(|command| command.request.is_some()) {
-            true => Ok(batch),
-            false => Err("unknown command".to_owned()),
-        });
+        let batch = decode_batch(encoded.clone());
         for command in batch.iter().flat_map(|batch| &batch.commands).filter(|_| !is_small) {
             weight = weight.saturating_add(deleted_weight(member, command, weight_max)?);
         }

@@ -109,9 +109,11 @@ impl Replicator {
     async fn find_other_fork(&self, fork: &Fork, earlier_jump: i64) -> Result<Option<String>, ArchiveError> {
         for cluster in fork.old_primary.iter().chain(&fork.old_successor).filter(|it| !it.archive_url.is_empty()) {
             let archive = self.archive_of(cluster)?.with_retries();
-            let listed = archive.list_epochs().await?;
-            if let Some(other) = listed.iter().find(|it| it.jump > earlier_jump && it.jump != fork.first_revision) {
-                let other = archive.get_epoch(other).await?.primary.unwrap_or_default();
+            let mut listed = archive.list_epochs().await?;
+            listed.retain(|entry| entry.jump != fork.first_revision);
+            if let Some(other) =
+                archive.last_forced(listed, earlier_jump, &self.origin()).await?.and_then(|it| it.primary)
+            {
                 return Ok(Some(format!("{other} was promoted by force too, and its writes are not listed")));
             }
         }

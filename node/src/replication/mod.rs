@@ -116,6 +116,12 @@ impl Replicator {
         })
     }
 
+    /// The timeline of the first primary of this history.
+    fn origin(&self) -> String {
+        let own = || Archive::timeline_of(self.member().peers().cluster(), self.member().history_id());
+        self.member().replication().epoch.as_ref().map_or_else(own, |epoch| epoch.origin.clone())
+    }
+
     /// Its calls are not repeated. The names may come from an archive or a request, so they are checked.
     fn archive_of(&self, cluster: &ReplicatedCluster) -> Result<Archive, ArchiveError> {
         let url = check_url(&cluster.archive_url).ok().filter(|_| Archive::is_timeline(&cluster.timeline));

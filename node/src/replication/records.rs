@@ -84,10 +84,10 @@ impl Replicator {
         let row = self.member().replication();
         // Not `last_jump`, because a superseded cluster may still have to pass the mark on.
         let applied_jump = row.fork().map_or(0, |fork| fork.first_revision);
-        let mark = listed.iter().filter(|entry| entry.jump > applied_jump).max_by_key(|entry| entry.jump);
+        let mark = within(timeout, archive.last_forced(listed.clone(), applied_jump, &self.origin())).await?;
         // A secondary finds it in its primary's archive.
-        if let Some(mark) = mark.filter(|_| row.is_primary()) {
-            return self.supersede(row.epoch_number(), within(timeout, archive.get_epoch(mark)).await?).await;
+        if let Some(mark) = mark.clone().filter(|_| row.is_primary()) {
+            return self.supersede(row.epoch_number(), mark).await;
         }
         if let Some(epoch) = row.epoch.as_ref().filter(|epoch| epoch.number > 0)
             && !listed.iter().any(|entry| entry.is_of(epoch))
@@ -97,7 +97,7 @@ impl Replicator {
         // A planned switch may have overtaken the mark, whose author then knows nothing of the next primary.
         let next_primary = row.successor().or(row.primary()).filter(|it| it.timeline != archive.timeline());
         if let Some((mark, cluster)) = mark.zip(next_primary) {
-            within(timeout, async { self.mark(cluster, &archive.get_epoch(mark).await?).await }).await?;
+            within(timeout, self.mark(cluster, &mark)).await?;
         }
         Ok(())
     }
@@ -161,6 +161,10 @@ impl Replicator {
         listed.retain(|entry| entry.jump > 0);
         listed.sort_by_key(|entry| entry.jump);
         let others = newest.iter().chain(listed.iter().rev().take(MARKED_MAX));
-        try_join_all(others.map(|entry| archive.get_epoch(entry))).await
+        Ok(try_join_all(others.map(|entry| archive.get_epoch(entry, &mark.origin)))
+            .await?
+            .into_iter()
+            .flatten()
+            .collect())
     }
 }

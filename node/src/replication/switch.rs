@@ -24,8 +24,8 @@ use crate::member::{Deadline, RequestError};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A forced promotion goes on without the rest of an archive that answers, but yields nothing for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Leaves half of all revisions to the promoted cluster.
-const FIRST_REVISION_MAX: i64 = i64::MAX / 2;
+/// Of the step that an operator may choose, so that most revisions are left.
+const JUMP_REVISIONS_MAX: i64 = i64::MAX / 64;
 
 type Done = Result<(), ReplicationError>;
 
@@ -66,8 +66,16 @@ impl Replicator {
                 readable.and(recorded)?;
                 within(timeout, archiver.flush()).await?;
                 let demote = Demote { cluster: Some(cluster), successor: Some(successor.clone()) };
-                self.propose(epoch, Change::Demote(demote), deadline).await?;
-                tracing::warn!(event = "replication", %successor, doc = "docs/operate/regions.md", "cluster demoted");
+                let is_done = |row: &Replication| row.successor().is_some_and(|it| it.timeline == successor.timeline);
+                match self.propose(epoch, Change::Demote(demote), deadline).await {
+                    Ok(()) => {
+                        let doc = "docs/operate/regions.md";
+                        tracing::warn!(event = "replication", %successor, doc, "cluster demoted");
+                    }
+                    // A repetition of this call has come first.
+                    Err(_) if is_done(&self.member().replication()) => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
         let _uploaded_later = within(STORE_TIMEOUT.min(deadline.remaining() / 2), archiver.flush()).await;
@@ -259,7 +267,11 @@ impl Replicator {
         }
         let unix_ms = self.member().peers().wall_clocks().cluster_unix_ms();
         let issued = Revision(revision.0.max(progress.source_revision).max(row.last_jump()));
-        let jump = RevisionJump { issued, at_least: Revision(force.revision.min(FIRST_REVISION_MAX)) }.target(unix_ms);
+        let jump = RevisionJump {
+            issued,
+            at_least: Revision(force.revision.min(issued.0.saturating_add(JUMP_REVISIONS_MAX))),
+        }
+        .target(unix_ms);
         let advise = |behind: state::ClockBehind| {
             let (time, issued) = (utc_text(behind.unix_ms), behind.issued);
             reject(format!("{time} gives no revision above {issued}; correct the clock, or give a higher --revision"))

@@ -115,6 +115,10 @@ async fn users_and_permissions_last_through_both_kinds_of_switch() {
         expect(&east.ctl(words), 0, &[]);
     }
     west.wait_ctl("get app/key --consistency s", 1, "user name is empty").await;
+    let north = Region::empty("north", Store::new(), 1);
+    let init = format!("init --timeout=60s --follow {} --follow-delay 1h", east.store.location.url);
+    expect(&north.ctl(&init), 0, &["authentication is younger"]);
+    expect(&north.ctl(&format!("{FORCE} --at latest")), 1, &["user name is empty"]);
     expect(&west.ctl(&format!("{ALICE} get app/key --consistency s")), 0, &["first"]);
     expect(&west.ctl(&format!("{ALICE} {FORCE}")), 1, &["permission denied"]);
 

@@ -8,13 +8,14 @@ use holdfast_base::types::FeatureLevel;
 use holdfast_proto::log::Replication;
 use holdfast_proto::peer::init_response::Created;
 use holdfast_proto::v1::ReplicatedCluster;
+use holdfast_store::auth::AuthState;
 use holdfast_store::state;
 use holdfast_store::storage::{self, Store, View};
 
 use super::from_archive::WORKSPACE;
 use super::marker::BOOTSTRAP_LOG_ID;
 use super::{NewCluster, NewDataDir, RestoreError};
-use crate::archive::{Archive, ArchiveError, Progress, Stop, Workspace};
+use crate::archive::{Archive, ArchiveError, Catalog, Progress, Restored, Stop, Workspace};
 use crate::node::io::Io;
 
 pub struct SecondaryOptions {
@@ -41,14 +42,7 @@ pub async fn create_secondary(
         let advice = "the archive has no base yet; wait for it, or run `holdfastctl backup now` on the primary";
         return Err(RestoreError::NotFollowable(advice.to_owned()));
     };
-    let until = crate::replication::due_before(plan.delay_ms, rt::wall_unix_ms());
-    let (mut bases, mut warnings) = (catalog.bases_stored_before(until), Vec::new());
-    if bases.is_empty() {
-        warnings.push("the archive has no base that is older than the delay, so the delay builds up first".to_owned());
-        bases.push(oldest);
-    }
-    let stop = if plan.delay_ms == 0 { Stop::End } else { Stop::UnixMs(until) };
-    let restored = archive.restore_towards(&catalog, (bases, stop), &workspace, progress).await?;
+    let (restored, mut warnings) = first_state(archive, &catalog, plan.delay_ms, &workspace, progress).await?;
     warnings.extend(restored.problems.iter().map(|problem| format!("archive damaged: {problem}")));
     let idle_until = if restored.applied.index >= catalog.recorded_end { catalog.recorded_unix_ms } else { 0 };
     let (io, timeline) = (io.clone(), archive.timeline().to_owned());
@@ -77,6 +71,40 @@ pub async fn create_secondary(
             dir.complete().map(|()| Created { cluster_id: plan.cluster.id().0, point, warnings })
         });
     finishing.await.map_err(ArchiveError::from)?
+}
+
+/// The state as of the delay. If that would let in clients that the primary keeps out, the newest one.
+async fn first_state(
+    archive: &Archive,
+    catalog: &Catalog,
+    delay_ms: u64,
+    workspace: &Workspace,
+    progress: &Progress,
+) -> Result<(Restored, Vec<String>), ArchiveError> {
+    let restore = async |until: u64| {
+        let (mut bases, mut warnings) = (catalog.bases_stored_before(until), Vec::new());
+        if bases.is_empty() {
+            warnings
+                .push("the archive has no base that is older than the delay, so the delay builds up first".to_owned());
+            bases.extend(catalog.bases.first());
+        }
+        let stop = if until == u64::MAX { Stop::End } else { Stop::UnixMs(until) };
+        let restored = archive.restore_towards(catalog, (bases, stop), workspace, progress).await?;
+        let has_auth = AuthState::load(&*restored.engine.view())?.is_enabled;
+        Ok::<_, ArchiveError>((restored, warnings, has_auth))
+    };
+    let until = crate::replication::due_before(delay_ms, rt::wall_unix_ms());
+    let (delayed, warnings, has_auth) = restore(until).await?;
+    if has_auth || delay_ms == 0 {
+        return Ok((delayed, warnings));
+    }
+    workspace.clear(Some(delayed)).await?;
+    let (newest, _, has_auth) = restore(u64::MAX).await?;
+    if has_auth {
+        return Ok((newest, vec!["authentication is younger than the delay, so the delay builds up first".to_owned()]));
+    }
+    workspace.clear(Some(newest)).await?;
+    restore(until).await.map(|(delayed, warnings, _)| (delayed, warnings))
 }
 
 fn first_row(view: &dyn View, source: ReplicatedCluster) -> Result<Replication, RestoreError> {

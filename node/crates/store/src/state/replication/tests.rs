@@ -284,3 +284,13 @@ fn restore_of_a_secondary_stops_inside_a_followed_entry() {
     let entry = CommittedEntry { log_id: LogId { term: b.term, index: 1 }, payload: CommittedPayload::Commands(batch) };
     assert_eq!(b.machine.apply_until(&*b.engine.view(), &[entry], Revision(3)).unwrap().revision, Revision(3));
 }
+
+#[test]
+fn command_that_no_primary_can_have_applied_stops_no_member() {
+    let (mut a, mut b) = pair();
+    let empty =
+        Command { request: Some(Request::ReplicationChange(ReplicationChange::default())), ..Command::default() };
+    let batch = Batch { commands: vec![empty, Command::default(), put("1")], ..Batch::default() };
+    a.log.push(FollowedEntry { term: 1, payload: Some(Payload::Batch(batch.encode_to_vec().into())) });
+    assert_eq!((b.follow(&a), b.bounds().revision), (None, Revision(2)));
+}
