@@ -65,8 +65,8 @@ impl Archive {
         Ok(None)
     }
 
-    /// `None` if it is of another history than that of `origin`, or invalid. Clusters keep it in their state and show it,
-    /// and a cluster puts its mark wherever a record points.
+    /// `None` if it is of another history than that of `origin`, or invalid. Clusters keep it in their state and
+    /// show it, and a cluster puts its mark wherever a record points.
     pub async fn get_epoch(&self, entry: &EpochEntry, origin: &str) -> Result<Option<Epoch>, ArchiveError> {
         let decode =
             |content: Bytes| Ok(Some(content).filter(|it| it.len() <= RECORD_BYTES_MAX).map(EpochRecord::decode));

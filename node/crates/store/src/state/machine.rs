@@ -269,11 +269,7 @@ impl<'v> ApplyRun<'v> {
                 if self.overlay.rollback() {
                     sometimes!(CommandRolledBack);
                 }
-                // The primary would have stopped at it, and not archived it. So a crafted archive stops no member.
-                let is_crafted = self.role == EntryRole::Followed && matches!(halt, CommandError::Unknown);
-                let halt =
-                    if is_crafted { CommandError::rejected(Reason::Unspecified, "invalid command") } else { halt };
-                let result = Some(Answer::Rejection(halt.into_rejection(log_id)?));
+                let result = Some(Answer::Rejection(self.role.survivable(halt).into_rejection(log_id)?));
                 return Ok(Outcome { result, ..Outcome::default() });
             }
         };

@@ -56,6 +56,17 @@ pub(super) enum EntryRole {
     Changed,
 }
 
+impl EntryRole {
+    /// The primary would have stopped at an invalid command, and not archived it. So it is from a crafted archive,
+    /// which must stop no member.
+    pub fn survivable(self, error: CommandError) -> CommandError {
+        match (self, error) {
+            (Self::Followed, CommandError::Unknown) => CommandError::rejected(Reason::Unspecified, "invalid command"),
+            (_, error) => error,
+        }
+    }
+}
+
 /// The default is a primary in epoch 0.
 pub fn load(view: &dyn View) -> Result<Replication, EngineError> {
     let Some(row) = view.get(Column::Meta, ROW)? else { return Ok(Replication::default()) };
