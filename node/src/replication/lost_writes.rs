@@ -23,7 +23,8 @@ use holdfast_store::storage::Engine;
 use super::archive_source::ArchiveSource;
 use super::follower::{Next, Source as _};
 use super::{ReplicationError, Replicator};
-use crate::archive::{ArchiveError, Progress, Stop, write_effects};
+use crate::apply::entry;
+use crate::archive::{ArchiveError, LogTail, Progress, Stop, write_effects};
 
 /// Of the keys and values in one message, unless one write is larger.
 const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -74,7 +75,7 @@ impl Replicator {
         while row.superseded_by().is_none() {
             let changes = match source.next(&row, u64::MAX).await? {
                 Next::Change(change) => one_entry_each(change),
-                Next::Wait(end) => match self.warning_at_end(&row, end.complete_unix_ms) {
+                Next::Wait(end) => match self.warning_at_end(&row, end.complete_unix_ms).await? {
                     None => break,
                     warning => return Ok(warning),
                 },
@@ -120,22 +121,42 @@ impl Replicator {
         Ok(None)
     }
 
-    fn warning_at_end(&self, row: &Replication, complete_unix_ms: u64) -> Option<String> {
-        let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
-        let end = utc_text(progress.map_or(0, |progress| progress.complete_unix_ms).max(complete_unix_ms));
+    async fn warning_at_end(&self, row: &Replication, complete_unix_ms: u64) -> Result<Option<String>, ArchiveError> {
+        let old = row.primary().cloned().unwrap_or_default();
+        let Some(successor) = row.successor() else {
+            let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
+            let end = utc_text(progress.map_or(0, |progress| progress.complete_unix_ms).max(complete_unix_ms));
+            let warning = format!("the archive of {old} ends at {end}, and does not show that it has stopped");
+            return Ok(Some(warning + "; repeat this once it is back"));
+        };
+        // Besides the successor, only the demoted cluster can have been promoted, and only if that has declined.
         let has_declined = self.member().replication().declined_epochs > row.epoch_number();
-        match row.successor() {
-            // No other cluster can have been promoted.
-            Some(successor) if successor.id == self.member().peers().cluster().0 && !has_declined => None,
-            Some(successor) => {
-                Some(format!("the primary was demoted for {successor}, and no archive shows what followed"))
+        let is_complete = successor.id == self.member().peers().cluster().0
+            && (!has_declined || has_stopped(LogTail::new(self.archive_of(&old)?.with_retries()), row).await?);
+        Ok((!is_complete).then(|| format!("{old} was demoted for {successor}, and no archive shows what followed")))
+    }
+}
+
+/// Whether the log of a demoted cluster shows that it has found a promotion, and has not tried to go back before.
+async fn has_stopped(mut log: LogTail, demoted: &Replication) -> Result<bool, ArchiveError> {
+    let mut position = demoted.position().map(|it| LogId { term: it.term, index: it.index }).unwrap_or_default();
+    while let Some((segment, _)) = log.segment_after(position).await? {
+        for raw in segment.entries_after(position.index) {
+            position = raw.log_id;
+            let CommittedPayload::Commands(batch) = entry::decode(raw.clone())?.payload else { continue };
+            for request in batch.commands.into_iter().filter_map(|command| command.request) {
+                let Request::ReplicationChange(request) = request else { continue };
+                match request.change.filter(|_| request.epoch == demoted.epoch_number()) {
+                    Some(Change::Promote(promote)) if promote.is_declined || promote.fork.is_some() => {
+                        return Ok(false);
+                    }
+                    Some(Change::Enter(_) | Change::Supersede(_)) => return Ok(true),
+                    _ => {}
+                }
             }
-            None => Some(format!(
-                "the archive of {} ends at {end}, and does not show that it has stopped; repeat this once it is back",
-                row.primary()?
-            )),
         }
     }
+    Ok(false)
 }
 
 /// The state keeps the members and the log position of the old primary.

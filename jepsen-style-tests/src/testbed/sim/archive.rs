@@ -146,7 +146,11 @@ pub(super) async fn check_campaign(
         (0..CAMPAIGN_RESTORES.min(revisions.len())).map(|_| revisions[thread_rng().gen_range(0..revisions.len())]);
     let targets: Vec<RestoreTarget> = random.map(RestoreTarget::revision).chain([RestoreTarget::LATEST]).collect();
     for target in targets {
-        let restored = copy.restore(target).await?;
+        let restored = match copy.restore(target).await {
+            // The cluster was a secondary then, and has crossed a gap.
+            Err(error) if target != RestoreTarget::LATEST && error.contains("importing a base") => continue,
+            restored => restored?,
+        };
         let at = restored.revision;
         if if target == RestoreTarget::LATEST { at < newest } else { target != RestoreTarget::revision(at.0) } {
             return Err(format!("restore to {target} ended at revision {at}; the cluster is at {newest}"));
