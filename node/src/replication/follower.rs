@@ -173,8 +173,9 @@ impl Replicator {
         let change = match within(timeout, source.next(row, until_unix_ms)).await? {
             Next::Change(Change::Follow(follow)) => {
                 let member = Arc::clone(self.member());
-                let checking = rt::spawn_blocking(move || fit_to_apply(&member, follow));
-                Change::Follow(checking.await.map_err(ArchiveError::from)??)
+                // It reads the disk. If that hangs, only the report of a failure makes an idle leader notice.
+                let checking = async { rt::spawn_blocking(move || fit_to_apply(&member, follow)).await? };
+                Change::Follow(within(timeout, checking).await?)
             }
             Next::Change(change) => change,
             other => return Ok(other),

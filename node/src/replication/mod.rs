@@ -145,6 +145,7 @@ impl Replicator {
 
 /// Calls of a store may hang for minutes.
 async fn within<T>(timeout: Duration, work: impl Future<Output = Result<T, ArchiveError>>) -> Result<T, ArchiveError> {
-    let no_answer = |_elapsed| ArchiveError::Local(format!("no answer from the object store in {timeout:.0?}"));
+    let no_answer =
+        |_elapsed| ArchiveError::Local(format!("no answer from the object store or the disk in {timeout:.0?}"));
     rt::timeout(timeout, Box::pin(work)).await.map_err(no_answer)?
 }

@@ -145,10 +145,13 @@ pub(super) async fn check_campaign(
     let random =
         (0..CAMPAIGN_RESTORES.min(revisions.len())).map(|_| revisions[thread_rng().gen_range(0..revisions.len())]);
     let targets: Vec<RestoreTarget> = random.map(RestoreTarget::revision).chain([RestoreTarget::LATEST]).collect();
+    // A secondary that has crossed a gap never had the revisions in it.
+    let was_secondary = server.member().replication().epoch.is_some();
+    let is_in_imported_gap =
+        |error: &str| was_secondary && ["importing a base", "has skipped it"].iter().any(|text| error.contains(text));
     for target in targets {
         let restored = match copy.restore(target).await {
-            // The cluster was a secondary then, and has crossed a gap.
-            Err(error) if target != RestoreTarget::LATEST && error.contains("importing a base") => continue,
+            Err(error) if target != RestoreTarget::LATEST && is_in_imported_gap(&error) => continue,
             restored => restored?,
         };
         let at = restored.revision;
