@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::log::{Epoch, Following, Replication, Seeding, SourcePosition};
+use crate::log::{Epoch, FollowProgress, Following, Replication, Seeding, SourcePosition};
 use crate::v1::{Fork, ReplicatedCluster};
 
 impl Replication {
@@ -38,6 +38,11 @@ impl Replication {
 
     pub fn seeding(&self) -> Option<&Seeding> {
         self.following.as_ref()?.seeding.as_ref()
+    }
+
+    /// The last report of a secondary about its source.
+    pub fn progress(&self) -> Option<&FollowProgress> {
+        self.following.as_ref()?.progress.as_ref()
     }
 
     pub fn delay_ms(&self) -> u64 {

@@ -104,7 +104,7 @@ impl<'a> ArchiveSource<'a> {
     /// A primary that is restored goes on in another timeline, which no record names. Empty without a sign of that.
     async fn explain_silence(&mut self, row: &Replication) -> String {
         let Some((_, tail)) = &self.reader else { return String::new() };
-        let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
+        let progress = row.progress();
         let SourceEnd { unix_ms, written_unix_ms, .. } = tail.end();
         let last_unix_ms = progress.map_or(0, |it| it.complete_unix_ms).max(unix_ms).max(written_unix_ms);
         if Duration::from_millis(rt::wall_unix_ms().saturating_sub(last_unix_ms)) < SILENCE_MIN {
@@ -230,7 +230,7 @@ impl Source for ArchiveSource<'_> {
         let Some((_, tail)) = &mut self.reader else { return Ok(wait) };
         if is_check_due {
             // First, so that the listing that follows has all that the record names.
-            let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
+            let progress = row.progress();
             tail.find_end(row.index(), progress.map_or(0, |progress| progress.complete_unix_ms)).await?;
             self.checked_at = Some(rt::now());
         }

@@ -133,7 +133,7 @@ impl<S: Source> Follower<'_, S> {
     }
 
     async fn report(&mut self, row: &Replication, mut progress: FollowProgress) {
-        let known = row.following.as_ref().and_then(|following| following.progress.clone()).unwrap_or_default();
+        let known = row.progress().cloned().unwrap_or_default();
         progress.source_revision = progress.source_revision.max(known.source_revision);
         if progress.complete_unix_ms < known.complete_unix_ms && !crate::archive::is_future(known.complete_unix_ms) {
             progress.complete_unix_ms = known.complete_unix_ms;

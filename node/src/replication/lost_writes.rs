@@ -124,7 +124,7 @@ impl Replicator {
     async fn warning_at_end(&self, row: &Replication, complete_unix_ms: u64) -> Result<Option<String>, ArchiveError> {
         let old = row.primary().cloned().unwrap_or_default();
         let Some(successor) = row.successor() else {
-            let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
+            let progress = row.progress();
             let end = utc_text(progress.map_or(0, |progress| progress.complete_unix_ms).max(complete_unix_ms));
             let warning = format!("the archive of {old} ends at {end}, and does not show that it has stopped");
             return Ok(Some(warning + "; repeat this once it is back"));

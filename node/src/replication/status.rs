@@ -22,7 +22,7 @@ impl Replicator {
         let mut status = status_of(&row, self.cluster()?, member.peers().wall_clocks().cluster_unix_ms());
         status.warnings = self.problems().iter().map(Problem::warning).collect();
         if status.role() == Role::Secondary {
-            let progress = row.following.as_ref().and_then(|following| following.progress.as_ref());
+            let progress = row.progress();
             // A witness has no revision.
             let source_revision = progress.filter(|_| !member.is_witness()).map_or(0, |it| it.source_revision);
             status.lag_revisions = (source_revision - member.revision()?.0).max(0);
