@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "holdfast/backup.proto",
         "holdfast/archive.proto",
         "holdfast/replication.proto",
+        "holdfast/migration.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={file}");
@@ -42,6 +43,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Keeps clients generic over their channel, so that the simulator can use its own network.
         .build_transport(false)
         .bytes(".")
+        // It has secrets.
+        .skip_debug([".holdfast.v1.SourceLogin"])
         .compile_fds(descriptors)?;
     for entry in std::fs::read_dir(out)? {
         let path = entry?.path();

@@ -24,6 +24,7 @@
 
 mod member_role;
 pub mod metadata;
+mod migration;
 #[doc(hidden)]
 pub mod pod;
 mod progress_line;

@@ -27,7 +27,7 @@ fn prefix(prefix: &'static str) -> Option<Tenant> {
 /// Turns the prefix `off/` on or off.
 async fn switch(cluster: &SimCluster, node: NodeIndex, is_on: bool) {
     let (feature, author, reason) = (Feature::Tenant.into(), "eve".into(), "incident".into());
-    let switch = Some(Switch { feature, tenant: prefix("off/"), author, reason, since_unix_s: 0 });
+    let switch = Some(Switch { feature, tenant: prefix("off/"), author, reason, ..Switch::default() });
     let call = async move {
         PolicyClient::new(SimCluster::channel(node)).set_switch(SetSwitchRequest { switch, is_on }).await
     };

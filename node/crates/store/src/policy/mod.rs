@@ -138,6 +138,7 @@ pub fn feature_name(feature: Feature) -> &'static str {
         Feature::AutoCompaction => "auto-compaction",
         Feature::ArchiveUploads => "archive-uploads",
         Feature::Tenant => "tenant",
+        Feature::PrefixWrites => "prefix-writes",
     }
 }
 
